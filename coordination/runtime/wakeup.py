@@ -62,6 +62,44 @@ class Wakeup:
         return await timeouts.wait(self._loop_event, seconds)
 
 
+class Latch:
+    """A flag that is set once, and that any number of threads and asyncio tasks can wait for.
+
+    Unlike `threading.Event` and `Future`, it stays usable if a signal handler raises in a waiter.
+    """
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._wakeups: set[Wakeup] = set()
+
+    def set(self) -> None:
+        """Set the flag and wake all waiters."""
+        self.is_set = True
+        for wakeup in list(self._wakeups):
+            wakeup.notify()
+
+    def wait(self, seconds: float) -> None:
+        """Block the thread until the flag is set, for up to `seconds`."""
+        with self._registered() as wakeup:
+            wakeup.wait(seconds)
+
+    async def wait_async(self, seconds: float) -> None:
+        """Suspend the task until the flag is set, for up to `seconds`."""
+        with self._registered() as wakeup:
+            await wakeup.wait_async(seconds)
+
+    @contextmanager
+    def _registered(self) -> Iterator[Wakeup]:
+        wakeup = Wakeup()
+        self._wakeups.add(wakeup)
+        if self.is_set:
+            wakeup.notify()
+        try:
+            yield wakeup
+        finally:
+            self._wakeups.discard(wakeup)
+
+
 class WakeupRegistry:
     """Routes one store's notifications to the threads and tasks that wait in this process.
 

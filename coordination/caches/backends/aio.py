@@ -4,6 +4,7 @@ A hit in this process's memory returns at once. Other calls run in a thread pool
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from django.core.cache.backends.base import DEFAULT_TIMEOUT
@@ -84,7 +85,8 @@ class AsyncCacheMethods(KeyedCache):
         else:
             with self._pin_names([key], version, await self._make_names([key], version)):
                 steps = self.get_or_set_steps(key, timeout, version)
-        return await arun_steps(steps, default, self.in_thread)
+        run_cleanup = partial(_threads.run, store=self.tiers.values, is_cleanup=True)
+        return await arun_steps(steps, default, self.in_thread, run_cleanup)
 
     async def aset_many(
         self,

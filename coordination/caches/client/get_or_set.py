@@ -9,28 +9,28 @@ prevention", 2015).
 The logic is a generator of steps, so that sync and async callers share it.
 """
 
-import asyncio
 import inspect
 import logging
 import math
 import random
+import secrets
 from collections.abc import Awaitable, Callable, Generator
-from concurrent.futures import Future, wait
-from contextlib import suppress
-from threading import Event
+from functools import partial
 from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination.caches.client.delete_on_commit import has_pending_deletion
-from coordination.caches.client.tiers import InFlightComputation, Tiers, uncancellable_future
+from coordination.caches.client.tiers import InFlightComputation, Tiers
 from coordination.caches.core.types import LocalCopy
-from coordination.caches.stores.redis.compute_leases import ComputeLease, LeaseStatus
+from coordination.caches.stores.redis.compute_leases import LeaseStatus
 from coordination.caches.stores.redis.store import ABSENT
 from coordination.connections.django_db import snapshots
 from coordination.connections.thread_pools import has_sync_caller, run_in_orm_thread
-from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
-from coordination.runtime import clock, deadlines, timeouts
+from coordination.exceptions import CoordinationError, DecryptionFailed
+from coordination.runtime import clock, deadlines
+from coordination.runtime.waits import cleanup_ms
+from coordination.runtime.wakeup import Latch
 from coordination.security.encryption import for_logging
 
 logger = logging.getLogger(__name__)
@@ -49,6 +49,12 @@ class RedisCall(NamedTuple):
     call: Callable[[], Any]
 
 
+class CleanupCall(NamedTuple):
+    """Like `RedisCall`, but the call is executed even if the caller's task is cancelled again."""
+
+    call: Callable[[], Any]
+
+
 class TransactionCall(NamedTuple):
     """A step that the `get_or_set` generator yields to inspect the caller's open transactions.
 
@@ -59,11 +65,9 @@ class TransactionCall(NamedTuple):
 
 
 class WaitFor(NamedTuple):
-    """A step that the `get_or_set` generator yields to wait up to `seconds` for the future
-    `done`.
-    """
+    """A step that the `get_or_set` generator yields to wait up to `seconds` for `done`."""
 
-    done: "Future[None]"
+    done: Latch
     seconds: float
 
 
@@ -73,7 +77,9 @@ class ComputeValue(NamedTuple):
     """
 
 
-GetOrSetSteps = Generator[RedisCall | TransactionCall | WaitFor | ComputeValue, Any, Any]
+GetOrSetSteps = Generator[
+    RedisCall | CleanupCall | TransactionCall | WaitFor | ComputeValue, Any, Any
+]
 
 
 class FillRequest(NamedTuple):
@@ -155,26 +161,29 @@ class GetOrSet:
         process's other callers wait for that caller.
         """
         flights, own_flight = self._tiers.in_flight, InFlightComputation()
-        while (flight := flights.setdefault(request.name, own_flight)) is not own_flight:
-            if (previous := self._servable_copy(request)) is not None:
-                return self._value_of(previous)
-            yield WaitFor(flight.done, self._tiers.options.lease_ms / 1000)
-            if flight.error is not None:
-                raise flight.error
-            # Read the cache, not the other caller's result: the key may have changed since.
-            copy = yield RedisCall(lambda: self._find(request.name))
-            if copy is not None:
-                return self._value_of(copy)
-            if not flight.done.done() or not flight.is_stored:
-                return (yield from self._compute_or_wait(request, InFlightComputation()))
+        registered = flights.items()
         try:
+            while (flight := flights.setdefault(request.name, own_flight)) is not own_flight:
+                if (previous := self._servable_copy(request)) is not None:
+                    return self._value_of(previous)
+                yield WaitFor(flight.done, self._tiers.options.lease_ms / 1000)
+                if flight.error is not None:
+                    raise flight.error
+                # Read the cache, not the other caller's result: the key may have changed since.
+                copy = yield RedisCall(lambda: self._find(request.name))
+                if copy is not None:
+                    return self._value_of(copy)
+                if not flight.done.is_set or not flight.is_stored:
+                    return (yield from self._compute_or_wait(request, InFlightComputation()))
             return (yield from self._compute_or_wait(request, own_flight))
         except Exception as error:
             own_flight.error = error
             raise
         finally:
-            del flights[request.name]
-            own_flight.done.set_result(None)
+            # Compared as a pair, without a call after which a signal handler could raise.
+            if (request.name, own_flight) in registered:
+                del flights[request.name]
+            own_flight.done.set()
 
     def _compute_or_wait(self, request: FillRequest, flight: InFlightComputation) -> GetOrSetSteps:
         """Compute the value, or wait for the caller that is already computing it.
@@ -184,43 +193,34 @@ class GetOrSet:
         name, tiers = request.name, self._tiers
         number = None if request.previous is None else request.previous.number
         while True:
-            lease = yield from self._acquire_lease(name, number)
-            if lease.status in (LeaseStatus.ACQUIRED, LeaseStatus.BYPASS):
-                flight.is_stored = lease.status is LeaseStatus.ACQUIRED
-                return (yield from self._compute(request, lease.token, flight))
+            token = secrets.token_hex(8)
+            acquire = partial(
+                self._leases.acquire,
+                name,
+                token=token,
+                lease_ms=tiers.options.lease_ms,
+                previous=number,
+            )
+            try:
+                lease = yield RedisCall(acquire)
+                token = lease.token
+                if lease.status in (LeaseStatus.ACQUIRED, LeaseStatus.BYPASS):
+                    flight.is_stored = lease.status is LeaseStatus.ACQUIRED
+                    return (yield from self._compute(request, token, flight))
+            except BaseException as error:
+                # Otherwise other callers would wait for a value that is never written.
+                if not isinstance(error, GeneratorExit):
+                    yield from self._release_lease(name, token, error)
+                raise
             if (previous := self._servable_copy(request)) is not None:
                 return self._value_of(previous)
             if lease.status is LeaseStatus.HELD_BY_OTHER:
-                notified = tiers.near.change_waiters.setdefault(name, uncancellable_future())
+                notified = tiers.near.change_waiters.setdefault(name, Latch())
                 yield WaitFor(notified, min(POLL_S, lease.remaining_ms / 1000))
                 tiers.near.change_waiters.pop(name, None)
             copy = yield RedisCall(lambda: self._find(name))
             if copy is not None:
                 return self._value_of(copy)
-
-    def _acquire_lease(self, name: bytes, previous: int | None) -> GetOrSetSteps:
-        """Request the Redis lease that lets only one caller compute the key's value.
-
-        `previous` is the version to replace, or None after a miss. If the caller is cancelled, the
-        lease is released, even if Redis grants it only after the cancellation.
-        """
-        acquired: list[ComputeLease] = []
-        cancelled = Event()
-
-        def acquire() -> ComputeLease:
-            lease_ms = self._tiers.options.lease_ms
-            acquired.append(self._leases.acquire(name, lease_ms=lease_ms, previous=previous))
-            if cancelled.is_set():
-                self._release_lease(name, acquired[0].token)
-            return acquired[0]
-
-        try:
-            return (yield RedisCall(acquire))
-        except BaseException:
-            cancelled.set()
-            if acquired:
-                yield RedisCall(lambda: self._release_lease(name, acquired[0].token))
-            raise
 
     def _compute(
         self, request: FillRequest, token: str, flight: InFlightComputation
@@ -229,11 +229,10 @@ class GetOrSet:
         started_at = clock.monotonic()
         try:
             value = yield ComputeValue()
-        except BaseException as error:
-            if token:
-                yield RedisCall(lambda: self._release_lease(name, token))
-            if previous is None or not isinstance(error, Exception):
+        except Exception as error:
+            if previous is None:
                 raise
+            yield from self._release_lease(name, token)
             logger.warning(
                 "Early recomputation of %r failed; returning the cached value", name, exc_info=error
             )
@@ -243,14 +242,11 @@ class GetOrSet:
         self._tiers.compute_durations[name] = clock.monotonic() - started_at
         if not token:
             return value
-        flight.is_stored = False
-        try:
-            flight.is_stored = yield from self._has_read_current_rows(name)
-        finally:
-            if not flight.is_stored:
-                yield RedisCall(lambda: self._release_lease(name, token))
+        flight.is_stored = yield from self._has_read_current_rows(name)
         if flight.is_stored:
             yield RedisCall(lambda: self._store_result(request, value, token))
+        else:
+            yield from self._release_lease(name, token)
         return value
 
     def _has_read_current_rows(self, name: bytes) -> GetOrSetSteps:
@@ -269,24 +265,27 @@ class GetOrSet:
         return not (yield RedisCall(lambda: self._leases.may_have_changed(name, since=since)))
 
     def _store_result(self, request: FillRequest, value: Any, token: str) -> None:
-        name, previous = request.name, request.previous
-        try:
-            self._tiers.write(
-                name,
-                value,
-                ttl_ms=request.ttl_ms,
-                display_key=request.display_key,
-                only_if=ABSENT if previous is None else str(previous.number),
-                lease=token,
-            )
-        except InvalidArgument:
-            # Release the lease, or other callers would wait for a value that is never written.
-            self._release_lease(name, token)
-            raise
+        self._tiers.write(
+            request.name,
+            value,
+            ttl_ms=request.ttl_ms,
+            display_key=request.display_key,
+            only_if=ABSENT if request.previous is None else str(request.previous.number),
+            lease=token,
+        )
 
-    def _release_lease(self, name: bytes, token: str) -> None:
+    def _release_lease(
+        self, name: bytes, token: str, cause: BaseException | None = None
+    ) -> GetOrSetSteps:
+        """Release the lease, if there is one. `cause` is the exception that ends the call."""
+
+        def release() -> None:
+            until = clock.monotonic() + cleanup_ms(cause) / 1000
+            deadlines.run(partial(self._leases.release, name, token), until=until)
+
         try:
-            deadlines.run_cleanup(lambda: self._leases.release(name, token))
+            if token:
+                yield CleanupCall(partial(deadlines.run_cleanup, release))
         except CoordinationError as error:
             logger.warning(
                 "Could not release the get_or_set lease of %r; it will expire: %s", name, error
@@ -316,19 +315,24 @@ def run_steps(steps: GetOrSetSteps, default: Callable[[], Any]) -> Any:
     send, result = steps.send, None
     while True:
         try:
-            step = send(result)
-        except StopIteration as stop:
-            return stop.value
-        send = steps.send
-        try:
-            match step:
-                case RedisCall(call) | TransactionCall(call):
-                    result = call()
-                case WaitFor(done, seconds):
-                    result = wait([done], seconds)
-                case ComputeValue():
-                    result = default()
-        except BaseException as error:  # noqa: BLE001  the steps raise it again
+            # One `try` covers the whole loop, so that the steps also see a signal handler's error.
+            while True:
+                try:
+                    step = send(result)
+                except StopIteration as stop:
+                    return stop.value
+                send = steps.send
+                match step:
+                    case RedisCall(call) | CleanupCall(call) | TransactionCall(call):
+                        result = call()
+                    case WaitFor(done, seconds):
+                        done.wait(seconds)
+                        result = None
+                    case ComputeValue():
+                        result = default()
+        except BaseException as error:
+            if inspect.getgeneratorstate(steps) == inspect.GEN_CLOSED:
+                raise
             send, result = steps.throw, error
 
 
@@ -336,8 +340,9 @@ async def arun_steps(
     steps: GetOrSetSteps,
     default: Callable[[], Any],
     run_blocking: Callable[[Callable[[], Any]], Awaitable[Any]],
+    run_cleanup: Callable[[Callable[[], Any]], Awaitable[Any]],
 ) -> Any:
-    """Run the `get_or_set` steps in the event loop. `run_blocking` executes the Redis calls."""
+    """Run the `get_or_set` steps in the event loop. The two functions execute the Redis calls."""
     send, result = steps.send, None
     while True:
         try:
@@ -349,10 +354,12 @@ async def arun_steps(
             match step:
                 case RedisCall(call):
                     result = await run_blocking(call)
+                case CleanupCall(call):
+                    result = await run_cleanup(call)
                 case TransactionCall(call):
                     result = await run_in_orm_thread(call) if has_sync_caller() else None
                 case WaitFor(done, seconds):
-                    await _wait_for(done, seconds)
+                    await done.wait_async(seconds)
                     result = None
                 case ComputeValue():
                     result = default()
@@ -360,13 +367,3 @@ async def arun_steps(
                         result = await result
         except BaseException as error:  # noqa: BLE001  the steps raise it again
             send, result = steps.throw, error
-
-
-async def _wait_for(future: "Future[None]", seconds: float) -> None:
-    waiting = asyncio.wrap_future(future)
-    try:
-        with suppress(TimeoutError):
-            async with timeouts.timeout(seconds):
-                await asyncio.wait([waiting])
-    finally:
-        waiting.cancel()

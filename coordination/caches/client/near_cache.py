@@ -14,13 +14,13 @@ This module does no I/O.
 
 from collections import OrderedDict
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Any
 
 from coordination import runtime
 from coordination.caches.core.pubsub_messages import ChangeNotification, ProbeReply
 from coordination.caches.core.staleness_measurement import StalenessTracker
 from coordination.caches.core.types import NEVER, LocalCopy, expiry_time
+from coordination.runtime.wakeup import Latch
 
 OVERHEAD_BYTES = 300
 """The approximate memory that a copy uses in addition to its key and value."""
@@ -80,7 +80,7 @@ class NearCache:
         self.bytes = 0
         self.gaps = 0
         """How often a missed notification was detected."""
-        self.change_waiters: dict[bytes, Future[None]] = {}
+        self.change_waiters: dict[bytes, Latch] = {}
         """By key: a future that completes when the key's next change notification arrives.
 
         `get_or_set` waits on it while another process computes the value.
@@ -193,7 +193,7 @@ class NearCache:
                 self.change_waiters
                 and (waiter := self.change_waiters.pop(change.key, None)) is not None
             ):
-                waiter.set_result(None)
+                waiter.set()
 
     def apply_probe_reply(self, reply: ProbeReply, *, sent_at: float) -> None:
         """Record that all local copies were current at `sent_at`, as a reply from Redis proves.

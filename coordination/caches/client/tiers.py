@@ -5,12 +5,12 @@ Django creates a backend object for each thread or request. They all share one `
 
 import math
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from concurrent.futures import Future
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import timedelta
+from functools import partial
 from numbers import Number
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
 from coordination import runtime
 from coordination.caches.client.consistency_levels import ReadContext, request_writes
@@ -48,7 +48,10 @@ from coordination.exceptions import (
 )
 from coordination.kernel.reprs import short_repr
 from coordination.runtime import clock
+from coordination.runtime.wakeup import Latch
 from coordination.security.encryption import current_key_id
+
+T = TypeVar("T")
 
 NOTIFY_VALUE_BYTES_MAX = 4_096
 """The largest value that `NotifyMode.AUTO` includes in a notification."""
@@ -58,19 +61,12 @@ class InFlightComputation:
     """A `get_or_set` computation in this process, which other callers can wait for."""
 
     def __init__(self) -> None:
-        self.done = uncancellable_future()
+        self.done = Latch()
         self.error: Exception | None = None
         self.is_stored = True
         """False if the computed value will not be stored in Redis. A waiting caller then computes
         the value itself instead of waiting again.
         """
-
-
-def uncancellable_future() -> "Future[None]":
-    """Return a future that its waiters cannot cancel."""
-    future: Future[None] = Future()
-    future.set_running_or_notify_cancel()
-    return future
 
 
 class Tiers:
@@ -344,10 +340,8 @@ class Tiers:
             if version is not None:
                 payload = self.codec.copy_payload(value, serialized)
                 copy = _make_copy(key, value, payload, len(serialized), version, sent_at, ttl_ms)
-        except OutcomeUnknown:
-            # A notification follows if the write was applied, but this caller must not read the old
-            # copy before it arrives.
-            self.near.drop(key)
+        except BaseException as error:
+            self._drop_if_changed([key], error)
             raise
         finally:
             if fill is not None:
@@ -378,8 +372,12 @@ class Tiers:
                 if page[0] == next(iter(encoded)):
                     raise
                 versions = [error] * len(page)  # the earlier pages were written
+            except BaseException as error:
+                self._drop_if_changed(page, error)
+                raise
             for key, version in zip(page, versions, strict=True):
                 if isinstance(version, CoordinationError):
+                    self._drop_if_changed([key], version)
                     rejected.append(key)
                 else:
                     self._record_write(key, version)
@@ -393,7 +391,16 @@ class Tiers:
         """
         existed: list[bool] = []
         for page in pages(keys):
-            removed = self.values.delete_many(page, **transaction)
+            try:
+                removed = self._change(page, partial(self.values.delete_many, page, **transaction))
+            except StoreUnavailable as error:
+                if not existed:
+                    raise
+                raise OutcomeUnknown(
+                    f"Cache {self.name!r}: only {len(existed)} of {len(keys)} keys were deleted. "
+                    f"Repeat the call. {error}",
+                    store=self.name,
+                ) from error
             for key, (had_value, version) in zip(page, removed, strict=True):
                 self._record_write(key, version)
                 existed.append(had_value)
@@ -401,7 +408,7 @@ class Tiers:
 
     def touch(self, key: bytes, *, ttl_ms: int | None) -> bool:
         """Set a new time to live. Return False if the key has no value."""
-        version = self.values.touch(key, ttl_ms=ttl_ms)
+        version = self._change([key], partial(self.values.touch, key, ttl_ms=ttl_ms))
         if version is not None:
             self._record_write(key, version)
         return version is not None
@@ -421,7 +428,7 @@ class Tiers:
             )
         if type(amount) is int and amount.bit_length() <= DIGITS_BITS_MAX and not current_key_id():
             try:
-                added = self.values.add(key, amount)
+                added = self._change([key], partial(self.values.add, key, amount))
             except InexactIncrement:
                 pass
             else:
@@ -441,7 +448,8 @@ class Tiers:
         """Write `total` and return True, unless the key has changed since `stored` was read."""
         # Setting the TTL that was read would postpone the expiry of a busy counter again and again.
         payload, _ = self.codec.encode(total, key, display_key=key)
-        version = self.values.replace(key, payload, only_if=str(stored.version.number))
+        only_if = str(stored.version.number)
+        version = self._change([key], partial(self.values.replace, key, payload, only_if=only_if))
         if version is not None:
             self._record_write(key, version)
         return version is not None
@@ -476,6 +484,23 @@ class Tiers:
         return notify is NotifyMode.UPDATE or (
             notify is NotifyMode.AUTO and len(stored) <= NOTIFY_VALUE_BYTES_MAX
         )
+
+    def _change(self, keys: Sequence[bytes], send: Callable[[], T]) -> T:
+        """Return the result of `send`, which changes `keys` in Redis."""
+        try:
+            return send()
+        except BaseException as error:
+            self._drop_if_changed(keys, error)
+            raise
+
+    def _drop_if_changed(self, keys: Sequence[bytes], error: BaseException) -> None:
+        """Drop the local copies of `keys`, unless `error` says that their write was not applied.
+
+        A notification follows if it was, but this caller must not read an old copy before then.
+        """
+        if not isinstance(error, CoordinationError) or error.applied is not False:
+            for key in keys:
+                self.near.drop(key)
 
     def _record_write(self, key: bytes, version: ValueVersion) -> None:
         """Drop the key's outdated local copy after a write.

@@ -12,10 +12,13 @@ from typing import Any
 
 import pytest
 
+from coordination.caches import client
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.exceptions import InvalidArgument
+from coordination.runtime import deadlines, waits
 from tests.support.caches.backends import Make, is_copied
 from tests.support.runtime.forked_child import fork, succeeded
+from tests.support.runtime.interrupted_calls import cancel_until_done, interruptions
 from tests.support.waiting import apass_time, pass_time, until
 
 PROCESSES, CALLERS = 4, 250
@@ -254,3 +257,33 @@ async def test_cancellation_during_the_lease_request_releases_the_lease(
         await computing
     async with asyncio.timeout(30):
         assert await elsewhere.aget_or_set("key", lambda: "new") == "new"
+
+
+@pytest.fixture
+def is_leased(cache: CoherentCache, monkeypatch: pytest.MonkeyPatch) -> Callable[[], bool]:
+    """Return a function that tells whether a caller has the lease of "key"."""
+    monkeypatch.setattr(waits, "CLEANUP_MS", 30_000)
+    monkeypatch.setattr(deadlines, "CLEANUP_S", 30)
+    values, name = cache.tiers.values, cache._name("key", None)
+    return lambda: bool(values.store.call("EXISTS", values.keys_of(name)[3]))
+
+
+async def test_repeated_cancellation_releases_the_lease(
+    cache: CoherentCache, is_leased: Callable[[], bool]
+) -> None:
+    computing = asyncio.create_task(cache.aget_or_set("key", lambda: asyncio.Event().wait()))
+    await asyncio.to_thread(until, is_leased)
+
+    await cancel_until_done(computing)
+
+    assert not is_leased()
+
+
+def test_exception_at_any_point_releases_the_lease(
+    cache: CoherentCache, is_leased: Callable[[], bool]
+) -> None:
+    cache.get_or_set("warm", list)
+    for error in interruptions(lambda: cache.get_or_set("key", list), client):
+        assert not is_leased(), error
+        assert not cache.tiers.in_flight, error
+        cache.delete("key")

@@ -23,9 +23,8 @@ def interruptions(call, *packages):
         points = count()
 
         def profile(frame, event, _argument, point=point, points=points):
-            code = frame.f_code
-            is_point = event == "c_return" or (event == "call" and code.co_name != "__exit__")
-            if is_point and code.co_filename.startswith(folders) and next(points) == point:
+            is_inside = frame.f_code.co_filename.startswith(folders)
+            if is_inside and _is_point(frame, event) and next(points) == point:
                 raise Interrupted
 
         try:
@@ -39,6 +38,14 @@ def interruptions(call, *packages):
         finally:
             sys.setprofile(None)
         yield errors[-1]
+
+
+def _is_point(frame, event):
+    if event != "call":
+        return event == "c_return"
+    # No handler runs when a generator resumes in `yield from`, as the argument of RESUME tells.
+    is_delegating = frame.f_code.co_code[frame.f_lasti + 1] & 2
+    return not is_delegating and frame.f_code.co_name != "__exit__"
 
 
 async def cancel_until_done(task):

@@ -6,7 +6,6 @@ outdated, so it is not stored.
 Source: R. Nishtala et al., "Scaling Memcache at Facebook", 2013, §3.2.1.
 """
 
-import secrets
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -57,14 +56,16 @@ class ComputeLeaseStore:
         self._release = values.store.script(lua_source("release_lease"))
         self._unchanged_for = values.store.script(lua_source("unchanged_for"))
 
-    def acquire(self, key: bytes, *, lease_ms: int, previous: int | None) -> ComputeLease:
+    def acquire(
+        self, key: bytes, *, token: str, lease_ms: int, previous: int | None
+    ) -> ComputeLease:
         """Request the lease that makes this caller the only one to compute the key's value.
 
         `previous` is the version to replace, or None if the key has no value. Other callers wait up
-        to `lease_ms` for the result.
+        to `lease_ms` for the result. `token`, in hex digits, can release the lease even if the
+        reply is lost.
         """
         keys = self._values.keys_of(key)
-        token = secrets.token_hex(8)
         number = "" if previous is None else previous
         status, *details = self._acquire(keys, (token, lease_ms, COMPUTE_MAX_MS, number))
         match LeaseStatus(status.decode()):

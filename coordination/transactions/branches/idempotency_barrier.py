@@ -7,6 +7,7 @@ an existing row stops the step from running again. This works on every database 
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
@@ -40,7 +41,8 @@ LOCK_SQLITE = "DELETE FROM concord_barrier WHERE false"
 """A statement that changes no rows. It is run only to acquire SQLite's database-wide write lock."""
 INSERT_BARRIER = """
 INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
-VALUES (%s, %s, %s, NULL, %s) ON CONFLICT (branch_gid, op) DO NOTHING"""
+VALUES (%s, %s, %s, NULL, coalesce(%s, CURRENT_TIMESTAMP))
+ON CONFLICT (branch_gid, op) DO NOTHING"""
 REASON = "SELECT reason, after_commit FROM concord_barrier WHERE branch_gid = %s AND op = %s"
 RESERVED = """
 SELECT reason, after_commit FROM concord_barrier AS b WHERE branch_gid = %s AND op = 'try'
@@ -49,7 +51,7 @@ AND NOT EXISTS (SELECT 1 FROM concord_barrier AS c
 # These are upserts because an upsert finds its row without the predicate lock that a read takes.
 SAVE_SIGNATURES = """
 INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
-VALUES (%s, 'try', 'try', %s, %s)
+VALUES (%s, 'try', 'try', %s, coalesce(%s, CURRENT_TIMESTAMP))
 ON CONFLICT (branch_gid, op) DO UPDATE SET after_commit = excluded.after_commit"""
 PROBE = """
 INSERT INTO concord_barrier AS b (branch_gid, op, reason, after_commit, at)
@@ -81,7 +83,9 @@ class BarrierRows:
         `reason` is the name of the step that inserts the row. Return False if the row already
         exists.
         """
-        return execute(self.using, INSERT_BARRIER, self.gid, op, reason, timezone.now()) == 1
+        return (
+            execute(self.using, INSERT_BARRIER, self.gid, op, reason, local_time(self.using)) == 1
+        )
 
     def reason(self, op: str) -> str | None:
         """Return which step inserted the barrier row of the step `op`, or None if there is no row.
@@ -112,7 +116,7 @@ class BarrierRows:
 
     def save_signatures(self, signatures: str) -> None:
         """Store the Celery signatures (as JSON) to send after the transaction commits."""
-        execute(self.using, SAVE_SIGNATURES, self.gid, signatures, timezone.now())
+        execute(self.using, SAVE_SIGNATURES, self.gid, signatures, local_time(self.using))
 
     def check_will_commit(self, op: str) -> None:
         """Check that the participant's step `op` can commit together with the row that records it.
@@ -215,3 +219,8 @@ def is_connection_lost(using: str, error: Exception) -> bool:
         return False
     connection.close()
     return True
+
+
+def local_time(using: str) -> datetime | None:
+    """Return the time for a new row on SQLite. A server uses its own clock, as pruning does."""
+    return None if database.is_postgresql(using) else timezone.now()

@@ -6,18 +6,19 @@ Before the decision, each branch records in its own database that all branches h
 from collections.abc import Sequence
 
 from django.db import DatabaseError, InterfaceError, connections
-from django.utils import timezone
 
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
+from coordination.transactions.branches.idempotency_barrier import local_time
 from coordination.transactions.core.types import BranchWork
 from coordination.transactions.errors import InDoubt
 
 OP = "precommit"
 INSERT = """
 INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
-VALUES (%s, %s, '', NULL, %s) ON CONFLICT (branch_gid, op) DO NOTHING"""
+VALUES (%s, %s, '', NULL, coalesce(%s, CURRENT_TIMESTAMP))
+ON CONFLICT (branch_gid, op) DO NOTHING"""
 EXISTS = "SELECT 1 FROM concord_barrier WHERE branch_gid = %s AND op = %s"
 
 
@@ -40,7 +41,7 @@ def record(works: Sequence[BranchWork]) -> list[int]:
                 translate_connection_errors(work.using),
                 connections[work.using].cursor() as cursor,
             ):
-                cursor.execute(INSERT, (work.branch_gid, OP, timezone.now()))
+                cursor.execute(INSERT, (work.branch_gid, OP, local_time(work.using)))
             hit("branch.precommit.after")
         except (DatabaseError, InterfaceError, CoordinationError) as error:
             connections[work.using].close()

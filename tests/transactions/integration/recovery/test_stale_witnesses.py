@@ -1,9 +1,13 @@
 """Witnesses and barriers whose transaction rows are elsewhere or gone."""
 
+from datetime import timedelta
+
 import pytest
 from django.conf import settings as django_settings
 from django.test import override_settings
+from django.utils import timezone
 
+from coordination import distributed_transaction
 from coordination.transactions.recovery.pruner import RetainReason, TransactionPruner
 from coordination.transactions.stores.tables import Barrier, Transaction, Witness
 from tests.support.databases import ALIASES
@@ -107,3 +111,15 @@ def test_keyed_transaction_outlives_its_remote_branches() -> None:
     age(days=14)
     forget()
     assert remembered() == 0
+
+
+def test_barrier_rows_carry_the_time_of_their_database(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pruning compares it with that clock, and a pruned barrier lets a step run again."""
+    last_year = timezone.now() - timedelta(days=365)
+    monkeypatch.setattr(timezone, "now", lambda: last_year)
+    with distributed_transaction("late clock", protocol="3pc") as tx:
+        tx.enlist("test.b.hold", cents=1)
+        tx.enlist("test.a.add", cents=1)
+
+    recent = "SELECT bool_and(at > now() - interval '1 hour') FROM concord_barrier"
+    assert [ledger.execute(using, recent) for using in ("bank_a", "bank_b")] == [[(True,)]] * 2

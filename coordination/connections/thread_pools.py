@@ -147,6 +147,7 @@ class StoreThreadPools:
         stop: Callable[[], object] | None = None,
         undo: Callable[[T], object] | None = None,
         is_cleanup: bool = False,
+        overrun_s: float = _OVERRUN_S,
     ) -> T:
         """Run the blocking `call` in the thread pool of the store `alias`, and await its result.
 
@@ -158,6 +159,7 @@ class StoreThreadPools:
             undo: releases what the call returned, if the caller is cancelled or has left by then.
             is_cleanup: whether the call releases something. It then runs even if the task is
                 cancelled first, or if a thread becomes free only after `until`.
+            overrun_s: how long after `until` to wait for a call that has started.
 
         Raises StoreUnavailable if no thread became free in time, OutcomeUnknown if the call
         outlasts its deadline and the time for its clean-up, and any error of the call itself.
@@ -179,7 +181,7 @@ class StoreThreadPools:
                     )
                 # Counted from now: what delayed the event loop may also have delayed the call.
                 until = clock.monotonic()
-                if not await waiter.wait(until + _OVERRUN_S):
+                if not await waiter.wait(until + overrun_s):
                     raise OutcomeUnknown(f"Store {alias!r} did not answer in time.", store=alias)
         except BaseException as error:
             if is_cleanup or not future.cancel():
@@ -187,7 +189,7 @@ class StoreThreadPools:
                     stop()
                 last = future if undo is None else self._undo_when_done(future, undo, alias)
                 if not isinstance(error, GeneratorExit):  # a closed coroutine cannot wait
-                    await _FutureWaiter(last).outlast(until + _OVERRUN_S)
+                    await _FutureWaiter(last).outlast(until + overrun_s)
             raise
         return future.result()
 

@@ -54,6 +54,24 @@ def run_unlimited(call: Callable[[], T]) -> T:
     return _run(call, _NONE)
 
 
+def run_project_code(call: Callable[[], T]) -> T:
+    """Run a project's code, which no deadline can interrupt, as a step of the current call.
+
+    If the code returns after the deadline, the rest of the call is its clean-up, which starts then.
+    """
+    deadline = _current.get()
+    try:
+        return run_unlimited(call)
+    finally:
+        if deadline.at != deadline.cleanup_at and (now := clock.monotonic()) > deadline.at:
+            deadline.at = deadline.cleanup_at = now + CLEANUP_S
+
+
+def is_over() -> bool:
+    """Return whether the current call has no time left."""
+    return cap_ms(1) == 0
+
+
 def cap(until: float) -> float:
     """Return the monotonic time `until`, or the current call's deadline if that is earlier."""
     return min(until, _current.get().at)

@@ -2,8 +2,10 @@
 transaction.
 """
 
+import logging
 import secrets
 from collections.abc import Collection, Iterable
+from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Never, NoReturn, Self
 
@@ -13,17 +15,16 @@ from coordination import conf
 from coordination.connections.django_db import atomic_blocks
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.thread_pools import require_no_event_loop
-from coordination.exceptions import InvalidArgument
+from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel import durations, names, transaction_ids
 from coordination.kernel.durations import Seconds
 from coordination.kernel.names import Name
 from coordination.kernel.text_sanitizer import note_text
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches.nested_enlistment import BRANCHES_MAX
 from coordination.transactions.client import group_commit, submission
-from coordination.transactions.client.aio import in_thread
 from coordination.transactions.client.options import (
     check_not_in_worker,
     check_option_names,
@@ -35,7 +36,8 @@ from coordination.transactions.client.options import (
     validate_key,
     validate_wait,
 )
-from coordination.transactions.client.outcome_waiter import OutcomeWaiter, wait_deadline
+from coordination.transactions.client.outcome_waiter import OutcomeWaiter
+from coordination.transactions.client.supervision import Supervisor, is_interruption
 from coordination.transactions.core.saga_order import Rank, SagaOrder, Step, last_resource_ranks
 from coordination.transactions.core.types import (
     ROW_REGISTER,
@@ -44,7 +46,7 @@ from coordination.transactions.core.types import (
     TransactionStatus,
 )
 from coordination.transactions.execution import action_runner
-from coordination.transactions.messaging.outcome_mailbox import process_mailbox
+from coordination.transactions.messaging.outcome_mailbox import Decision, process_mailbox
 from coordination.transactions.participants import branch_plan, context
 from coordination.transactions.participants.branch_plan import Enlistment
 from coordination.transactions.participants.context import Context
@@ -58,6 +60,8 @@ from coordination.transactions.participants.effect_providers import (
 )
 from coordination.transactions.stores.backends import identity, store
 from coordination.transactions.stores.pending_begin import PendingBegin
+
+logger = logging.getLogger(__name__)
 
 Until = Literal["decided", "applied"]
 
@@ -97,6 +101,8 @@ class DistributedTransaction:
             else transaction_ids.keyed_gid(self._node, self.name, self._key)
         )
         self._waiter = OutcomeWaiter(gid=self.gid, name=self.name)
+        # A keyed transaction that is only handed over goes on, so that a retry can complete it.
+        self._supervisor = Supervisor(waiter=self._waiter, aborts_if_interrupted=self._key is None)
         self._effects = StagedEffects(self.gid, check=self._check_effect)
         self._order = SagaOrder(self.gid) if self._protocol is Protocol.SAGA else None
 
@@ -186,7 +192,9 @@ class DistributedTransaction:
         key was used with other arguments. Raises StoreUnavailable or OutcomeUnknown if the
         coordinator's database fails.
         """
-        self._submit()
+        self._require_open()
+        self._supervisor.start(self._deadline_ms)
+        self._supervisor.run(self._submit)
         return self.gid
 
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
@@ -203,7 +211,8 @@ class DistributedTransaction:
         self._open = False
         if not self._sent:
             return None
-        status = action_runner.cancel(self.gid, reason=reason)
+        until = clock.monotonic() + self._deadline_ms / 1000 + deadlines.CLEANUP_S
+        status = deadlines.run(partial(action_runner.cancel, self.gid, reason=reason), until=until)
         return status.outcome if status is not None else None
 
     def result(self, until: Until = "decided", wait: Seconds = 10) -> str:
@@ -225,6 +234,7 @@ class DistributedTransaction:
     def __enter__(self) -> Self:
         self._require_open()
         self._check_coordinator_outside_atomic()
+        self._supervisor.aborts_if_interrupted |= self._wait
         return self
 
     def __exit__(
@@ -233,16 +243,19 @@ class DistributedTransaction:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if kind is not None:
+        if error is not None:
             self._open = False
+            if is_interruption(error):  # submit() may have been called inside the block
+                self._supervisor.abort(error)
         elif self._open and self._wait:
+            self._supervisor.start(self._deadline_ms)
             with spans.caller_span(self.gid, self.name, self._protocol, waits=True):
-                self._submit_and_wait()
+                self._waiter.require_committed(self._supervisor.run(self._send_and_wait))
         elif self._open:
-            self._submit()
+            self.submit()
         elif self._sent and self._wait:  # submit() was called inside the block
-            decision = self._waiter.wait_decided(wait_deadline(self._deadline_ms))
-            self._waiter.require_committed(decision or self._waiter.advance_and_poll())
+            wait = partial(self._waiter.wait_decided, self._supervisor.due)
+            self._waiter.require_committed(self._supervisor.run(wait))
 
     async def __aenter__(self) -> Self:
         return self.__enter__()
@@ -253,16 +266,19 @@ class DistributedTransaction:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if kind is not None or not self._wait:
-            await in_thread(self.__exit__, kind, error, trace)
-        elif self._open:
+        if error is not None:
+            self._open = False
+            if is_interruption(error) and kind is not GeneratorExit:
+                await self._supervisor.aabort(error)
+        elif self._open and self._wait:
+            self._supervisor.start(self._deadline_ms)
             with spans.caller_span(self.gid, self.name, self._protocol, waits=True):
-                await self._asubmit_and_wait()
-        elif self._sent:  # asubmit() was called inside the block
-            decision = await self._waiter.await_decided(wait_deadline(self._deadline_ms))
-            self._waiter.require_committed(
-                decision or await in_thread(self._waiter.advance_and_poll)
-            )
+                self._waiter.require_committed(await self._supervisor.arun(self._asend_and_wait()))
+        elif self._open:
+            await self.asubmit()
+        elif self._sent and self._wait:  # asubmit() was called inside the block
+            wait = self._waiter.await_decided(self._supervisor.due)
+            self._waiter.require_committed(await self._supervisor.arun(wait))
 
     async def asubmit(self) -> str:
         """Submit the transaction from async code, and return its gid. See `submit`.
@@ -270,7 +286,10 @@ class DistributedTransaction:
         The whole call, including any branches that run inline in this process, uses one thread of a
         thread pool.
         """
-        return await in_thread(self.submit)
+        self._require_open()
+        self._supervisor.start(self._deadline_ms)
+        await self._supervisor.arun(self._supervisor.run_in_thread(self._submit))
+        return self.gid
 
     async def aresult(self, until: Until = "decided", wait: Seconds = 10) -> str:
         """Async version of `result`. It does not occupy a thread while it waits."""
@@ -285,24 +304,20 @@ class DistributedTransaction:
             raise self._waiter.not_submitted_error()
         return clock.monotonic() + wait_s
 
-    def _submit_and_wait(self) -> None:
-        due, waiter = wait_deadline(self._deadline_ms), self._waiter
+    def _send_and_wait(self) -> Decision | None:
+        due = self._supervisor.due
         if all(enlistment.inline for enlistment in self._enlistments):
             self._send()
-            decision = waiter.wait_decided(due)
-        else:
-            decision = waiter.submit_and_wait(self._send, due)
-        waiter.require_committed(decision or waiter.advance_and_poll())
+            return self._waiter.wait_decided(due)
+        return self._waiter.submit_and_wait(self._send, due)
 
-    async def _asubmit_and_wait(self) -> None:
-        """Async version of `_submit_and_wait`. It does not occupy a thread while it waits."""
-        due, waiter = wait_deadline(self._deadline_ms), self._waiter
+    async def _asend_and_wait(self) -> Decision | None:
+        """Async version of `_send_and_wait`. It does not occupy a thread while it waits."""
+        due, send = self._supervisor.due, partial(self._supervisor.run_in_thread, self._send)
         if all(enlistment.inline for enlistment in self._enlistments):
-            await in_thread(self._send)
-            decision = await waiter.await_decided(due)
-        else:
-            decision = await waiter.asubmit_and_wait(self._send, due)
-        waiter.require_committed(decision or await in_thread(waiter.advance_and_poll))
+            await send()
+            return await self._waiter.await_decided(due)
+        return await self._waiter.asubmit_and_wait(send, due)
 
     def _submit(self) -> None:
         with spans.caller_span(self.gid, self.name, self._protocol):
@@ -322,7 +337,7 @@ class DistributedTransaction:
             ) from error
 
     def _begin(self, new: NewTransaction) -> None:
-        self._sent = True
+        self._sent, self._supervisor.new = True, new
         if group_commit.is_eligible(new):
             group_commit.begin(new)
             self._open = False
@@ -332,6 +347,11 @@ class DistributedTransaction:
             return
         try:
             self._waiter.status, self._waiter.abort_reason = submission.submit(begin)
+        except CoordinationError as error:
+            if begin.result is None:
+                raise
+            # The transaction is stored and may still commit, so "not applied" would be wrong.
+            logger.warning("Workers will continue transaction %s: %s", self.gid, error)
         finally:
             self._open = begin.result is None
 
@@ -342,6 +362,7 @@ class DistributedTransaction:
         """
         new, result = begin.new, begin.wait()
         self._open, self._waiter.notified_by_mailbox = False, result.created
+        self._supervisor.is_creator = result.created
         if not result.created:
             if not self._is_same_work(new, result.digest):
                 raise InvalidArgument(

@@ -25,7 +25,9 @@ from coordination.connections.django_db.deadlines import (
 )
 from coordination.connections.django_db.lifecycle import settings_without_pool, without_pool
 from coordination.kernel import sql_write_detection
+from coordination.runtime import deadlines
 from coordination.transactions.core.types import BranchWork, Form
+from coordination.transactions.participants import cancellation
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.registry import Participant
 
@@ -59,6 +61,7 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
                 guard.install(substitute)
             used.append((other, substitute))
         call(
+            participant,
             context,
             participant.body,
             work.require_args(),
@@ -72,10 +75,16 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
                 guard.uninstall(substitute)
             if substitute is not other:
                 _swap_back(other, substitute)
+    if work.form is not Form.FORWARD:
+        cancellation.check()
 
 
 def call(
-    context: Context, code: Callable[..., Any], args: Mapping[str, Any], *used: BaseDatabaseWrapper
+    participant: Participant,
+    context: Context,
+    code: Callable[..., Any],
+    args: Mapping[str, Any],
+    *used: BaseDatabaseWrapper,
 ) -> None:
     """Run a participant's code, and check that it cleaned up the database connections in `used`.
 
@@ -84,7 +93,10 @@ def call(
     """
     depths = [len(connection.atomic_blocks) for connection in used]
     try:
-        context.call(code, args)
+        if participant.route is None:
+            deadlines.run_project_code(partial(context.call, code, args))
+        else:  # Concord's own code for a queue or counter
+            context.call(code, args)
     except BaseException:
         for connection in used:
             cancel_running_statement(connection)

@@ -5,6 +5,7 @@ is repeated until its response is recorded, so the service must be idempotent fo
 prepare may arrive after the cancel of its branch, and the service must reject it.
 """
 
+import math
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -15,6 +16,7 @@ from coordination.failpoints import hit
 from coordination.kernel import typed_values
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import branch_gid
+from coordination.runtime import deadlines
 from coordination.transactions import spans
 from coordination.transactions.core.types import (
     ActualOutcome,
@@ -110,10 +112,11 @@ def _call_concurrently(
 
     The calls may run in a thread pool, and do not use a database.
     """
+    until = deadlines.cap(math.inf)  # a new thread does not inherit it
 
     def call_one(work: BranchWork) -> T | RetryLater:
         try:
-            return request(work)
+            return deadlines.run(partial(request, work), until=until)
         except RetryLater as error:
             return error
         except UnknownParticipant as unknown:  # another process may know the service's URL

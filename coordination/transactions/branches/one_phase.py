@@ -16,6 +16,8 @@ from coordination.transactions.core.types import ActualOutcome, BranchBallot, Br
 from coordination.transactions.errors import NoVoteReason
 from coordination.transactions.participants.registry import Participant
 
+DEADLINE_REASON = "the deadline passed before the participant could commit"
+
 
 def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
     """Run the participant's function and commit its work, or return an earlier attempt's vote.
@@ -23,9 +25,7 @@ def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
     Raises BranchBusy if another attempt is running, and InDoubt if the commit's reply was lost.
     """
     if work.remaining_ms <= 0:
-        return abort_unless_committed(
-            work, "the deadline passed before the participant could commit"
-        )
+        return abort_unless_committed(work, DEADLINE_REASON)
     attempt = XaAttempt(work, participant)
     try:
         attempt.begin_and_run()

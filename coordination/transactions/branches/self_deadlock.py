@@ -7,6 +7,7 @@ are related. The waiting thread therefore inspects the locks from a second conne
 its own statement.
 """
 
+import math
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
@@ -15,9 +16,10 @@ from django.db import DatabaseError, InterfaceError, connections
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
-from coordination.connections.django_db.deadlines import custom_deadline
+from coordination.connections.django_db.deadlines import CANCEL_S, custom_deadline
 from coordination.connections.django_db.lifecycle import without_pool
 from coordination.kernel.transaction_ids import parse_branch_gid
+from coordination.runtime import clock, deadlines
 from coordination.transactions.core.types import BranchWork, Form
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.backends import store
@@ -66,13 +68,22 @@ def guard(work: BranchWork, context: Context, limit_ms: int) -> AbstractContextM
     """Return a context manager that keeps a participant's SQL statements from hanging.
 
     Inside the block, the server counts as dead if a statement takes longer than `limit_ms` plus a
-    grace period. Before the transaction is decided, a statement is also cancelled if it waits for a
-    lock that another branch of the same transaction holds.
+    grace period. A statement is cancelled at the caller's deadline. Before the transaction is
+    decided, it is also cancelled at the transaction's deadline, or if it waits for a lock that
+    another branch of the same transaction holds.
     """
+    remaining_s = math.inf if context.remaining is None else context.remaining
+    # PostgreSQL's own timeout comes first, if it can, because its error is clearer.
+    until = deadlines.cap(clock.monotonic() + remaining_s + 2 * CANCEL_S)
     # Sibling branches can stay prepared only before the decision.
     may_have_siblings = context.remaining_ms is not None and work.form is not Form.ONE_PHASE
-    check = partial(_cancel_if_deadlocked, work, context) if may_have_siblings else None
-    return custom_deadline(connections[work.using], (limit_ms + SERVER_GRACE_MS) / 1000, check)
+    check = partial(deadlines.run, partial(_cancel_if_deadlocked, work, context), until=until)
+    return custom_deadline(
+        connections[work.using],
+        (limit_ms + SERVER_GRACE_MS) / 1000,
+        check if may_have_siblings else None,
+        until=until,
+    )
 
 
 def _cancel_if_deadlocked(work: BranchWork, context: Context) -> None:

@@ -14,7 +14,7 @@ participant's code runs.
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, wraps
 from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
@@ -22,6 +22,7 @@ from django.db import DatabaseError, InterfaceError, connections, transaction
 from coordination.connections.django_db import atomic_blocks, database, deadlines
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
+from coordination.runtime.deadlines import run_project_code
 from coordination.transactions import spans
 from coordination.transactions.branches import (
     cross_database_guard,
@@ -145,6 +146,16 @@ def _transaction(
         yield idempotency_barrier.lock_branch(
             work.using, context.branch, lock_ms=lock_ms, statement_ms=statement_ms, idle_ms=limit_ms
         )
+        connection = connections[work.using]
+        connection.run_on_commit[:] = [
+            (savepoints, _as_project_code(hook), robust)
+            for savepoints, hook, robust in connection.run_on_commit
+        ]
+
+
+def _as_project_code(hook: Callable[[], object]) -> Callable[[], object]:
+    """Free an `on_commit` hook, which may release a lock, from the transaction's deadline."""
+    return wraps(hook)(lambda: run_project_code(hook))
 
 
 def abort_unless_reserved(
@@ -205,7 +216,7 @@ def run_finish_step(work: BranchWork, participant: Participant, step: FinishStep
     context = Context(gid=work.gid, branch=gid)
     try:
         with _transaction(work, context) as rows:
-            actual = step(work, rows, partial(_call, work, context), participant)
+            actual = step(work, rows, partial(_call, work, context, participant), participant)
         if actual is ActualOutcome.COMMITTED and participant.on_finished is not None:
             hit("branch.ended.before")
             # Call the hook before the result is recorded, so that a retry calls it after a crash.
@@ -219,8 +230,11 @@ def run_finish_step(work: BranchWork, participant: Participant, step: FinishStep
     return BranchResult(seq=work.seq, actual=actual, reason=_heuristic_reason(actual))
 
 
-def _call(work: BranchWork, context: Context, method: Callable[..., Any]) -> None:
-    cross_database_guard.call(context, method, work.require_args(), connections[work.using])
+def _call(
+    work: BranchWork, context: Context, participant: Participant, method: Callable[..., Any]
+) -> None:
+    args, connection = work.require_args(), connections[work.using]
+    cross_database_guard.call(participant, context, method, args, connection)
 
 
 def retryable_error(using: str, error: Exception, reason: str) -> InDoubt:

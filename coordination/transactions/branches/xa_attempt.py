@@ -12,7 +12,7 @@ that the branch committed.
 
 import secrets
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
@@ -26,6 +26,8 @@ from coordination.connections.django_db.database import (
     StatementBatch,
     StatementError,
 )
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.runtime import deadlines
 from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches import cross_database_guard, self_deadlock, session_state
@@ -86,7 +88,7 @@ def decided_timeout_ms(work: BranchWork) -> int:
     """
     # A peer does not count its attempts, but knows how long the step is overdue.
     longest_ms = max(DECIDED_STATEMENT_MS << min(work.attempt - 1, 16), -work.remaining_ms)
-    return min(longest_ms, TIMEOUT_MS_MAX)
+    return max(1, deadlines.cap_ms(min(longest_ms, TIMEOUT_MS_MAX)))
 
 
 _read_only_participants: set[str] = set()
@@ -170,11 +172,12 @@ class XaAttempt:
             )
             return False
         try:
-            if using in tenants.aliases():  # `enter` may send a statement outside the transaction
-                tenants.reach_public_schema(connections[using])
-            self._stack.enter_context(atomic_blocks.close_if_left_open(using))
-            self._block_commit()
-            self._stack.enter_context(transaction.atomic(using=using, durable=True))
+            with _limit_if_connecting(using):
+                if using in tenants.aliases():  # `enter` may send SQL outside the transaction
+                    tenants.reach_public_schema(connections[using])
+                self._stack.enter_context(atomic_blocks.close_if_left_open(using))
+                self._block_commit()
+                self._stack.enter_context(transaction.atomic(using=using, durable=True))
         except (DatabaseError, *UNREACHABLE) as error:
             self._mark_in_doubt(error)
             return False
@@ -306,7 +309,7 @@ class XaAttempt:
         """Exit this attempt's `atomic()`, rolling back work that was not prepared or committed."""
         if self.persisted:
             # Django reconnects here if the connection was lost; the work is durable either way.
-            with suppress(DatabaseError, InterfaceError):
+            with suppress(DatabaseError, InterfaceError), _limit_if_connecting(self.work.using):
                 self._stack.close()
         else:
             self.roll_back()
@@ -316,7 +319,9 @@ class XaAttempt:
     def roll_back(self) -> None:
         """Roll back this attempt's database transaction if it is open. Safe to call at any time."""
         error = MustRollBack("the branch was abandoned")
-        with suppress(DatabaseError, InterfaceError):
+        using = self.work.using
+        limit = statement_deadline(using) if connections[using].in_atomic_block else nullcontext()
+        with suppress(DatabaseError, InterfaceError), limit:
             self._stack.__exit__(MustRollBack, error, None)
 
     # Internals
@@ -441,6 +446,16 @@ class XaAttempt:
             return False
         connection = connections[self.work.using]
         return isinstance(database.translate_error(error, connection=connection), UNREACHABLE)
+
+
+def _limit_if_connecting(using: str) -> AbstractContextManager[None]:
+    """Return a deadline for entering or leaving `atomic()`, unless that needs no round trip."""
+    connection = connections[using]
+    raw = connection.connection
+    is_ready = raw is not None and not raw.closed and not connection.health_check_enabled
+    return (
+        nullcontext() if is_ready and using not in tenants.aliases() else statement_deadline(using)
+    )
 
 
 def check_can_commit(connection: BaseDatabaseWrapper) -> None:

@@ -19,7 +19,7 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementBatch, StatementError
 from coordination.exceptions import StoreUnavailable
 from coordination.failpoints import hit
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.transactions.core.batching import GroupCommitPacing
 from coordination.transactions.core.types import NewTransaction
 from coordination.transactions.messaging import branch_requests
@@ -53,6 +53,11 @@ class _GroupMember(Generic[Item]):
         self.done: bool | None = None
         self.wakeup = threading.Lock()
         self.wakeup.acquire()
+
+
+def _wait(member: _GroupMember[Item], timeout_s: float) -> bool:
+    """Wait to be woken, at most until the caller's deadline. Return whether it was woken."""
+    return member.wakeup.acquire(timeout=deadlines.cap_ms(int(timeout_s * 1000)) / 1000)
 
 
 class GroupCommit(Generic[Item]):
@@ -94,10 +99,9 @@ class GroupCommit(Generic[Item]):
                 self._waiting.append(member)
                 if not self._has_leader:
                     self._has_leader = member.is_leader = True
-            if not member.is_leader and not member.wakeup.acquire(timeout=self._timeout_s):
-                if self._withdraw(member):
-                    return False
-                member.wakeup.acquire()
+            is_late = not member.is_leader and not _wait(member, self._timeout_s)
+            if is_late and (self._withdraw(member) or not _wait(member, threading.TIMEOUT_MAX)):
+                return False
             return self._lead() if member.done is None else member.done
         except BaseException:  # a signal handler may raise at any point
             self._withdraw(member)
@@ -180,7 +184,8 @@ def begin(new: NewTransaction) -> None:
     """
     request = _BeginRequest(new)
     if not _group_commit.join(request):
-        store().begin(new, maybe_applied=request.maybe_applied)
+        # After the deadline, the group commit may still be running.
+        store().begin(new, maybe_applied=request.maybe_applied or deadlines.is_over())
         branch_requests.send_first(new, foreign=False)
         branch_requests.send_first(new, foreign=True)
 

@@ -4,37 +4,36 @@ The outcome arrives as a Redis notification, or is found by polling the coordina
 the Paxos quorum.
 """
 
+import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar
 
 from coordination.connections.django_db import database
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
     OutcomeUnknown,
+    StoreUnavailable,
     TransactionAborted,
 )
 from coordination.kernel.transaction_ids import QuorumSpec
-from coordination.runtime import clock, timeouts
+from coordination.runtime import clock, deadlines, timeouts
 from coordination.transactions.client import group_commit
 from coordination.transactions.client.aio import in_thread
 from coordination.transactions.core.types import Outcome, TransactionStatus
-from coordination.transactions.errors import RETRYABLE
-from coordination.transactions.execution import action_runner
 from coordination.transactions.messaging.outcome_mailbox import Decision, process_mailbox
 from coordination.transactions.registers import quorum_recovery
 from coordination.transactions.stores.backends import store
 
 APPLIED_POLL_MS = (10, 250)
-GRACE_MS = 5_000
-"""How long after the deadline a caller still waits for the sweeper's decision."""
+ROWS_TIMEOUT_S = 1.0
+"""How long a poll waits for the coordinator's database if the Paxos quorum can answer instead."""
 
-
-def wait_deadline(deadline_ms: int) -> float:
-    """Return the monotonic time at which to stop waiting for a transaction that starts now."""
-    return clock.monotonic() + (deadline_ms + GRACE_MS) / 1000
+T = TypeVar("T")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -49,8 +48,6 @@ class OutcomeWaiter:
     name: str
     status: TransactionStatus | None = None
     quorum: QuorumSpec | None = None
-    rows_readable: bool = False
-    """Whether the coordinator's database was reachable the last time this waiter polled it."""
     notified_by_mailbox: bool = True
     """Whether this process gets a Redis notification of the decision.
 
@@ -69,17 +66,19 @@ class OutcomeWaiter:
             return None
         return Decision(outcome=status.outcome, reason=status.reason)
 
-    def wait_decided(self, due: float) -> Decision | None:
+    def wait_decided(self, due: float, *, overtime_s: float = 0) -> Decision | None:
         """Wait for the transaction's decision, and return it.
 
-        Return None if there is no decision by `due` (monotonic seconds).
+        Return None if there is no decision by `due` (monotonic seconds). The last poll may take
+        `overtime_s` longer.
         """
-        return self.known_decision() or process_mailbox().wait(self.gid, until=due, poll=self.poll)
+        poll = partial(_read, self.poll, due, overtime_s)
+        return self.known_decision() or process_mailbox().wait(self.gid, until=due, poll=poll)
 
-    async def await_decided(self, due: float) -> Decision | None:
+    async def await_decided(self, due: float, *, overtime_s: float = 0) -> Decision | None:
         """Async version of `wait_decided`. It does not occupy a thread."""
         return self.known_decision() or await process_mailbox().await_decision(
-            self.gid, until=due, poll=self.apoll
+            self.gid, until=due, poll=partial(_aread, self.poll, due, overtime_s)
         )
 
     def submit_and_wait(self, submit: Callable[[], object], due: float) -> Decision | None:
@@ -97,15 +96,17 @@ class OutcomeWaiter:
             group_commit.record_latency(clock.monotonic() - began_at)
             return decision
 
-    async def asubmit_and_wait(self, submit: Callable[[], object], due: float) -> Decision | None:
+    async def asubmit_and_wait(
+        self, submit: Callable[[], Awaitable[object]], due: float
+    ) -> Decision | None:
         """Async version of `submit_and_wait`. It does not occupy a thread while it waits."""
         with process_mailbox().subscribe(self.gid) as subscription:
-            await in_thread(submit)
+            await submit()
             if not self.notified_by_mailbox:
                 return await self.await_decided(due)
             began_at = clock.monotonic()
             decision = self.known_decision() or await subscription.await_decision(
-                until=due, poll=self.apoll
+                until=due, poll=partial(_aread, self.poll, due, 0)
             )
             group_commit.record_latency(clock.monotonic() - began_at)
             return decision
@@ -116,15 +117,15 @@ class OutcomeWaiter:
         With `until="decided"`, wait only for the decision; with "applied", wait until every branch
         has finished too. Raises OutcomeUnknown if `due` (monotonic seconds) passes first.
         """
-        return (
-            self.wait_applied(due) if until == "applied" else self._outcome(self.wait_decided(due))
-        )
+        if until == "applied":
+            return self.wait_applied(due)
+        return self._outcome(self.wait_decided(due, overtime_s=deadlines.CLEANUP_S))
 
     async def aresult(self, until: str, due: float) -> str:
         """Async version of `result`. It does not occupy a thread."""
         if until == "applied":
             return await self.await_applied(due)
-        return self._outcome(await self.await_decided(due))
+        return self._outcome(await self.await_decided(due, overtime_s=deadlines.CLEANUP_S))
 
     def _outcome(self, decision: Decision | None) -> str:
         if decision is None:
@@ -136,20 +137,15 @@ class OutcomeWaiter:
 
         It is read from the coordinator's database or, if that is down, from the Paxos quorum.
         """
+        until = math.inf if self.quorum is None else clock.monotonic() + ROWS_TIMEOUT_S
         try:
-            status = store().status(self.gid)
+            status = deadlines.run(partial(store().status, self.gid), until=until)
         except (database.StatementError, *database.UNREACHABLE):
-            self.rows_readable = False
             return self._read_quorum()  # if None, a message or a later poll may still succeed
-        self.rows_readable = True
         if status is None or status.outcome is None:
             return None
         self.status = status
         return self.known_decision()
-
-    async def apoll(self) -> Decision | None:
-        """Read the transaction's decision once, in a thread. Async version of `poll`."""
-        return await in_thread(self.poll)
 
     def _read_quorum(self) -> Decision | None:
         """Return the quorum's decision, or None if there is none or the quorum is unreachable."""
@@ -159,18 +155,19 @@ class OutcomeWaiter:
             outcome = quorum_recovery.read_outcome(self.gid, self.quorum)
         except CoordinationError:
             return None
-        if outcome is Outcome.ABORTED:
+        if outcome is not None:
             fallback = (
                 "the quorum decided to abort; the reason is in the coordinator's database, "
                 "which is down"
             )
-            return Decision(outcome=outcome, reason=self.abort_reason or fallback)
-        return None if outcome is None else Decision(outcome=outcome)
+            reason = self.abort_reason or fallback if outcome is Outcome.ABORTED else ""
+            self.status = TransactionStatus(outcome=outcome, reason=reason)
+        return self.known_decision()
 
     def wait_applied(self, due: float) -> str:
         """Wait until every branch has finished, and return the outcome. Raises OutcomeUnknown."""
         for pause_s in self._poll_pauses(due):
-            if (outcome := self._applied_outcome()) is not None:
+            if (outcome := _read(self._applied_outcome, due)) is not None:
                 return outcome
             time.sleep(pause_s)
         raise self.timeout_error()
@@ -178,7 +175,7 @@ class OutcomeWaiter:
     async def await_applied(self, due: float) -> str:
         """Async version of `wait_applied`. It does not occupy a thread."""
         for pause_s in self._poll_pauses(due):
-            if (outcome := await in_thread(self._applied_outcome)) is not None:
+            if (outcome := await _aread(self._applied_outcome, due)) is not None:
                 return outcome
             await timeouts.sleep(pause_s)
         raise self.timeout_error()
@@ -204,20 +201,9 @@ class OutcomeWaiter:
             return None
         return status.outcome.value
 
-    def advance_and_poll(self) -> Decision | None:
-        """Try to decide and finish the transaction in this process, after the wait has timed out.
-
-        Return the decision, or None if there is still none. If no sweeper is running, this call is
-        what releases the locks of the branches that this process prepared.
-        """
-        if not self.rows_readable:
-            return None
-        with suppress(CoordinationError, *RETRYABLE):
-            action_runner.advance(self.gid, resend=True, finish_locally=True)
-        return self.poll()
-
     def require_committed(self, decision: Decision | None) -> None:
         """Raise TransactionAborted for an abort, or OutcomeUnknown if there is no decision."""
+        decision = decision or self.known_decision()
         if decision is None:
             raise self.timeout_error()
         if decision.outcome is Outcome.ABORTED:
@@ -244,3 +230,17 @@ class OutcomeWaiter:
             f"{self.gid} --explain` to see what it waits for.",
             name=self.name,
         )
+
+
+def _read(read: Callable[[], T], due: float, overtime_s: float = deadlines.CLEANUP_S) -> T:
+    """Run one poll of a wait that ends at `due`. A late poll still gets its overtime."""
+    return deadlines.run(read, until=max(due, clock.monotonic()) + overtime_s)
+
+
+async def _aread(
+    read: Callable[[], T], due: float, overtime_s: float = deadlines.CLEANUP_S
+) -> T | None:
+    """Async version of `_read`. Return None if no thread is free: the transaction goes on."""
+    with suppress(StoreUnavailable):
+        return await in_thread(read, until=max(due, clock.monotonic()) + overtime_s)
+    return None

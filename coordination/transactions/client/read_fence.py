@@ -5,6 +5,8 @@ not. Reads after the fence see all effects of every transaction that was decided
 """
 
 import time
+from collections.abc import Iterator
+from functools import partial
 
 from django.db import connections
 
@@ -14,7 +16,7 @@ from coordination.connections.django_db.database import Statement
 from coordination.exceptions import InvalidArgument, OutcomeUnknown
 from coordination.kernel import durations
 from coordination.kernel.suggestions import unknown_message
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines, timeouts
 from coordination.transactions.client.aio import in_thread
 
 PAUSE_MS, PAUSE_MS_MAX = 2, 100
@@ -47,28 +49,42 @@ def read_fence(*using: str, wait: durations.Seconds = 10) -> None:
     Raises InvalidArgument for an unknown alias, OutcomeUnknown (naming the transactions) after
     `wait`, and StoreUnavailable if the coordinator's database is down.
     """
+    pending: list[str] | None = None
+    for pause_s, until in _polls(using, wait):
+        if pause_s:
+            time.sleep(pause_s)
+        if not (pending := deadlines.run(partial(_unapplied, pending, using), until=until)):
+            return
+    raise _timeout_error(pending or [])
+
+
+async def aread_fence(*using: str, wait: durations.Seconds = 10) -> None:
+    """Async version of `read_fence`. It does not occupy a thread while it waits."""
+    pending: list[str] | None = None
+    for pause_s, until in _polls(using, wait):
+        if pause_s:
+            await timeouts.sleep(pause_s)
+        if not (pending := await in_thread(partial(_unapplied, pending, using), until=until)):
+            return
+    raise _timeout_error(pending or [])
+
+
+def _polls(using: tuple[str, ...], wait: durations.Seconds) -> Iterator[tuple[float, float]]:
+    """Check the arguments, then yield the pause before each poll and the poll's deadline."""
     for alias in using:
         if alias not in connections:
             raise InvalidArgument(unknown_message("database", alias, connections), store=alias)
     due = clock.monotonic() + durations.to_ms(wait, what="wait", zero=True) / 1000
-    aliases, pause_ms = list(using) or None, PAUSE_MS
-    pending = _unapplied(None, aliases)
-    while pending:
-        remaining_s = due - clock.monotonic()
-        if remaining_s <= 0:
-            raise _timeout_error(pending)
-        time.sleep(min(pause_ms / 1000, remaining_s))
+    until, pause_ms = due + deadlines.CLEANUP_S, PAUSE_MS
+    yield 0, until
+    while (remaining_s := due - clock.monotonic()) > 0:
+        yield min(pause_ms / 1000, remaining_s), until
         pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
-        pending = _unapplied(pending, aliases)
 
 
-async def aread_fence(*using: str, wait: durations.Seconds = 10) -> None:
-    """Async version of `read_fence`."""
-    await in_thread(lambda: read_fence(*using, wait=wait))
-
-
-def _unapplied(gids: list[str] | None, aliases: list[str] | None) -> list[str]:
+def _unapplied(gids: list[str] | None, using: tuple[str, ...]) -> list[str]:
     """Return the decided transactions (among `gids`, if given) that have unfinished branches."""
+    aliases = list(using) or None
     statement = Statement(UNAPPLIED, (gids, gids, aliases, aliases))
     return [row[0] for row in database.run(conf.current().transactions.using, statement)[0].rows]
 

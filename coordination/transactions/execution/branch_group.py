@@ -38,7 +38,7 @@ from coordination.transactions.core.types import (
 )
 from coordination.transactions.errors import RETRYABLE, BranchBusy, InDoubt, RetryLater
 from coordination.transactions.execution import action_runner, completion
-from coordination.transactions.participants import breakers
+from coordination.transactions.participants import breakers, cancellation
 from coordination.transactions.participants.registry import find, lookup
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.pending_begin import PendingBegin
@@ -120,6 +120,8 @@ class BranchGroup:
             if self.status is not None and self.status.outcome is not None:
                 return
             self._wait_for_rows()
+            if self.begin is not None and self._elapsed_ms >= self.begin.new.deadline_ms:
+                raise  # the caller needs its remaining time to abort the transaction
             self.ballots.clear()
             self.status = None
             # A higher attempt number tells each branch that the first try may have left work
@@ -134,6 +136,7 @@ class BranchGroup:
                 self._run_waves(works)
                 works = self._claim_nested()
             if self.status is None:
+                cancellation.check()
                 self._vote_no_for_skipped()
                 if record_votes:
                     votes = action_runner.start_votes(self.gid, self.ballots, quorum=self.quorum)
@@ -158,6 +161,7 @@ class BranchGroup:
         """Run the branches in concurrent batches, until one votes no or decides the outcome."""
         for planned in _waves(sorted(works, key=_run_order)):
             self._close_all()  # the previous wave may have used the same databases
+            cancellation.check()
             elapsed_ms = self._elapsed_ms
             wave = [work.after_ms(elapsed_ms) for work in planned]
             if self._vote_no_if_circuit_open(wave):
@@ -325,6 +329,7 @@ class BranchGroup:
         status. Raises InDoubt if the result of the commit is unknown.
         """
         hit("branch.vote.before")
+        cancellation.check()
         commit = last_agent.start_commit(attempt, self.ballots)
         self._close_prepared()
         status = last_agent.finish_commit(attempt, commit)
@@ -356,9 +361,7 @@ class BranchGroup:
     def branches_to_finish(self, *, finish_locally: bool) -> list[BranchWork]:
         """Return this group's branches that must now commit or roll back.
 
-        This also sends requests to the transaction's branches outside this group. In three-phase
-        commit, they are asked to pre-commit once all votes are in. If this process decided the
-        outcome, they are asked to commit or roll back.
+        In three-phase commit, this first asks all branches to pre-commit once all votes are in.
         """
         status = self.status
         if status is not None and status.outcome is None and status.pending == 0:
@@ -369,15 +372,18 @@ class BranchGroup:
         if status is None or status.outcome is None or status.ended:
             return []
         voted = {ballot.seq: ballot for ballot in self.ballots if ballot.actual is None}
-        unfinished = [
+        return [
             replace(work, after_commit=True) if voted[work.seq].after_commit else work
             for work in self.works
             if work.seq in voted
         ]
-        if status.decided_now and status.unfinished > len(unfinished):
-            own = [work.seq for work in unfinished]
-            action_runner.advance(self.gid, skip=own, finish_locally=finish_locally)
-        return unfinished
+
+    def finish_others(self, own: Sequence[BranchWork], *, finish_locally: bool) -> None:
+        """If this group decided the outcome, request all work that remains apart from `own`."""
+        status = self.status
+        if status is not None and status.decided_now and status.unfinished > len(own):
+            skip = [work.seq for work in own]
+            action_runner.advance(self.gid, skip=skip, finish_locally=finish_locally)
 
     # State
 
@@ -431,13 +437,16 @@ def finish(*groups: BranchGroup, finish_locally: bool) -> None:
     Workers are asked to finish any other branches of those transactions. With `finish_locally`,
     this process does that itself for the other branches that are prepared on this node.
     """
+    own = [(group, group.branches_to_finish(finish_locally=finish_locally)) for group in groups]
     by_outcome: dict[Outcome, list[BranchWork]] = {}
-    for group in groups:
-        works = group.branches_to_finish(finish_locally=finish_locally)
+    for group, works in own:
         if works and group.status is not None and group.status.outcome is not None:
             by_outcome.setdefault(group.status.outcome, []).extend(works)
     for outcome, works in by_outcome.items():
         completion.finish_and_record(works, outcome)
+    # Messages come last, so that a slow broker does not prolong this process's row locks.
+    for group, works in own:
+        group.finish_others(works, finish_locally=finish_locally)
 
 
 def _run_order(work: BranchWork) -> int:

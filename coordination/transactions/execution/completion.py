@@ -15,7 +15,7 @@ from coordination.connections.django_db.database import StatementBatch
 from coordination.exceptions import DecryptionFailed, UnknownParticipant
 from coordination.failpoints import hit
 from coordination.kernel.backoff import backoff_ms
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches import (
@@ -74,11 +74,15 @@ def _finish_all(
     XA branches are finished concurrently, and HTTP services last. For each branch that fails,
     record the reason and when it will be retried.
     """
-    ready = [work for work in works if _can_try(work)]
+    # A silent database has lost its connection, and connecting may use up the deadline.
+    ready = sorted(filter(_can_try, works), key=_must_connect)
     sent_ns = clock.time_ns()
     started = [(work, _start(work, outcome)) for work in ready if work.mode is not Mode.HTTP]
     database.wait(*(request for _, request in started if request is not None))
     for work, request in started:
+        if request is None and deadlines.is_over():
+            breakers.release_probe(work)
+            continue
         complete = partial(_complete, work, outcome, request)
         since_ns = None if request is None else sent_ns
         try:
@@ -91,6 +95,10 @@ def _finish_all(
     # HTTP services come last, because only the other branches hold database locks.
     if services := [work for work in ready if work.mode is Mode.HTTP]:
         yield from _finish_services(services, outcome)
+
+
+def _must_connect(work: BranchWork) -> bool:
+    return bool(work.using) and connections[work.using].connection is None
 
 
 def _finish_services(
@@ -116,6 +124,8 @@ def _can_try(work: BranchWork) -> bool:
     Also return False for an HTTP branch whose arguments could not be decrypted. If the branch
     cannot be tried, record the reason and when it will be retried.
     """
+    if deadlines.is_over():  # left to the sweeper, without counting as the participant's failure
+        return False
     if work.mode is Mode.HTTP and work.decryption_error:
         record_delay(work, Phase.FINISH, DecryptionFailed(work.decryption_error))
         return False
@@ -209,8 +219,8 @@ def send_after_commit(work: BranchWork) -> None:
     """Send the Celery tasks that the branch registered with `ctx.after_commit()`.
 
     They are sent before the branch's result is recorded, so each is sent at least once. Raises
-    StepFailed if they cannot be decrypted or the broker rejects one, so that finishing the branch,
-    and with it the sending, is retried.
+    StepFailed if they cannot be decrypted or the broker does not confirm one, so that finishing the
+    branch, and with it the sending, is retried.
     """
     gid = work.branch_gid
     read = witness_rows.after_commit if work.mode is Mode.XA else idempotency_barrier.after_commit
@@ -220,7 +230,7 @@ def send_after_commit(work: BranchWork) -> None:
         raise StepFailed(f"DecryptionFailed: {error}") from error
     for index, payload in enumerate(payloads):
         if not dispatch.send_signature(payload, task_id=f"{gid}-{index}"):
-            raise StepFailed("the broker did not accept an after_commit task")
+            raise StepFailed("the broker did not confirm an after_commit task")
 
 
 def record_delay(work: BranchWork, phase: Phase, error: Exception, *, wait_ms: int = 0) -> None:

@@ -98,14 +98,17 @@ class SagaRunner:
         derived, self.derived = self.derived, None
         for snapshot in [derived] if derived else store().snapshots([self.gid]):
             sends: list[SendPhase] = []
-            for effect in step(snapshot):
+            effects = step(snapshot)
+            for effect in effects:
                 if isinstance(effect, Decide):
                     return self._decide(snapshot, effect)
-                if isinstance(effect, StartContinuation):
-                    action_runner.start_continuation(self.gid)
-                elif recheck_all or _is_adjacent(snapshot, effect.seq, changed):
+                if isinstance(effect, SendPhase) and (
+                    recheck_all or _is_adjacent(snapshot, effect.seq, changed)
+                ):
                     sends.append(effect)
             self._run_or_request(snapshot, [send for send in sends if send not in self.handled])
+            if StartContinuation() in effects:
+                action_runner.start_continuation(self.gid)
         return self.recheck_all or bool(self.changed)
 
     def _decide(self, snapshot: TransactionSnapshot, effect: Decide) -> bool:
@@ -124,15 +127,14 @@ class SagaRunner:
         local = [send for send, branch in due if self._is_local(branch)]
         local = local[: conf.current().transactions.branches_per_message]
         others = [(send.phase, branch) for send, branch in due if send not in local]
-        branch_requests.send(snapshot, others, resend=False)
-        if not local:
-            return
-        works = self._works(snapshot, [send.seq for send in local])
-        if local[0].phase is Phase.FINISH:
-            self.finish(works)
+        if local and local[0].phase is Phase.FINISH:
+            # Release the row locks before waiting for the broker.
+            self.finish(self._works(snapshot, local))
             if all(branch.finished or branch.seq in self.changed for branch in snapshot.branches):
                 self.changed.clear()  # no step is left to unblock
-        elif (ballots := self.prepare(works)) and self.status is not None:
+            local = []
+        branch_requests.send(snapshot, others, resend=False)
+        if local and (ballots := self.prepare(self._works(snapshot, local))) and self.status:
             elapsed_ms = math.ceil((clock.monotonic() - round_started) * 1000)
             self.derived = saga_progress.after_votes(
                 snapshot, ballots, self.status, elapsed_ms=elapsed_ms
@@ -143,12 +145,13 @@ class SagaRunner:
             return branch.seq in self.local_seqs
         return branch.node == conf.current().node and find(branch.participant) is not None
 
-    def _works(self, snapshot: TransactionSnapshot, seqs: Sequence[int]) -> list[BranchWork]:
-        """Return the data needed to run the saga steps `seqs`.
+    def _works(self, snapshot: TransactionSnapshot, sends: Sequence[SendPhase]) -> list[BranchWork]:
+        """Return the data needed to run the saga steps of `sends`.
 
         If this process submitted the saga and runs all these steps itself, the data is already in
         memory. Otherwise it is loaded from the database, which counts a new attempt for each step.
         """
+        seqs = [send.seq for send in sends]
         if not all(seq in self.first_attempts for seq in seqs):
             return [with_local_route(work) for work in store().claim(self.gid, seqs)]
         elapsed_ms = int((clock.monotonic() - self.started) * 1000)

@@ -20,6 +20,7 @@ from coordination.connections.django_db import patches
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.django_db.lifecycle import without_pool
 from coordination.runtime import clock
+from coordination.runtime.wakeup import Wakeup
 from coordination.transactions.core.batching import VoteBatchSize
 from coordination.transactions.core.types import Phase
 from coordination.transactions.errors import RETRYABLE
@@ -52,7 +53,7 @@ class WorkerBatch:
     def __init__(self, groups: Sequence[BranchGroup]) -> None:
         self._waiting = deque(groups)
         self._prepared: deque[BranchGroup] = deque()
-        self._done = threading.Event()
+        self._done = Wakeup()
         self._vote_due = self._stalled_at = 0.0
 
     def run(self) -> None:
@@ -68,7 +69,7 @@ class WorkerBatch:
                 ):
                     self._flush_votes()
         finally:
-            self._done.set()
+            self._done.notify()
             self._hand_off()
             self._flush_votes()
             watchdog.join()  # the watchdog may still be recording votes; do not ack the message yet

@@ -27,7 +27,7 @@ class WorkerBacklog:
 
     _cache: dict[str, tuple[float, bool]] = field(default_factory=dict)
     """For each queue: when the entry expires, and whether the queue is long."""
-    _mutex: threading.Lock = field(default_factory=threading.Lock)
+    _mutex: threading.Lock = field(default_factory=runtime.mutex)
 
     def replace_mutex(self) -> None:
         """Create a new mutex after a fork or gevent's monkey-patching.

@@ -9,6 +9,8 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from celery.exceptions import SoftTimeLimitExceeded
+
 from coordination.celery_support import routing
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
@@ -98,6 +100,8 @@ def send_signature(
             "Could not send task %s; the sweeper will retry: %s", payload.get("task"), error
         )
         return False
+    except SoftTimeLimitExceeded:
+        raise
     except Exception:
         logger.exception(
             "Could not send task %s because of an unexpected error; check its signature "

@@ -5,7 +5,6 @@ decision to the list named in the transaction's row. A notification can be lost,
 also polls the row: notifications make waiting fast, and polling makes it reliable.
 """
 
-import asyncio
 import json
 import logging
 import math
@@ -13,14 +12,15 @@ import secrets
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
 from coordination import conf, registry, runtime
 from coordination.exceptions import CoordinationError
-from coordination.runtime import clock, timeouts
+from coordination.runtime import clock
+from coordination.runtime.wakeup import Wakeup
 from coordination.transactions.core.types import Outcome
 
 if TYPE_CHECKING:
@@ -58,18 +58,13 @@ class DecisionSubscription:
 
     def __init__(self, mailbox: "Mailbox") -> None:
         self._mailbox = mailbox
-        self._received = threading.Event()
+        self._received = Wakeup()
         self._decision: Decision | None = None
-        self._listener: tuple[asyncio.AbstractEventLoop, asyncio.Event] | None = None
 
     def notify(self, decision: Decision) -> None:
         """Wake the waiting caller with its transaction's decision. Safe to call from any thread."""
         self._decision = decision
-        self._received.set()
-        if self._listener is not None:
-            loop, received = self._listener
-            with suppress(RuntimeError):  # the event loop is closed
-                loop.call_soon_threadsafe(received.set)
+        self._received.notify()
 
     def wait(self, *, until: float, poll: Callable[[], Decision | None]) -> Decision | None:
         """Return the decision, or None if there is none by `until`.
@@ -94,13 +89,9 @@ class DecisionSubscription:
         pause_s: float = math.inf,
     ) -> Decision | None:
         """Async version of `wait`. `pause_s` is the delay before the first poll."""
-        received = asyncio.Event()
-        self._listener = asyncio.get_running_loop(), received
-        while self._decision is None:  # the decision may have arrived before the listener was set
+        while self._decision is None:
             remaining_s = max(0.0, until - clock.monotonic())
-            with suppress(TimeoutError):
-                async with timeouts.timeout(min(remaining_s, pause_s, self._mailbox.poll_s)):
-                    await received.wait()
+            await self._received.wait_async(min(remaining_s, pause_s, self._mailbox.poll_s))
             decision = self._decision or await poll()
             if decision is not None or clock.monotonic() >= until:
                 return decision

@@ -17,7 +17,7 @@ from coordination.connections.http import HttpReply, NoHttpReply
 from coordination.exceptions import UnknownParticipant
 from coordination.kernel.http_signatures import SIGNATURE, TTL_MS, SignedRequest, is_valid_response
 from coordination.kernel.settings.values import HttpService
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.transactions.errors import RetryLater, ServiceNotReady
 
 logger = logging.getLogger(__name__)
@@ -64,7 +64,7 @@ def call(
     timeout_ms = service.timeout_ms
     if remaining_ms is not None:
         timeout_ms = min(timeout_ms, remaining_ms)
-    until = clock.monotonic() + timeout_ms / 1000
+    until = deadlines.cap(clock.monotonic() + timeout_ms / 1000)
     request, secret = build_request(service, payload)
     headers = request.headers(secret) | {"Content-Type": "application/json"}
     if traceparent := tracing.traceparent():

@@ -32,7 +32,7 @@ from coordination.consensus.stores.paxos.broadcast import Broadcast, InlineBroad
 from coordination.consensus.stores.paxos.quorum_view_cache import QuorumViewCache
 from coordination.consensus.stores.protocol import Acceptor, PendingAcceptorRequest
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.runtime.retry import pause_ms
 
 BASE_MS, CAP_MS = 2, 200
@@ -125,7 +125,8 @@ class PaxosRegisters:
         # Use the same order everywhere, so that two calls cannot deadlock on row locks.
         proposals.sort(key=lambda each: (each.register.period, each.register.key))
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
-        _PaxosCall(self, proposals, until=clock.monotonic() + limit_ms / 1000).run()
+        until = deadlines.cap(clock.monotonic() + limit_ms / 1000)
+        _PaxosCall(self, proposals, until=until).run()
         return {each.register: each.result or Unknown("no request was sent") for each in proposals}
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
@@ -134,7 +135,7 @@ class PaxosRegisters:
         Acceptors that missed the deletion catch up on the next call of this method.
         """
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
-        until = clock.monotonic() + limit_ms / 1000
+        until = deadlines.cap(clock.monotonic() + limit_ms / 1000)
         view = self.views.current(until=until)
         done, errors = 0, dict[str, str]()
 

@@ -67,18 +67,18 @@ def prepared() -> list[str]:
 def out_of_reach(using: str) -> Iterator[list[str]]:
     """Make the database unreachable, and yield the list of connection attempts."""
     settings, tried = connections[using].settings_dict, list[str]()
-    port, connect = settings["PORT"], connections[using].connect
+    port, connect = settings["PORT"], connections[using].get_new_connection
 
-    def counted() -> None:
+    def counted(params: dict[str, object]) -> object:
         tried.append(using)
-        connect()
+        return connect(params)
 
     connections[using].close()
     settings["PORT"] = str(free_port())
-    connections[using].connect = counted
+    connections[using].get_new_connection = counted
     try:
         yield tried
     finally:
-        del connections[using].connect
+        del connections[using].get_new_connection
         connections[using].close()
         settings["PORT"] = port

@@ -5,14 +5,12 @@ from datetime import timedelta
 from select import select
 
 import pytest
-from celery import current_app
 from django.conf import settings
 from django.db import connections
 from django.test import override_settings
 
 from coordination import TCC, distributed_transaction, participant
 from coordination.exceptions import TransactionAborted
-from coordination.transactions.client import outcome_waiter
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Branch, Transaction, Witness
 from tests.support.databases import WITH_LEDGERS
@@ -95,12 +93,10 @@ def test_node_with_an_underscore_commits_without_a_router() -> None:
     assert (ledger.amount("bank_a"), ledger.amount("bank_b")) == (90, 110)
 
 
-def test_eager_celery_runs_worker_participants_inline(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setitem(current_app.conf, "task_always_eager", True)
+def test_eager_celery_runs_worker_participants_inline() -> None:
     changed = {**settings.COORDINATION, "PARTICIPANTS": [("test.*", settings.COORDINATION["NODE"])]}
-    with override_settings(COORDINATION=changed), distributed_transaction("move") as tx:
+    eager = override_settings(COORDINATION=changed, CELERY_TASK_ALWAYS_EAGER=True)
+    with eager, distributed_transaction("move") as tx:
         tx.enlist("test.a.add", cents=-10)
         tx.enlist("test.b.add", cents=10)
 
@@ -149,7 +145,7 @@ def test_body_ignores_the_servers_transaction_timeout(mode: str) -> None:
 
 def test_retried_body_gets_no_new_deadline() -> None:
     runs.clear()
-    with pytest.raises(TransactionAborted, match="the deadline had passed"):
+    with pytest.raises(TransactionAborted, match=r"deadline .* passed before .* voted$"):
         with distributed_transaction("idle", deadline=0.2) as tx:
             tx.enlist("test.inline.idle")
             tx.enlist("test.b.add", cents=1)
@@ -257,10 +253,7 @@ def test_tcc_cancels_when_another_branch_refuses() -> None:
     assert Transaction.objects.get(gid=tx.gid).ended_at is not None
 
 
-def test_caller_aborts_and_rolls_back_without_workers_or_sweeper(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(outcome_waiter, "GRACE_MS", 500)
+def test_caller_aborts_and_rolls_back_without_workers_or_sweeper() -> None:
     changed = {
         **settings.COORDINATION,
         "PARTICIPANTS": [("test.b.*", settings.COORDINATION["NODE"])],

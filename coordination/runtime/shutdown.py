@@ -18,6 +18,8 @@ SIGHUP arrives when the terminal is closed, unless the process was started with 
 """
 POLL_S = 1.0
 """How often the main thread wakes up to handle a signal that another thread received."""
+DRAIN_S = 5.0
+"""How long a stopping sweeper waits for work in progress, which may wait for a silent server."""
 
 
 @contextmanager

@@ -4,11 +4,9 @@ The sweeper (`concord sweep`) normally recovers an unfinished transaction by sen
 workers. Without a broker, these threads receive the tasks and run the same code.
 """
 
-import logging
-import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 from django.db import connections
@@ -17,69 +15,13 @@ from coordination import conf
 from coordination.celery_support import application, routing
 from coordination.transactions.execution import worker
 from coordination.transactions.messaging import dispatch
-
-logger = logging.getLogger(__name__)
+from coordination.transactions.recovery.lanes import Lanes
 
 THREADS: Final = 4
 """The number of threads for each queue. Commits and rollbacks have their own threads, because a
 participant that is being prepared may wait for the locks of a branch that must be finished.
 """
 _PHASES: Final = {task: phase for phase, task in dispatch.TASKS.items()}
-
-
-class LocalWorkers:
-    """Runs transaction tasks in this process, with a thread pool in place of each Celery queue."""
-
-    def __init__(self) -> None:
-        node = conf.current().node
-        self.queues = {task: dispatch.queue_of(phase, node) for task, phase in _PHASES.items()}
-        self._pools = {
-            queue: ThreadPoolExecutor(THREADS, thread_name_prefix=queue)
-            for queue in self.queues.values()
-        }
-        self._pending: set[str] = set()
-        self._changed = threading.Condition()
-        self._closed = False
-
-    def receive(self, task: str, arguments: dict[str, Any]) -> None:
-        """Submit a transaction task to its thread pool, unless an identical request is queued or
-        running.
-
-        Duplicates occur because the sweeper resends its requests.
-        """
-        key = f"{task} {arguments}"
-        with self._changed:
-            if not self._closed and key not in self._pending:
-                self._pending.add(key)
-                self._pools[self.queues[task]].submit(self._run, key, task, arguments)
-
-    def wait_until_idle(self) -> None:
-        """Block until all submitted tasks have finished, including tasks that they submit in
-        turn.
-        """
-        with self._changed:
-            self._changed.wait_for(lambda: not self._pending)
-
-    def close(self) -> None:
-        """Shut down the thread pools: wait for running tasks and discard queued ones.
-
-        The sweeper's next pass requests the discarded tasks again.
-        """
-        with self._changed:
-            self._closed = True
-        for pool in self._pools.values():
-            pool.shutdown(cancel_futures=True)
-
-    def _run(self, key: str, task: str, arguments: dict[str, Any]) -> None:
-        try:
-            worker.handle_message(_PHASES[task], **arguments)
-        except Exception:
-            logger.exception("Could not run %s for %s; will retry.", task, arguments["gid"])
-        finally:
-            with self._changed:
-                self._pending.remove(key)
-                self._changed.notify_all()
-            connections.close_all()
 
 
 @contextmanager
@@ -92,12 +34,26 @@ def unless_broker(*, finish_queued: bool) -> Iterator[None]:
     if application.has_broker():
         yield
         return
-    workers = LocalWorkers()
-    routing.local_consumers.update(dict.fromkeys(workers.queues.values(), workers.receive))
+    lanes = Lanes(threads=THREADS)
+    for phase in _PHASES.values():
+        queue = dispatch.queue_of(phase, conf.current().node)
+        routing.local_consumers[queue] = partial(_receive, lanes, queue)
     try:
         yield
         if finish_queued:
-            workers.wait_until_idle()
+            lanes.wait_until_idle()
     finally:
-        workers.close()
+        lanes.close()
         routing.local_consumers.clear()
+
+
+def _receive(lanes: Lanes, queue: str, task: str, arguments: dict[str, Any]) -> None:
+    # The key merges the duplicates that occur because the sweeper resends its requests.
+    lanes.submit(queue, f"{task} {arguments}", partial(_run, task, arguments))
+
+
+def _run(task: str, arguments: dict[str, Any]) -> None:
+    try:
+        worker.handle_message(_PHASES[task], **arguments)
+    finally:
+        connections.close_all()

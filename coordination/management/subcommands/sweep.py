@@ -3,7 +3,9 @@
 import logging
 import threading
 from argparse import ArgumentParser
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 from django.db import connections
@@ -15,7 +17,7 @@ from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.incident_threads import make_incident_threads
 from coordination.queues.bulk import runner
 from coordination.queues.outbox import relay
-from coordination.runtime.shutdown import stop_on_signal
+from coordination.runtime import clock, deadlines, shutdown
 from coordination.transactions.recovery import orphans, retention_loop, sweeper
 from coordination.workers import local_workers
 from coordination.workers.heartbeat import send_heartbeats_until
@@ -36,7 +38,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Run the sweeper until SIGTERM or SIGINT, then let it finish the work in progress."""
+    """Run the sweeper until SIGTERM or SIGINT, then briefly wait for the work in progress."""
     # Outboxes work on any database. The other loops need the coordinator's PostgreSQL tables.
     using = conf.current().transactions.using
     is_coordinator = database.is_postgresql(using)
@@ -51,7 +53,10 @@ def handle(options: Mapping[str, Any]) -> None:
             runner.advance_all()
             retention_loop.run_once()
         return
-    loops = {"outboxes": relay.run, "cache invalidations": pending_deletions.run}
+    loops: dict[str, SweepLoop] = {
+        "outboxes": relay.run,
+        "cache invalidations": pending_deletions.run,
+    }
     if is_coordinator:
         loops |= {
             "transactions": sweeper.run,
@@ -59,22 +64,25 @@ def handle(options: Mapping[str, Any]) -> None:
             "bulk queue operations": runner.run,
             "retention": retention_loop.run,
         }
-    with stop_on_signal() as stop, local_workers.unless_broker(finish_queued=False):
+    loops["heartbeats"] = partial(send_heartbeats_until, kind=ProcessKind.SWEEP)
+    with shutdown.stop_on_signal() as stop, ExitStack() as running:
+        running.enter_context(local_workers.unless_broker(finish_queued=False))
         threads = [
             threading.Thread(target=_run_with_restarts, args=(name, run, stop), name=name)
             for name, run in loops.items()
         ]
         if is_coordinator:
             threads += make_incident_threads(using, stop)
-        _run_until(stop, threads)
-
-
-def _run_until(stop: threading.Event, threads: Sequence[threading.Thread]) -> None:
-    for thread in threads:
-        thread.start()
-    send_heartbeats_until(stop, ProcessKind.SWEEP)
-    for thread in threads:
-        thread.join()
+        for thread in threads:
+            thread.daemon = True  # every loop is crash-safe, so the process may exit without it
+            thread.start()
+        shutdown.wait_for_stop(stop)
+        until = clock.monotonic() + shutdown.DRAIN_S
+        for thread in threads:
+            thread.join(until - clock.monotonic())
+        if busy := [thread.name for thread in threads if thread.is_alive()]:
+            logger.warning("The sweeper exits while these loops are busy: %s", ", ".join(busy))
+        deadlines.run(running.close, until=until)
 
 
 def _run_with_restarts(name: str, run: SweepLoop, stop: threading.Event) -> None:

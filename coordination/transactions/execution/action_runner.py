@@ -9,8 +9,10 @@ only speed things up.
 """
 
 import logging
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from functools import partial
+from typing import NamedTuple
 
 from django.db import connections
 
@@ -65,6 +67,8 @@ from coordination.transactions.stores.postgresql.store import PendingVote
 
 logger = logging.getLogger(__name__)
 
+BROKER = "broker"
+"""The `DueAction.server` of the actions that send Celery messages."""
 ATTEMPTS_MAX = 10
 """After this many attempts without a vote, the participant's code is assumed to crash its workers,
 and the branch votes no.
@@ -82,43 +86,41 @@ def advance(
         finish_locally: finish this node's prepared branches in this process, without messages.
     """
     for snapshot in store().snapshots([gid]):
-        perform(snapshot, skip=skip, resend=resend, finish_locally=finish_locally)
+        due = due_actions(snapshot, skip=skip, resend=resend, finish_locally=finish_locally)
+        with spans.sweep_span(gid, store().traceparent) if resend else nullcontext():
+            for action in due:
+                if action.run():
+                    advance(gid, skip=skip, resend=resend, finish_locally=finish_locally)
 
 
-def perform(
+class DueAction(NamedTuple):
+    """Work that is due for a transaction."""
+
+    server: str
+    """What the action waits for, besides the coordinator's database."""
+    run: Callable[[], bool]
+    """Carries out the action, and returns whether further actions may have become due."""
+
+
+def due_actions(
     snapshot: TransactionSnapshot,
     *,
     skip: Collection[int] = (),
     resend: bool = False,
     finish_locally: bool = False,
-) -> None:
-    """Carry out the actions that are due for a transaction, as computed by `engine.step`.
-
-    If one of them decides the outcome, also carry out the actions that then become due. See
-    `advance` for the arguments.
-    """
-    if not resend:
-        _perform(snapshot, skip=skip, resend=False, finish_locally=finish_locally)
-        return
-    with spans.sweep_span(snapshot.gid, store().traceparent):
-        _perform(snapshot, skip=skip, resend=True, finish_locally=finish_locally)
-
-
-def _perform(
-    snapshot: TransactionSnapshot, *, skip: Collection[int], resend: bool, finish_locally: bool
-) -> None:
+) -> Iterator[DueAction]:
+    """Yield the actions that are due for a transaction. See `advance` for the arguments."""
     to_finish: list[BranchWork] = []
     to_precommit: list[BranchWork] = []
     to_send: list[tuple[Phase, BranchSnapshot]] = []
-    for effect in step(snapshot):
+    effects = step(snapshot)
+    for effect in effects:
         if isinstance(effect, Decide):
-            status = apply_decision(snapshot, effect)
-            if status is not None and status.outcome is not None:
-                advance(snapshot.gid, skip=skip, resend=resend, finish_locally=finish_locally)
+            yield DueAction(f"register {snapshot.register}", partial(_decide_now, snapshot, effect))
             return
         if isinstance(effect, StartContinuation):
-            start_continuation(snapshot.gid)
-        elif effect.seq not in skip or effect.phase is Phase.PRECOMMIT:
+            continue
+        if effect.seq not in skip or effect.phase is Phase.PRECOMMIT:
             branch = snapshot.branches[effect.seq - 1]
             if effect.phase is Phase.PRECOMMIT and _is_local(branch):
                 to_precommit.append(_work_of(snapshot, branch))
@@ -126,11 +128,57 @@ def _perform(
                 to_finish.append(_work_of(snapshot, branch))
             else:
                 to_send.append((effect.phase, branch))
-    branch_requests.send(snapshot, to_send, resend=resend)
-    if to_precommit and precommit_locally(to_precommit):
-        advance(snapshot.gid, skip=skip, resend=resend, finish_locally=finish_locally)
+    # Release the row locks before waiting for the broker.
     if to_finish and snapshot.outcome is not None:
-        finish_and_record(to_finish, snapshot.outcome)
+        yield DueAction(_databases_of(to_finish), partial(_finish_now, to_finish, snapshot.outcome))
+    if (continues := StartContinuation() in effects) or to_send:
+        yield DueAction(
+            BROKER, partial(_send, snapshot, to_send, resend=resend, continues=continues)
+        )
+    if to_precommit:
+        yield DueAction(_databases_of(to_precommit), partial(precommit_locally, to_precommit))
+    for phase, branch in to_send if snapshot.expired else ():
+        # Only this branch's database knows the outcome, and reading it needs no worker.
+        if phase is Phase.PREPARE and branch.form is Form.ONE_PHASE and _is_local(branch):
+            work = _work_of(snapshot, branch)
+            yield DueAction(_databases_of([work]), partial(_expire_one_phase, work))
+
+
+def _databases_of(works: Sequence[BranchWork]) -> str:
+    return "database " + ", ".join(sorted({work.using for work in works}))
+
+
+def _decide_now(snapshot: TransactionSnapshot, effect: Decide) -> bool:
+    status = apply_decision(snapshot, effect)
+    return status is not None and status.outcome is not None
+
+
+def _finish_now(works: Sequence[BranchWork], outcome: Outcome) -> bool:
+    finish_and_record(works, outcome)
+    return False
+
+
+def _send(
+    snapshot: TransactionSnapshot,
+    requests: Sequence[tuple[Phase, BranchSnapshot]],
+    *,
+    resend: bool,
+    continues: bool,
+) -> bool:
+    branch_requests.send(snapshot, requests, resend=resend)
+    if continues:
+        start_continuation(snapshot.gid)
+    return False
+
+
+def _expire_one_phase(work: BranchWork) -> bool:
+    try:
+        ballot = one_phase.abort_unless_committed(work, one_phase.DEADLINE_REASON)
+    except RETRYABLE as error:
+        logger.info("Could not abort %s after its deadline; will retry: %s", work.gid, error)
+        return False
+    status = record_votes(work.gid, ballot, quorum=None)
+    return status is not None and status.decided_now
 
 
 def apply_decision(snapshot: TransactionSnapshot, effect: Decide) -> TransactionStatus | None:
@@ -364,9 +412,7 @@ def outcome_if_skipped(work: BranchWork) -> ActualOutcome | None:
 
 def _prepare_by_mode(work: BranchWork) -> BranchBallot:
     if work.form is Form.ONE_PHASE and work.remaining_ms <= 0:
-        return one_phase.abort_unless_committed(
-            work, "the deadline passed before the participant could commit"
-        )
+        return one_phase.abort_unless_committed(work, one_phase.DEADLINE_REASON)
     try:
         participant = lookup(work.participant)
     except UnknownParticipant as error:

@@ -8,6 +8,7 @@ branch whose transaction has no row is left alone, because its outcome is unknow
 
 import logging
 from dataclasses import dataclass, replace
+from functools import partial
 
 from django.db import connections
 
@@ -27,7 +28,9 @@ from coordination.transactions.core.types import (
 )
 from coordination.transactions.errors import RETRYABLE
 from coordination.transactions.execution import completion
+from coordination.transactions.execution.action_runner import BROKER
 from coordination.transactions.participants.registry import registered
+from coordination.transactions.recovery.lanes import Submit, run_now
 from coordination.transactions.registers import quorum_recovery
 from coordination.transactions.stores.backends import store
 
@@ -73,7 +76,7 @@ def sweep(*, min_age_s: float = MIN_AGE_S) -> int:
     Return how many were finished. Branches prepared less than `min_age_s` ago and unreachable
     databases are skipped.
     """
-    return sum(_sweep_alias(using, min_age_s) for using in aliases())
+    return sum(sweep_database(using, min_age_s=min_age_s) for using in aliases())
 
 
 def aliases() -> list[str]:
@@ -112,7 +115,8 @@ def prepared(using: str, *, min_age_s: float = 0) -> list[PreparedBranch]:
     return branches
 
 
-def _sweep_alias(using: str, min_age_s: float) -> int:
+def sweep_database(using: str, *, min_age_s: float = MIN_AGE_S, submit: Submit = run_now) -> int:
+    """Like `sweep`, for one database. Work that needs the broker is passed to `submit`."""
     try:
         before = prepared(using, min_age_s=min(min_age_s, QUORUM_MIN_AGE_S))
         if not before:
@@ -131,13 +135,13 @@ def _sweep_alias(using: str, min_age_s: float) -> int:
             return sum(_finish_from_quorum(each) for each in before)
         still_prepared = {each.branch_gid for each in prepared(using, min_age_s=min_age_s)}
         orphans = [each for each in before if each.branch_gid in still_prepared]
-        return sum(_finish(each, snapshots.get(each.gid)) for each in orphans)
+        return sum(_finish(each, snapshots.get(each.gid), submit) for each in orphans)
     except (StatementError, *UNREACHABLE) as error:
         logger.warning("Cannot scan database %s for orphaned branches: %s", using, error)
         return 0
 
 
-def _finish(orphan: PreparedBranch, snapshot: TransactionSnapshot | None) -> bool:
+def _finish(orphan: PreparedBranch, snapshot: TransactionSnapshot | None, submit: Submit) -> bool:
     if snapshot is None or snapshot.outcome is None or orphan.seq > len(snapshot.branches):
         return False
     branch = snapshot.branches[orphan.seq - 1]
@@ -146,7 +150,11 @@ def _finish(orphan: PreparedBranch, snapshot: TransactionSnapshot | None) -> boo
     # The outcome was decided long ago and no message finished the branch; perhaps no worker is
     # running. Finishing needs no participant code, so release the locks here.
     work = replace(_work(orphan), after_commit=branch.after_commit)
-    completion.finish_and_record([work], snapshot.outcome)
+    record = partial(completion.finish_and_record, [work], snapshot.outcome)
+    if not branch.after_commit:
+        record()
+    elif finish(orphan, snapshot.outcome):
+        submit(BROKER, orphan.branch_gid, record)
     return True
 
 

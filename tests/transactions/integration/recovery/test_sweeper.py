@@ -160,10 +160,9 @@ def test_single_branch_past_its_deadline_is_decided_in_its_database() -> None:
     ledger.execute("default", EXPIRED)
 
     sweeper.sweep_once()
-    assert row(gid).outcome is None
-    work_off()
-
     assert (row(gid).outcome, row(gid).ended_at is not None) == ("aborted", True)
+
+    work_off()
     assert ledger.amount("bank_a") == 100
 
 

@@ -124,6 +124,7 @@ def aconnection(alias: str) -> "AsyncRedisConnection":
         store.location,
         options=store.options,
         location_of=redis_store(alias).location_of,
+        watcher=redis_store(alias).watcher,
     )
 
 

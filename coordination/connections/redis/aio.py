@@ -19,6 +19,7 @@ from coordination.connections.redis.cluster import is_redirect
 from coordination.connections.redis.connection import NO_TIME_LEFT
 from coordination.connections.redis.errors import RedisReplyError, translate_reply
 from coordination.connections.redis.options import ConnectionOptions, parse_options
+from coordination.connections.redis.primary_watcher import PrimaryWatcher
 from coordination.connections.redis.slots import key_of
 from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS, Argument
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
@@ -46,6 +47,21 @@ _CLASSES: Mapping[str, type[AbstractConnection]] = {
 }
 
 
+class _Cutter:
+    """Lets another thread cut an asyncio connection. Implements `Cuttable`."""
+
+    def __init__(self, connection: AbstractConnection) -> None:
+        self.is_cut = False
+        self._loop = asyncio.get_running_loop()
+        self._writer = connection._writer  # redis-py has no public name for the stream
+
+    def shutdown(self) -> None:
+        self.is_cut = True
+        if self._writer is not None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._writer.transport.abort)
+
+
 class AsyncRedisConnection:
     """One connection, opened on the first call and reopened after a failure.
 
@@ -60,12 +76,14 @@ class AsyncRedisConnection:
         *,
         options: Mapping[str, object] | None = None,
         location_of: Callable[[Argument], str] | None = None,
+        watcher: PrimaryWatcher | None = None,
     ) -> None:
         """Store the settings, without connecting. `alias`, `location` and `options` are as for
         `RedisStore`.
 
         `location_of` returns the URL of the server that holds a key, and may block. When a call has
-        to open the connection, it connects to the server that holds that call's key.
+        to open the connection, it connects to the server that holds that call's key. `watcher`
+        cuts the connection when Sentinel replaces that server.
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
@@ -75,6 +93,8 @@ class AsyncRedisConnection:
         self._objects = limits.get("objects")
         self._location_of = location_of or (lambda _key: location)
         self._connection: AbstractConnection | None = None
+        self._watcher = watcher
+        self._cutter: _Cutter | None = None
         self._call_lock = asyncio.Lock()
 
     async def call(self, *command: Argument, deadline_ms: int | None = None) -> Any:
@@ -112,11 +132,13 @@ class AsyncRedisConnection:
 
     async def aclose(self) -> None:
         """Close the connection. The next call opens a new one."""
-        connection, self._connection = self._connection, None
+        connection, self._connection, self._cutter = self._connection, None, None
         if connection is not None:
             await connection.disconnect(nowait=True)
 
     async def _connect(self, command: tuple[Argument, ...]) -> AbstractConnection:
+        if self._cutter is not None and self._cutter.is_cut:
+            await self.aclose()
         if self._connection is not None:
             return self._connection
         options, credentials = await asyncio.to_thread(self._resolve, key_of(command) or "")
@@ -133,6 +155,9 @@ class AsyncRedisConnection:
             driver_info=None,
         )
         await connection.connect()  # type: ignore[no-untyped-call]
+        if self._watcher is not None:
+            self._cutter = _Cutter(connection)
+            self._watcher.add(self._cutter, options.socket["host"], options.socket["port"])
         if options.client_name or options.scheme == "rediss":
             # In TLS 1.3, only a reply shows that the server has accepted the client certificate.
             name = options.client_name

@@ -13,7 +13,7 @@ from typing import Any
 
 import hiredis
 from redis import TimeoutError as RedisTimeoutError
-from redis.connection import AbstractConnection
+from redis.connection import AbstractConnection, Connection
 
 from coordination.connections.redis.commands import encode_commands
 from coordination.connections.redis.errors import RedisReplyError
@@ -55,6 +55,12 @@ class RedisConnection:
         self._poll = select.poll()
         self._poll.register(sock, select.POLLIN)
         self._unsent = b""
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """The host and port that this TCP connection was opened to."""
+        assert isinstance(self._connection, Connection)
+        return self._connection.host, self._connection.port
 
     def usable(self) -> bool:
         """Return whether this idle connection can be reused: it has no unread data and no EOF."""
@@ -210,8 +216,10 @@ class RedisConnection:
 
     def shutdown(self) -> None:
         """Shut the connection down, but leave closing the descriptor to the reading thread."""
+        # SSLSocket.shutdown turns TLS off first, so another thread could still send in clear text.
+        sock: Any = super(ssl.SSLSocket, self._socket) if self._encrypted else self._socket
         with contextlib.suppress(OSError):  # the server closed it first
-            self._socket.shutdown(socket.SHUT_RDWR)
+            sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the socket. Does nothing if it is already closed."""

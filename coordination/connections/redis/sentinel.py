@@ -1,4 +1,4 @@
-"""Finds the current primary of a Redis that is managed by Sentinel.
+"""The connection pool for a Redis that is managed by Sentinel.
 
 This follows "Guidelines for Redis clients with support for Redis Sentinel" on redis.io.
 """
@@ -15,56 +15,12 @@ from coordination.connections.redis.address import (
 from coordination.connections.redis.connection import RedisConnection, RedisConnectionLost
 from coordination.connections.redis.errors import RedisReplyError
 from coordination.connections.redis.pool import RedisPool
-from coordination.runtime import clock
-
-SENTINEL_TIMEOUT_S = 0.5
-"""How long one Sentinel may take before the next one is tried."""
-
-
-class Sentinels:
-    """A client for the Redis Sentinel servers that monitor one primary and its replicas."""
-
-    def __init__(self, sentinel: SentinelLocation) -> None:
-        self._service = sentinel.service
-        self._pools = [
-            RedisPool(each, connect_ms=int(SENTINEL_TIMEOUT_S * 1000))
-            for each in sentinel.sentinels
-        ]
-
-    def primary(self, until: float) -> tuple[str, int]:
-        """Return the primary's host and port, or raise RedisConnectionLost."""
-        reasons = []
-        for pool in tuple(self._pools):
-            try:
-                address = self._query(pool, min(until, clock.monotonic() + SENTINEL_TIMEOUT_S))
-            except (RedisConnectionLost, RedisReplyError) as error:
-                reasons.append(f"{pool.address}: {error}")
-                continue
-            if address is None:
-                reasons.append(f"{pool.address} does not know the service {self._service!r}")
-                continue
-            # From now on, try the Sentinel that responded first.
-            self._pools = [pool, *(each for each in self._pools if each is not pool)]
-            host, port = address
-            return host.decode(), int(port)
-        raise RedisConnectionLost("no Sentinel knows the primary: " + "; ".join(reasons))
-
-    def _query(self, pool: RedisPool, until: float) -> list[bytes] | None:
-        connection = pool.acquire(until)
-        reply: list[bytes] | None
-        try:
-            reply = connection.call(
-                "SENTINEL", "get-master-addr-by-name", self._service, until=until
-            )
-        except BaseException:
-            connection.close()
-            raise
-        pool.release(connection)
-        return reply
+from coordination.connections.redis.primary_watcher import PrimaryWatcher
+from coordination.connections.redis.sentinel_client import Sentinels
 
 
 class SentinelPool(RedisPool):
-    """A connection pool that asks Redis Sentinel for the current primary when it connects."""
+    """A connection pool that asks Sentinel for the primary, and leaves it when it is replaced."""
 
     def __init__(
         self,
@@ -80,6 +36,7 @@ class SentinelPool(RedisPool):
         )
         self.address = address_of(location)
         self._sentinels = Sentinels(sentinel)
+        self.watcher = PrimaryWatcher(self._sentinels)
 
     def _resolve_address(self, until: float) -> Mapping[str, object]:
         host, port = self._sentinels.primary(until)
@@ -89,6 +46,7 @@ class SentinelPool(RedisPool):
     def _open(self, until: float) -> RedisConnection:
         connection = super()._open(until)
         try:
+            self.watcher.add(connection, *connection.address)
             if connection.call("ROLE", until=until)[0] != b"master":
                 # The Sentinels have not noticed the failover yet.
                 raise RedisConnectionLost(

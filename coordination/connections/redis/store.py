@@ -27,7 +27,8 @@ from coordination.connections.redis.errors import (
     translate_reply,
 )
 from coordination.connections.redis.pending_replies import PendingCommands, PendingScript
-from coordination.connections.redis.sentinel import make_pool
+from coordination.connections.redis.primary_watcher import PrimaryWatcher
+from coordination.connections.redis.sentinel import SentinelPool, make_pool
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import slot_of, slot_of_key
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
@@ -87,6 +88,12 @@ class RedisStore:
     def database(self) -> int:
         """The number of the Redis database."""
         return self._server.pool.database
+
+    @property
+    def watcher(self) -> PrimaryWatcher | None:
+        """What cuts connections to a former primary. None without Sentinel."""
+        pool = self._server.pool
+        return pool.watcher if isinstance(pool, SentinelPool) else None
 
     def call(self, *command: Argument, deadline_ms: int | None = None) -> Any:
         """Send one command and return its reply: bytes, int, None or a list of these.

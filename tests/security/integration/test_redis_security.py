@@ -15,7 +15,7 @@ from coordination import counter, fenced_value, lock, optimistic, queue, registr
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.backends.write_notify import WriteNotifyCache
-from coordination.connections.redis import sentinel
+from coordination.connections.redis import sentinel_client
 from coordination.doctor import redis as redis_probe
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.membership import Membership
@@ -88,7 +88,7 @@ def use(server, certificates, port, settings, monkeypatch):
     """Return a function that makes the server the only store, and returns its URL."""
     # redis-py loads the system's CAs for each connection, which is slow.
     monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
-    monkeypatch.setattr(sentinel, "SENTINEL_TIMEOUT_S", 30)
+    monkeypatch.setattr(sentinel_client, "SENTINEL_TIMEOUT_S", 30)
 
     def use(*, mistake=None, host="127.0.0.1", password=PASSWORD, through=None, **more):
         names = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")

@@ -52,6 +52,8 @@ class OutcomeUnknown(CoordinationError, TimeoutError):
     """No reply arrived in time; the operation may or may not have been applied."""
 
     applied = None
+    failed_midway = False
+    """Whether the store did reply, with an error after some of the operation's writes."""
 
 
 class NotSupportedByStore(CoordinationError, NotImplementedError):

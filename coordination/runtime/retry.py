@@ -50,14 +50,15 @@ def retry_if_unknown(call: Callable[[int], T], *, deadline_ms: int) -> T:
     The call must be safe to repeat, for example because it carries an operation id for which the
     store returns the first attempt's result. Both attempts share `deadline_ms`. Raises
     OutcomeUnknown if no time is left, or if the retry also gets no reply or cannot reach the store.
-    Other errors propagate.
+    Other errors propagate. A call that failed midway is not retried, because the store may have
+    applied it without saving its result.
     """
     deadline = clock.monotonic() + deadline_ms / 1000
     try:
         return call(deadline_ms)
     except OutcomeUnknown as unknown:
         left_ms = int((deadline - clock.monotonic()) * 1000)
-        if left_ms <= 0:
+        if left_ms <= 0 or unknown.failed_midway:
             raise
         try:
             return call(left_ms)

@@ -1,4 +1,4 @@
-"""Encodes commands in the Redis protocol."""
+"""Encodes commands in the Redis protocol, and knows which of them write."""
 
 from collections.abc import Sequence
 
@@ -7,6 +7,32 @@ from hiredis import pack_command  # noqa: TID251
 Argument = bytes | str | int | float
 Command = Sequence[Argument]
 _STRINGS = frozenset({bytes, str})
+
+# Each command is listed under the fewest arguments that it accepts.
+_READS = {
+    0: "INFO PING ROLE TIME",
+    1: "EXISTS GET HGETALL HKEYS HLEN HVALS LLEN MGET PTTL SMEMBERS STRLEN TYPE XLEN ZCARD",
+    2: "HEXISTS HGET HMGET HSCAN LINDEX WAIT ZMSCORE ZRANK ZSCORE",
+    3: "GETRANGE LRANGE XRANGE XREVRANGE ZCOUNT ZRANGE ZRANGEBYLEX ZRANGEBYSCORE",
+}
+_WRITES = {
+    1: "DEL INCR LPOP PERSIST UNLINK ZPOPMIN",
+    2: "EXPIRE EXPIREAT HDEL LPUSH PEXPIRE RPUSH SADD SET SREM ZREM",
+    3: "HINCRBY HSET HSETNX XTRIM ZADD ZREMRANGEBYSCORE",
+    4: "XADD",
+}
+ARGUMENT_COUNTS = {
+    name: count for count, names in (*_READS.items(), *_WRITES.items()) for name in names.split()
+}
+"""A valid number of arguments for each command, with which a script can ask for permission."""
+_CHANGES_NO_KEY = frozenset(
+    {*" ".join(_READS.values()).split(), "CONFIG", "PUBLISH", "XINFO", "XREAD"}
+)
+
+
+def is_write(name: Argument) -> bool:
+    """Return whether the command `name` may change data. True for a command that is not listed."""
+    return name not in _CHANGES_NO_KEY
 
 
 def encode_commands(commands: Sequence[Command]) -> bytes:

@@ -1,6 +1,7 @@
 """Translates Redis's error replies into Concord's errors."""
 
 import re
+from collections.abc import Sequence
 
 from coordination.exceptions import (
     CoordinationError,
@@ -11,6 +12,8 @@ from coordination.exceptions import (
 
 READONLY = "READONLY"
 """The error code with which a replica rejects a write."""
+MIDWAY = "MIDWAY"
+"""The error code that script_guard.lua gives to a script that failed after a write."""
 
 # Redis returns these before it runs the command: it is busy, starting, full or read-only, or it
 # denies access.
@@ -38,8 +41,13 @@ class RedisReplyError(CoordinationError):
 
 
 def translate_reply(error: RedisReplyError, alias: str) -> CoordinationError:
-    """Return Concord's error for an error reply. In every case the command was not applied."""
+    """Return Concord's error for an error reply.
+
+    The command was not applied, unless it is a script that failed after a write.
+    """
     text = str(error)
+    if error.error_code == MIDWAY:
+        return _partly_applied("a script", text.removeprefix(f"{MIDWAY} "), alias)
     if error.error_code == "WRONGPASS":
         return StoreUnavailable(
             f"Redis store {alias!r} refused: {text} Check the user and the password. In a URL, "
@@ -73,6 +81,31 @@ def translate_reply(error: RedisReplyError, alias: str) -> CoordinationError:
             reason=text,
         )
     return RedisReplyError(text, store=alias)
+
+
+def raise_batch_error(replies: Sequence[object]) -> None:
+    """Raise one error for a batch of writes, if any of its `replies` is an error.
+
+    That is OutcomeUnknown unless every write was rejected, because the others are not undone.
+    """
+    errors = [each for each in replies if isinstance(each, CoordinationError)]
+    if not errors:
+        return
+    error = next((each for each in errors if each.applied is None), errors[0])
+    if error.applied is None or len(errors) == len(replies):
+        raise error
+    raise _partly_applied("a batch", error.reason or str(error), error.store) from error
+
+
+def _partly_applied(what: str, reason: str, alias: str | None) -> OutcomeUnknown:
+    error = OutcomeUnknown(
+        f"Redis store {alias!r}: {what} failed midway, and Redis does not undo its other writes: "
+        f"{reason}",
+        store=alias,
+        reason=reason,
+    )
+    error.failed_midway = True
+    return error
 
 
 def is_rejection(error: CoordinationError) -> bool:

@@ -23,6 +23,7 @@ from contextlib import contextmanager, suppress
 
 from coordination import runtime
 from coordination.connections.redis.connection import RedisSubscription
+from coordination.connections.redis.errors import is_rejection
 from coordination.connections.redis.store import RedisStore, Script
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
@@ -170,9 +171,12 @@ class RedisNotifier:
         while True:
             try:
                 self._read_while_needed(wakeup)
-            except CoordinationError:
+            except CoordinationError as error:
                 # The waiters' polls or heartbeats report the error.
                 threading.Event().wait(RECONNECT_DELAY_S)
+                if is_rejection(error):
+                    # The account has no channels. A handover must still be confirmed in time.
+                    self._wakeups.notify_all()
             except Exception:
                 logger.exception("The Redis notification thread failed; will retry.")
                 threading.Event().wait(RECONNECT_DELAY_S)

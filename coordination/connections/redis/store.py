@@ -14,7 +14,7 @@ from typing import Any
 
 from coordination.connections import per_test_namespace
 from coordination.connections.redis.cluster import ClusterRouter, is_redirect
-from coordination.connections.redis.commands import Argument, Command
+from coordination.connections.redis.commands import Argument, Command, is_write
 from coordination.connections.redis.connection import (
     RedisConnection,
     RedisConnectionLost,
@@ -24,10 +24,12 @@ from coordination.connections.redis.errors import (
     READONLY,
     RedisReplyError,
     is_rejection,
+    raise_batch_error,
     translate_reply,
 )
 from coordination.connections.redis.pending_replies import PendingCommands, PendingScript
 from coordination.connections.redis.primary_watcher import PrimaryWatcher
+from coordination.connections.redis.script_guard import guarded
 from coordination.connections.redis.sentinel import SentinelPool, make_pool
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import slot_of, slot_of_key
@@ -110,12 +112,20 @@ class RedisStore:
         """Send the commands in one round trip and return their replies.
 
         This is not a transaction: if one command fails, the others still run. The first error is
-        raised after all replies are read. In a cluster, a command without a key goes to the same
-        server as the command before it.
+        then raised, as OutcomeUnknown if another command wrote. A PUBLISH that is rejected returns
+        0. In a cluster, a command without a key goes to the same server as the command before it.
         """
         replies = self._exchange(commands, self._until(deadline_ms))
-        for reply in replies:
-            self._single_reply([reply])
+        if any(isinstance(reply, CoordinationError) for reply in replies):
+            outcomes = []
+            for index, (command, reply) in enumerate(zip(commands, replies, strict=True)):
+                if command[0] == "PUBLISH" and isinstance(reply, RedisReplyError):
+                    replies[index] = 0
+                elif isinstance(reply, CoordinationError):
+                    outcomes.append(self._translate_error(reply))
+                elif is_write(command[0]) and (reply is not None or command[-1] != "XX"):
+                    outcomes.append(reply)  # a write that ran: SET XX of a missing key does not
+            raise_batch_error(outcomes)
         return replies
 
     def call_at_key(self, key: Argument, *command: Argument, deadline_ms: int | None = None) -> Any:
@@ -300,11 +310,11 @@ class RedisStore:
 
 
 class Script:
-    """A Lua script that is bound to one store."""
+    """A Lua script that is bound to one store. It runs inside the guard of `script_guard`."""
 
     def __init__(self, store: RedisStore, source: str) -> None:
         self._store = store
-        self._source = source
+        self._source = source = guarded(source)
         # Redis identifies scripts by SHA-1. It has no security role here.
         self.sha = hashlib.sha1(source.encode(), usedforsecurity=False).hexdigest()
 
@@ -317,8 +327,8 @@ class Script:
     ) -> Any:
         """Run the script and return its reply. Raises like ``RedisStore.call``.
 
-        The script is called with EVALSHA, and then with EVAL if the server does not have it. Both
-        attempts share one deadline.
+        If the script fails after a write, the error is OutcomeUnknown. The script is called with
+        EVALSHA, and then with EVAL if the server lacks it. Both attempts share one deadline.
         """
         store = self._store
         until = store._until(deadline_ms)

@@ -63,8 +63,10 @@ def test_a_hash_is_a_list_in_either_protocol(own_redis: OwnRedis, protocol: int)
 def test_an_error_in_a_pipeline_does_not_shift_later_replies(store: RedisStore) -> None:
     store.call("SET", "text", "x")
 
-    with pytest.raises(RedisReplyError, match="not an integer"):
+    with pytest.raises(OutcomeUnknown, match="not an integer"):
         store.pipeline([("INCR", "n"), ("INCR", "text"), ("INCR", "n")])
+    with pytest.raises(RedisReplyError, match="not an integer"):  # nothing was written
+        store.pipeline([("GET", "n"), ("INCR", "text")])
 
     assert store.call("GET", "n") == b"2"
 

@@ -14,8 +14,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from coordination.connections.redis.errors import RedisReplyError
+from coordination.connections.redis.errors import RedisReplyError, raise_batch_error
 from coordination.connections.redis.pending_replies import PendingCommands
+from coordination.connections.redis.script_guard import guarded
 from coordination.connections.redis.store import Argument, Command, RedisStore
 from coordination.consensus.core.messages import (
     AcceptorRequest,
@@ -68,7 +69,7 @@ _HERE = Path(__file__).parent
 @cache
 def _load_script(name: str) -> tuple[str, str]:
     """Return a script's source and its SHA-1 digest."""
-    text = (_HERE / f"{name}.lua").read_text()
+    text = guarded((_HERE / f"{name}.lua").read_text())
     # Redis identifies scripts by SHA-1. The hash is not used for security.
     return text, hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
 
@@ -258,9 +259,8 @@ class _PendingRedisRequest:
         raw, *durability = self._sent.replies()
         if isinstance(raw, RedisReplyError) and raw.error_code == "NOSCRIPT":
             return None
-        for each in (raw, *durability):
-            if isinstance(each, CoordinationError):
-                raise each
+        errors = [each for each in durability if isinstance(each, CoordinationError)]
+        raise_batch_error([raw, *errors])
         return _parse_replies(raw, durability, self._messages)
 
 

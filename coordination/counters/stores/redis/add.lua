@@ -44,7 +44,10 @@ end
 local after = string.format('%.0f', sum)
 version = string.format('%.0f', version + 1)
 
--- Emit the event first, so that a change that cannot be recorded is not applied.
+if not save_result then
+    --#only_calls SET
+end
+-- Emit the event first, and fail without it: it is how a retry recognizes this call.
 --#emit_event
 redis.call('SET', KEYS[1], after .. ' ' .. version)
 local result = 'done ' .. after .. ' ' .. version .. ' ' .. SIGNATURE

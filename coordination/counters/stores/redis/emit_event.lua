@@ -18,4 +18,4 @@ if added.err then
     redis.call('XADD', KEYS[3], now .. '-0', 'e', packed)
 end
 -- Trimming on one call in a hundred is enough, and cheaper than on every call.
-if string.sub(now, -2) == '00' then redis.call('XTRIM', KEYS[3], 'MAXLEN', '~', '10000') end
+if string.sub(now, -2) == '00' then redis.pcall('XTRIM', KEYS[3], 'MAXLEN', '~', '10000') end

@@ -9,6 +9,7 @@
 --
 -- Every change leaves capacity for both sums, so no bound is crossed whichever transactions commit,
 -- in whatever order (the escrow method, O'Neil 1986).
+--#key_types 4 string
 local function sums()
     local _, _, negative, positive = string.find(redis.call('GET', KEYS[4]) or '0 0', '^(%S+) (%S+)$')
     return tonumber(negative), tonumber(positive)

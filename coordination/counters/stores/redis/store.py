@@ -178,7 +178,7 @@ class RedisCounter:
         Raise `unknown`, the first attempt's error, if no time is left or the store is unavailable.
         """
         left_ms = self._store.deadline_ms - int((clock.monotonic() - started_at) * 1000)
-        if left_ms <= 0:
+        if left_ms <= 0 or unknown.failed_midway:
             raise unknown
         try:
             return call(left_ms)

@@ -21,6 +21,9 @@ local id, mode, ttl, waiter_ttl = ARGV[4], ARGV[5], tonumber(ARGV[7]), tonumber(
 -- Fast path for a new request on a free lock. It comes before the shared functions, because
 -- defining them takes longer than this whole path.
 if mode ~= 'party' and not op_id_result and redis.call('EXISTS', HELD, QUEUE, RESULT) == 0 then
+    if not has_op_id then
+        --#only_calls HSET PEXPIRE SET
+    end
     local since, ends = NOW, text(now + ttl * 1000)
     local token = emit('lock.granted', id, '', claim_json(mode, ARGV[6], ends, ARGV[11]))
     redis.call('HSET', HELD, id,

@@ -11,5 +11,5 @@ for _, id in ipairs(redis.call('ZRANGE', QUEUE, 0, 999)) do
 end
 -- An abandoned queue expires without removing itself from the set.
 if #waiters == 0 then redis.call('SREM', CONTENDED, KIND .. ' ' .. NAME) end
-local last = redis.call('XREVRANGE', EVENTS, '+', '-', 'COUNT', 1)[1]
+local last = redis.pcall('XREVRANGE', EVENTS, '+', '-', 'COUNT', 1)[1]
 return {NOW, redis.call('HGETALL', HELD), waiters, last and last[1] or '0'}

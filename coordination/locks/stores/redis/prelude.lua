@@ -12,6 +12,7 @@
 --
 -- Times and tokens are microseconds on the server's clock. They stay below 2^53, so Lua numbers
 -- hold them exactly. `tostring` and cjson would round them, so always convert them with `text`.
+--#key_types 1 hash zset hash string - set
 
 local HELD, QUEUE, WAITING, RESULT, EVENTS, CONTENDED =
     KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6]
@@ -32,8 +33,8 @@ local now = clock[1] * 1000000 + clock[2]
 local NOW = clock[1] .. string.sub('000000', #clock[2] + 1) .. clock[2]
 local stamp, digits = now, NOW
 
--- For a call with an op id, op_id.lua sets both of these.
-local op_id_result
+-- For a call with an op id, op_id.lua sets all of these.
+local has_op_id, op_id_result
 local function save_result(result, ttl_ms)
     redis.call('SET', RESULT, result, 'PX', ttl_ms)
 end
@@ -42,13 +43,14 @@ end
 -- A stream rejects an id that is not greater than its last, so the stream itself keeps tokens
 -- increasing. The event is one string field, because an entry with many fields takes twice as long.
 -- An empty token means "use the id". `data` is JSON, so it contains no newline.
+-- Only a grant fails if its event cannot be appended, because it would have no token.
 local function emit(what, id, token, data)
     local packed = what .. '\n' .. KIND .. '\n' .. NAME .. '\n' .. NOW .. '\n' .. NODE .. '\n'
         .. id .. '\n' .. token .. '\n' .. data
     local at = digits or text(stamp)
     local added = redis.pcall('XADD', EVENTS, 'MAXLEN', '~', STREAM_LENGTH, at .. '-0', 'e', packed)
     if added.err then
-        -- Assume that the id was too low. The second XADD raises any other error again.
+        -- Assume that the id was too low. Any other error repeats.
         local stream_info = redis.pcall('XINFO', 'STREAM', EVENTS)
         for index = 1, #stream_info, 2 do
             if stream_info[index] == 'last-generated-id' then
@@ -56,7 +58,8 @@ local function emit(what, id, token, data)
             end
         end
         at = text(stamp)
-        redis.call('XADD', EVENTS, 'MAXLEN', '~', STREAM_LENGTH, at .. '-0', 'e', packed)
+        added = redis.pcall('XADD', EVENTS, 'MAXLEN', '~', STREAM_LENGTH, at .. '-0', 'e', packed)
+        if added.err and token == '' then error(added.err, 0) end
     end
     stamp, digits = stamp + 1, nil
     return at

@@ -14,6 +14,9 @@ if holder then
     local head = tonumber(ends) > now and redis.call('ZRANGE', QUEUE, '0', '0')
     -- The holder blocks no waiter.
     if head and (not head[1] or mode == 'party') then
+        if not has_op_id then
+            --#only_calls SET
+        end
         redis.call('HDEL', HELD, id)
         save_result('released', ARGV[5])
         emit('lock.released', id, token, ARGV[6])

@@ -21,6 +21,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from coordination.connections.redis.errors import raise_batch_error
 from coordination.connections.redis.notifier import RedisNotifier
 from coordination.connections.redis.op_id_results import with_op_id_results
 from coordination.connections.redis.store import Argument, Command, RedisStore
@@ -241,9 +242,7 @@ class RedisLocks:
         return max(last_ids, default=0)
 
     def raise_tokens(self, above: int) -> None:
-        for reply in self._raise.many([((f"{each}events",), (above,)) for each in _SHARDS]):
-            if isinstance(reply, CoordinationError):
-                raise reply
+        raise_batch_error(self._raise.many([((f"{each}events",), (above,)) for each in _SHARDS]))
 
     def wakeup(self, request: LockRequest) -> AbstractContextManager[Wakeup]:
         return self._notifier.register(request.id)

@@ -10,6 +10,7 @@
 -- ARGV[6] details    "weight data", for 'renew'
 --   → {1 if the caller is a member, else 0; epoch; name and "id weight data" of each member},
 --     or only the first element if the epoch is `known`
+--#key_types 2 string
 local OPERATION, LEASE, KNOWN, NAME, ID, DETAILS = unpack(ARGV)
 LEASE = tonumber(LEASE)
 local clock = redis.call('TIME')

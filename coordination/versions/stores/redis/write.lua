@@ -20,10 +20,12 @@ local EVENTS_KEPT = 100000
 local stored_result = redis.call('GET', RESULT)
 if stored_result then return tonumber(stored_result) end
 
+-- A failed event does not fail the write. The observer reports the gap in the positions.
 local function emit(kind, version, ...)
     local clock = redis.call('TIME')
-    local position = string.format('%.0f', redis.call('INCR', POSITION))
-    redis.call('XADD', EVENTS, 'MAXLEN', '~', EVENTS_KEPT, position .. '-0',
+    local position = tonumber(redis.pcall('INCR', POSITION))
+    if not position then return end
+    redis.pcall('XADD', EVENTS, 'MAXLEN', '~', EVENTS_KEPT, string.format('%.0f-0', position),
         'kind', kind, 'name', NAME, 'at', string.format('%.0f', clock[1] * 1000000 + clock[2]),
         'node', NODE, 'id', CALL, 'version', version, ...)
 end

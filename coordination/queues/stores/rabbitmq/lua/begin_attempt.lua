@@ -20,6 +20,7 @@
 --   last       when the last of all delayed copies is due
 --   done       the op id that completed the message
 --   dead       present once the message must be dead-lettered
+--#key_types 1 zset
 local op, max_attempts, ttl, lease = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)

@@ -6,6 +6,7 @@
 --   ARGV[3…]   for each message: id, attempt number, the op id that reserved it, action, error,
 --              and the delay in milliseconds (0 for none)
 --   Returns    for each message, 1 if that attempt was still the latest, otherwise 0
+--#key_types 1 zset
 local op, ttl = ARGV[1], tonumber(ARGV[2])
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)

@@ -36,6 +36,7 @@
 --
 -- Times are microseconds of the server's clock. They are below 2^53, so Lua numbers hold them
 -- exactly. Always convert them with `text`, because `..` would round them.
+--#key_types 1 hash hash zset zset zset hash zset hash zset zset - - set list hash hash
 
 local NAME, NODE, OP = ARGV[1], ARGV[2], ARGV[3]
 local STREAM_LENGTH = '20000'
@@ -50,9 +51,10 @@ local NOW = clock[1] .. string.sub('000000', #clock[2] + 1) .. clock[2]
 
 -- Record an event. It is a single field, because an entry with many fields takes twice as long. The
 -- version counts this queue's events without gaps. `data` is JSON, so it contains no newline.
+-- A failed event does not fail the change: the observer reports the gap.
 local function emit(config, events, what, name, data)
     local version = redis.call('HINCRBY', config, 'v', 1)
-    redis.call('XADD', events, 'MAXLEN', '~', STREAM_LENGTH, '*', 'e', what .. '\n' .. name .. '\n'
+    redis.pcall('XADD', events, 'MAXLEN', '~', STREAM_LENGTH, '*', 'e', what .. '\n' .. name .. '\n'
         .. NOW .. '\n' .. NODE .. '\n' .. OP .. '\n' .. version .. '\n' .. data)
 end
 

@@ -1,0 +1,65 @@
+"""Makes a Lua script check before it writes, and report whether it failed after a write.
+
+Redis does not roll a failed script back. `guarded` therefore rewrites every script, so that:
+
+- before its first write, it checks that the account may run each command in a `redis.call`. Redis
+  6.2 cannot be asked. A step that may fail without harm uses `redis.pcall`;
+- an error after a write has the code `MIDWAY`, which becomes OutcomeUnknown;
+- a PUBLISH that fails returns 0. Notifications can be lost anyway, so every receiver also polls.
+
+Running out of memory needs no check, because Redis rejects only a script's first write for that.
+
+A script can add two kinds of lines:
+
+    --#key_types 1 hash - zset    also check the types of KEYS[1] and KEYS[3]
+    --#only_calls HSET SET        on a fast path: from here on, only these commands can fail after
+                                  the first write, so skip the other checks
+"""
+
+import re
+from functools import lru_cache
+from pathlib import Path
+from string import Template
+
+from coordination.connections.redis.commands import ARGUMENT_COUNTS, is_write
+
+_CALL = re.compile(r"""redis\.(p?call)\((?:\s*['"](\w+)['"])?""")
+_KEY_TYPES = re.compile(r"--#key_types (\d+) (.+)")
+_ONLY_CALLS = re.compile(r"--#only_calls (.+)")
+
+
+@lru_cache(maxsize=256)
+def guarded(source: str) -> str:
+    """Return the Lua script `source` inside script_guard.lua, or unchanged if it only reads."""
+    body = _CALL.sub(_guarded_call, source)
+    if body == source:
+        return source
+    required = {name.upper() for function, name in _CALL.findall(source) if function == "call"}
+    checks = [
+        f"if may and not {_permission(name)} then deny('{name}') end"
+        for name in sorted(required & ARGUMENT_COUNTS.keys())
+    ]
+    checks += [
+        f"expect(KEYS[{index}], '{key_type}')"
+        for first, key_types in _KEY_TYPES.findall(source)
+        for index, key_type in enumerate(key_types.split(), int(first))
+        if key_type != "-"
+    ]
+    guard = Template(Path(__file__).with_suffix(".lua").read_text())
+    return guard.substitute(checks="\n".join(checks), body=_ONLY_CALLS.sub(_short_check, body))
+
+
+def _guarded_call(call: re.Match[str]) -> str:
+    function, name = call[1], (call[2] or "").upper()
+    command = call[0].partition("(")[2]
+    if name == "PUBLISH":
+        return f"guarded_publish({command}"
+    return f"guarded_write(redis.{function}, {command}" if is_write(name) else call[0]
+
+
+def _short_check(line: re.Match[str]) -> str:
+    return f"guard_passed = not may or {' and '.join(map(_permission, line[1].split()))}"
+
+
+def _permission(name: str) -> str:
+    return f"may('{name}'{', any_key' * ARGUMENT_COUNTS[name]})"

@@ -1,15 +1,19 @@
-"""Check a Redis store: connectivity, version, eviction policy, persistence and permissions."""
+"""Check a Redis store or cache: connectivity, version, eviction, persistence and permissions."""
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 
+from django.conf import settings
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
+from django.core.exceptions import ImproperlyConfigured
 
 from coordination import registry
+from coordination.caches.operations import get_cache
 from coordination.connections.redis.errors import is_rejection
 from coordination.connections.redis.server_info import ServerInfo, info_by_server
 from coordination.connections.redis.store import RedisStore
 from coordination.doctor import Probe, failure_hint
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import CoordinationError, InvalidArgument
 
 VERSION_MIN = (6, 2)
 # Asking first keeps a denial out of the server's ACL log. Redis 6.2 cannot be asked.
@@ -30,13 +34,33 @@ def probe(alias: str) -> Probe:
             *_check_keys(store),
         )
     except CoordinationError as error:
-        message = Warning(
-            str(error),
-            hint=failure_hint(str(error), "Redis", "the store's LOCATION"),
-            id="concord.W124",
-        )
-        return Probe(name=name, answered=False, detail=str(error), messages=(message,))
+        return _unreachable(name, error, "the store's LOCATION")
     return Probe(name=name, answered=True, detail=_detail(store, servers), messages=messages)
+
+
+def cache_aliases() -> Iterator[str]:
+    """Yield the aliases of Concord's caches. The system checks report those that are invalid."""
+    for alias in settings.CACHES:
+        with suppress(InvalidArgument, ImproperlyConfigured):
+            get_cache(alias)
+            yield alias
+
+
+def probe_cache(alias: str) -> Probe:
+    """Check the permissions of a cache's account. An unreachable server is reported, not raised."""
+    name, store = f"cache {alias}", get_cache(alias).tiers.values.store
+    try:
+        store.call("PING")
+        messages = (*_check_channels(store), *_check_keys(store))
+    except CoordinationError as error:
+        return _unreachable(name, error, f"CACHES[{alias!r}]['LOCATION']")
+    return Probe(name=name, answered=True, detail=f"at {store.address}", messages=messages)
+
+
+def _unreachable(name: str, error: CoordinationError, setting: str) -> Probe:
+    hint = failure_hint(str(error), "Redis", setting)
+    message = Warning(str(error), hint=hint, id="concord.W124")
+    return Probe(name=name, answered=False, detail=str(error), messages=(message,))
 
 
 def _detail(store: RedisStore, servers: Mapping[str, ServerInfo]) -> str:
@@ -134,16 +158,17 @@ def _check_log_repair(
 
 
 def _check_channels(store: RedisStore) -> Iterator[CheckMessage]:
-    """Check the PUBLISH permission. Since Redis 7, a new account has access to no channels."""
+    """Check the Pub/Sub permissions. Since Redis 7, a new account has access to no channels."""
     try:
         store.call("PUBLISH", "concord:bell:", "")
+        store.subscribe("concord:bell:").close()
     except CoordinationError as error:
         if not is_rejection(error):
             raise
         yield Error(
-            f"The account of store {store.alias!r} cannot publish, so lock waiters cannot be "
-            f"notified: {error}",
-            hint="Allow Concord's channels: ACL SETUSER NAME &concord:*",
+            f"The account of store {store.alias!r} cannot publish or subscribe, so waiters must "
+            f"poll and caches keep no local copies: {error}",
+            hint="Allow Concord's channels: ACL SETUSER NAME &concord:* +@pubsub",
             id="concord.E135",
         )
 

@@ -22,7 +22,7 @@ ProbeFunction = Callable[[], Probe]
 
 
 def probe_all(*, deadline_ms: int) -> list[Probe]:
-    """Check each database and store, the Paxos acceptors, the background processes and the broker.
+    """Check each database, store and cache, the acceptors, background processes and the broker.
 
     The results are in that order. A server that has not responded by the deadline is reported as
     unreachable.
@@ -80,6 +80,8 @@ def _configured_probes() -> dict[str, ProbeFunction]:
         elif store.backend in zookeeper_rabbitmq.CHECKS_BY_BACKEND:
             function = _bind(zookeeper_rabbitmq.probe, store.backend, store.alias)
             by_name[f"{store.backend} {store.alias}"] = function
+    for alias in redis_probe.cache_aliases():
+        by_name[f"cache {alias}"] = _bind(redis_probe.probe_cache, alias)
     if settings.consensus.acceptors:
         by_name["acceptors"] = acceptors_probe.probe
     coordinator = settings.transactions.using

@@ -1,17 +1,22 @@
 """Concord works with the restricted Redis accounts of hosted servers and careful operators."""
 
+import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from pytest_django import Settings
 
+from coordination import lock, queue
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_notify import WriteNotifyCache
+from coordination.connections.redis.store import RedisStore
 from coordination.doctor import Probe
 from coordination.doctor import redis as redis_probe
 from coordination.exceptions import NotSupportedByStore
+from coordination.locks.client import heartbeat
 from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.waiting import until
 
 __all__ = ["own_redis"]
 
@@ -98,3 +103,50 @@ def test_e135_account_without_channels_is_reported(
     probe = probed(signed_in("~*", "resetchannels", "+@all"), settings)
 
     assert [message.id for message in probe.messages] == ["concord.W126", "concord.E135"]
+
+
+@pytest.mark.parametrize("rule", ["resetchannels", "-subscribe"])
+def test_e135_is_reported_for_a_cache(
+    signed_in: Callable[..., str], settings: Settings, rule: str
+) -> None:
+    url = signed_in("~*", "&*", "+@all", rule)
+    settings.CACHES = {
+        "default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"},
+        "prices": {"BACKEND": "coordination.caches.WriteNotifyCache", "LOCATION": url},
+    }
+
+    (probe,) = map(redis_probe.probe_cache, redis_probe.cache_aliases())
+
+    assert [message.id for message in probe.messages] == ["concord.E135"]
+
+
+def test_writes_succeed_without_channels(signed_in: Callable[..., str]) -> None:
+    url = signed_in("~*", "resetchannels", "+@all")
+    cache, store = WriteNotifyCache(url, {}), RedisStore("redis", url)
+
+    cache.set("n", 1)
+
+    assert (cache.incr("n"), cache.delete("n"), cache.get("n")) == (2, True, None)
+    assert store.pipeline([("INCR", "n"), ("PUBLISH", "concord:news", "")]) == [1, 0]
+    cache.tiers.close()
+
+
+def test_waiters_make_progress_without_channels(
+    signed_in: Callable[..., str], settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = signed_in("~*", "resetchannels", "+@all")
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": url}}
+    monkeypatch.setattr(heartbeat, "INTERVAL_S", 60)
+    holder = lock("l").acquire()
+
+    async def take_lock() -> None:
+        async with lock("l", wait=20):
+            await queue("q").apublish("done")
+
+    async def scene() -> object:
+        waiters = asyncio.gather(take_lock(), queue("q").areserve(wait=20))
+        await asyncio.to_thread(until, lambda: lock("l").info().waiters)
+        await asyncio.to_thread(holder.release)
+        return (await waiters)[1]
+
+    assert asyncio.run(scene())

@@ -301,6 +301,8 @@ def test_a_frozen_server_is_reported_and_not_waited_for(
 
     answered = {probe.name: probe.answered for probe in probes}
     assert answered.pop("redis redis") is False
+    assert answered.pop("cache default")
+    assert answered.pop("cache rates")
     assert not [probe.name for probe in probes if probe.detail == "no response within 60 s"]
     databases = {"database default", "database bank_a", "database bank_b"}
     workers = {"worker prepare", "worker finish", "worker call"}
@@ -365,7 +367,7 @@ def test_the_doctor_names_the_server_that_is_down_and_exits_1() -> None:
     assert done.returncode == 1
     assert report["good"] is False
     down = {server["name"] for server in report["servers"] if not server["answered"]}
-    assert down == {"redis redis", "broker"}
+    assert down == {"redis redis", "cache default", "cache rates", "broker"}
     hints = {message["id"]: message["hint"] for message in report["messages"]}
     assert "CELERY_BROKER_URL" in hints["concord.W129"]
     assert len({str(message) for message in report["messages"]}) == len(report["messages"])

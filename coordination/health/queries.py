@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from django.conf import settings as django_settings
 
+from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.counters.core.events import parse_counter_key
 from coordination.health import thresholds
@@ -26,8 +27,9 @@ from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_import.repository import UNIMPORTED_MAX
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 
-MARKER: Final = "/* concord health */"
-"""The SQL comment that starts the health query and identifies it in `pg_stat_activity`."""
+_COMMENT: Final = "/* concord health */"
+MARKER: Final = STATEMENT_MARK + _COMMENT
+"""How the health query starts in `pg_stat_activity`."""
 ROWS_MAX: Final = 1_000
 """The maximum number of rows to count, so that the query stays fast during an outage."""
 QUEUES_MAX: Final = 50
@@ -220,13 +222,13 @@ WHERE waiting > 0 AND holding > 0 AND waiting_since < {sql_ago(thresholds.DEADLO
 ORDER BY waiting DESC, key LIMIT 100"""
 
 # Not part of `FACTS`, which must also work before the incidents' table has been created.
-_OPEN_INCIDENTS: Final = f"""{MARKER} SELECT cause, subject FROM concord_incident
+_OPEN_INCIDENTS: Final = f"""{_COMMENT} SELECT cause, subject FROM concord_incident
 WHERE ended_at IS NULL AND cause IN ('{Cause.BACKLOG}', '{Cause.DEAD_LETTERS}') LIMIT {ROWS_MAX}"""
 
 PING: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id()::text END"
 """A query that fails on a PostgreSQL standby, so that the pool tries the other servers in HOST."""
 
-FACTS: Final = f"""{MARKER} WITH {_TRANSACTIONS}
+FACTS: Final = f"""{_COMMENT} WITH {_TRANSACTIONS}
 SELECT json_build_object(
     'observer', ({OBSERVER}),
     'has_incident_table', to_regclass('concord_incident') IS NOT NULL,

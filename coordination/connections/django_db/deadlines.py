@@ -21,7 +21,7 @@ from psycopg.generators import fetch_many
 from psycopg.pq import TransactionStatus
 from psycopg.waiting import Ready, Wait
 
-from coordination.connections.django_db import patches
+from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.connecting import connect_by
 from coordination.connections.django_db.database import (
     in_transaction,
@@ -119,6 +119,24 @@ def atomic_with_deadline(using: str) -> Iterator[None]:
     with translate_timeouts(using), transaction.atomic(using=using):
         if not in_outer_transaction:
             transaction.on_commit(partial(lift_deadline, using), using=using)
+        yield
+
+
+@contextmanager
+def own_atomic(using: str, *setup: str) -> Iterator[None]:
+    """Like `atomic_with_deadline`, for a block that never pauses for `lost_sessions.SILENCE_MS`.
+
+    If the block begins a PostgreSQL transaction, that transaction starts with the SQL statements
+    `setup`, and cannot keep its locks after its client has gone.
+    """
+    connection = connections[using]
+    begins = connection.vendor == "postgresql" and not in_transaction(using)
+    with atomic_with_deadline(using):
+        if begins:
+            claim = lost_sessions.claim_transaction(using, deadlines.cap_ms(STATEMENT_MS))
+            # Django's cursor might prepare the text, which fails for several statements.
+            with connection.wrap_database_errors:
+                connection.connection.execute(";".join((*setup, *claim)), prepare=False).close()
         yield
 
 

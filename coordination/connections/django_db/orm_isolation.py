@@ -5,13 +5,14 @@ two processes touch the same row, and under SERIALIZABLE their reads also abort 
 transactions.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import TypeVar
 
-from django.db import OperationalError, connections, transaction
+from django.db import OperationalError
 
 from coordination.connections.django_db.database import in_transaction
+from coordination.connections.django_db.deadlines import own_atomic, translate_timeouts
 from coordination.connections.django_db.errors import StatementError
 from coordination.exceptions import StoreUnavailable
 
@@ -45,29 +46,23 @@ def raise_if_conflict(error: StatementError, *, store: str, using: str) -> None:
         ) from error.__cause__
 
 
-@contextmanager
-def read_committed(using: str) -> Iterator[None]:
-    """Run the block in `atomic()`, at the READ COMMITTED isolation level on PostgreSQL.
+def read_committed(using: str) -> AbstractContextManager[None]:
+    """Run the block in `own_atomic`, at the READ COMMITTED isolation level on PostgreSQL.
 
     If the caller already has a transaction open, its isolation level stays as it is.
     """
-    connection = connections[using]
-    begins = connection.vendor == "postgresql" and not in_transaction(using)
-    with transaction.atomic(using=using):
-        if begins:
-            with connection.cursor() as cursor:
-                cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-        yield
+    return own_atomic(using, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
 
 def retry_read_committed(write: Callable[[], T], *, using: str) -> T:
     """Run `write`, and retry it at READ COMMITTED after a serialization failure.
 
     `write` must be a single statement or idempotent. Unlike `read_committed`, this costs no extra
-    round trips where READ COMMITTED is already the default.
+    round trips where READ COMMITTED is already the default. `translate_timeouts` lists the errors.
     """
     try:
-        return write()
+        with translate_timeouts(using):
+            return write()
     except OperationalError as error:
         conflict = getattr(error.__cause__, "sqlstate", None) == SERIALIZATION_FAILURE
         if not conflict or in_transaction(using):

@@ -6,7 +6,7 @@ may be sent before the previous one is done, so a caller that does not need the 
 wait. Results arrive in order.
 
 A batch that is its own transaction runs at READ COMMITTED, which Concord's SQL relies on, whatever
-the session's default is.
+the session's default is. It is also guarded against the loss of its client (see `lost_sessions`).
 """
 
 import itertools
@@ -27,7 +27,7 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 from psycopg.types.datetime import TimestamptzLoader
 
-from coordination.connections.django_db import isolation, patches
+from coordination.connections.django_db import isolation, lost_sessions, patches
 from coordination.connections.django_db.errors import (
     SERIALIZATION_FAILURE,
     ConnectionLost,
@@ -180,10 +180,11 @@ class Pipeline:
             if begins:
                 batch.expected.append(False)
                 self._pgconn.send_query_params(_begin(self.raw), None)
-            elif not self._in_block and not isolation.default_is_read_committed(self.raw):
-                self._force_read_committed(batch, statements)
-            for query, values in queries:
-                self._send(batch, query, values)
+            elif not self._in_block and statements and not statements[0].sql.startswith(STANDALONE):
+                self._set_up_transaction(batch, connection.alias)
+            for (text, types), values in queries:
+                sql = text if self._in_block else lost_sessions.marked(text)
+                self._send(batch, (sql, types), values)
             self._pgconn.pipeline_sync()
             self.has_unsent_data = self._pgconn.flush() != 0
         except psycopg.Error as error:
@@ -243,14 +244,18 @@ class Pipeline:
             wait(self._pending[-1])
         connection.close()
 
-    def _force_read_committed(self, batch: StatementBatch, statements: Sequence[Statement]) -> None:
-        if not statements or statements[0].sql.startswith(STANDALONE):
-            return
-        batch.expected.append(False)
-        self._pgconn.send_query_params(isolation.SET_READ_COMMITTED.encode(), None)
-        if isolation.default_is_read_committed(self.raw) is None:
+    def _set_up_transaction(self, batch: StatementBatch, using: str) -> None:
+        """Send the statements that precede a batch which is its own transaction."""
+        if not (is_default := isolation.default_is_read_committed(self.raw)):
+            batch.expected.append(False)
+            self._pgconn.send_query_params(isolation.SET_READ_COMMITTED.encode(), None)
+        if is_default is None:
             batch.expected.append(None)
             self._pgconn.send_query_params(isolation.SHOW_DEFAULT.encode(), None)
+        left_ms = deadlines.cap_ms(max(0, int((batch.deadline - clock.monotonic()) * 1000)))
+        for sql in (lost_sessions.limit_lock_waits(left_ms), *lost_sessions.end_if_due(using)):
+            batch.expected.append(False)
+            self._pgconn.send_query_params(lost_sessions.marked(sql.encode()), None)
 
     def _enter(self, connection: BaseDatabaseWrapper) -> bool:
         """Enter pipeline mode. Return whether the next batch will start outside a transaction."""

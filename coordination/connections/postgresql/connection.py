@@ -2,7 +2,8 @@
 
 Django's connection is not used, because a lock must not be part of the caller's transaction.
 Statements go directly through libpq, because neither Django nor psycopg times out on a frozen
-server. Every statement runs at READ COMMITTED.
+server. Every statement runs at READ COMMITTED, and is guarded against the loss of its client (see
+`lost_sessions`).
 """
 
 import itertools
@@ -14,11 +15,12 @@ import psycopg
 from psycopg import pq
 from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatus
 
+from coordination.connections.django_db import lost_sessions
 from coordination.connections.django_db.connecting import Host, one_line
 from coordination.connections.django_db.errors import CONNECTION_FAILURES, StatementError
 from coordination.connections.django_db.pipeline import STALE_PREPARED_STATES
 from coordination.connections.django_db.polling import poll_until
-from coordination.connections.postgresql.session import ConnectFailed, open_session
+from coordination.connections.postgresql.session import DEADLINE_MS, ConnectFailed, open_session
 from coordination.runtime import clock
 
 PREPARED_MAX = 100
@@ -55,6 +57,7 @@ class PostgreSQLConnection:
         self.used_at = clock.monotonic()
         self.hosts = session.hosts
         """The servers that HOST names, with the connected server first."""
+        self._alias = alias
         self._pgconn = session.pgconn
         self._pid = os.getpid()
         self._prepares = prepares and session.prepares
@@ -65,9 +68,7 @@ class PostgreSQLConnection:
         """Whether part of the current statement is still waiting to be written."""
         self._poll = select.poll()
         self._poll.register(self._pgconn.socket, select.POLLIN)
-        self._pipelined = session.behind_pooler
-        if self._pipelined:
-            self._pgconn.enter_pipeline_mode()
+        self._behind_pooler = session.behind_pooler
 
     def usable(self) -> bool:
         """Return whether the connection is idle and has nothing to read, not even an EOF."""
@@ -98,7 +99,7 @@ class PostgreSQLConnection:
         if self._prepares and name is None:
             return False
         try:
-            self._send(sql, name, params)
+            self._send(sql, name, params, DEADLINE_MS)
             self.is_unsent = bool(self._pgconn.flush())
         except psycopg.Error as error:
             self.close()
@@ -155,32 +156,38 @@ class PostgreSQLConnection:
 
     def _run(self, sql: bytes, params: Sequence[bytes | None], until: float) -> list[Row]:
         try:
-            self._send(sql, self._prepare(sql, until) if self._prepares else None, params)
+            name = self._prepare(sql, until) if self._prepares else None
+            self._send(sql, name, params, max(0, int((until - clock.monotonic()) * 1000)))
             return _rows(self._wait_for_result(until))
         except psycopg.Error as error:
             self.close()
             raise PostgreSQLConnectionLost(one_line(error)) from error
 
-    def _send(self, sql: bytes, name: bytes | None, params: Sequence[bytes | None]) -> None:
-        pgconn = self._pgconn
-        if self._pipelined:
-            # Until the sync, both statements are one transaction on one of the pooler's
-            # connections.
-            pgconn.send_query_params(READ_COMMITTED, None)
+    def _send(
+        self, sql: bytes, name: bytes | None, params: Sequence[bytes | None], left_ms: int
+    ) -> None:
+        pgconn, setup = self._pgconn, lost_sessions.end_if_due(self._alias)
+        if self._behind_pooler or left_ms > DEADLINE_MS:
+            setup.append(lost_sessions.limit_lock_waits(left_ms))
+        if setup:
+            # Until the sync, all statements are one transaction, also behind a pooler.
+            pgconn.enter_pipeline_mode()
+            if self._behind_pooler:
+                pgconn.send_query_params(READ_COMMITTED, None)
+            for each in setup:
+                pgconn.send_query_params(lost_sessions.marked(each.encode()), None)
         if name is None:
-            pgconn.send_query_params(sql, params)
+            pgconn.send_query_params(lost_sessions.marked(sql), params)
         else:
             pgconn.send_query_prepared(name, params)
-        if self._pipelined:
+        if setup:
             pgconn.pipeline_sync()
 
     def _prepare(self, sql: bytes, until: float) -> bytes | None:
         name = self._prepared.get(sql)
         if name is None and len(self._prepared) < PREPARED_MAX:
             name = b"concord_lock_%d" % next(self._numbers)
-            self._pgconn.send_prepare(name, sql)
-            if self._pipelined:
-                self._pgconn.pipeline_sync()
+            self._pgconn.send_prepare(name, lost_sessions.marked(sql))
             self._wait_for_result(until)
             self._prepared[sql] = name
         return name
@@ -190,9 +197,11 @@ class PostgreSQLConnection:
         pgconn = self._pgconn
         while not pgconn.is_busy():
             result = pgconn.get_result()
-            if result is None and self._pipelined and pgconn.status == ConnStatus.OK:
+            if result is None and pgconn.pipeline_status and pgconn.status == ConnStatus.OK:
                 continue  # between two statements
             if result is None or result.status == ExecStatus.PIPELINE_SYNC:
+                if result is not None:
+                    pgconn.exit_pipeline_mode()
                 last, self._last = self._last, None
                 if last is None:
                     raise PostgreSQLConnectionLost("the statement returned no result")

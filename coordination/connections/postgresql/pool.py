@@ -19,6 +19,7 @@ from coordination.connections.postgresql.connection import (
     PostgreSQLConnectionLost,
     Row,
 )
+from coordination.connections.postgresql.session import DEADLINE_MS
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines
 from coordination.runtime.semaphore import SignalSafeSemaphore
@@ -28,7 +29,6 @@ OPEN_MAX = 16
 IDLE_S = 60.0
 """How long an unused connection stays open."""
 CONNECT_MS = 5_000
-DEADLINE_MS = 2_000
 TRIES = 3
 RETRYABLE = ("40001", "40P01")
 """The SQLSTATEs of a serialization failure and a deadlock.

@@ -14,7 +14,7 @@ from django.db import connections
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
-from coordination.connections.django_db import patches
+from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.connections.django_db.connecting import DeadlineDriver, Host, by_host, one_line
 from coordination.connections.django_db.lifecycle import without_pool
@@ -26,7 +26,11 @@ SELECT pg_backend_pid() <> %(pid)s,
     CASE WHEN pg_backend_pid() = %(pid)s
         THEN set_config('default_transaction_isolation', 'read committed', false) END,
     CASE WHEN pg_backend_pid() = %(pid)s AND current_setting('synchronous_commit') = 'off'
-        THEN set_config('synchronous_commit', NULL, false) END"""
+        THEN set_config('synchronous_commit', NULL, false) END,
+    CASE WHEN pg_backend_pid() = %(pid)s
+        THEN set_config('lock_timeout', %(lock_timeout)s, false) END"""
+DEADLINE_MS = 2_000
+"""The default deadline of a statement. The session's `lock_timeout` is set to suit it."""
 
 
 class ConnectFailed(Exception):
@@ -65,7 +69,8 @@ def open_session(alias: str, until: float, *, preferred: Sequence[Host] = ()) ->
             raw = wrapper.connection
             # Django's cursor, because django-tenants sets the search path when one is created.
             with wrapper.cursor() as cursor:
-                cursor.execute(CONFIGURE, {"pid": raw.pgconn.backend_pid})
+                limit = str(lost_sessions.lock_timeout_ms(DEADLINE_MS))
+                cursor.execute(CONFIGURE, {"pid": raw.pgconn.backend_pid, "lock_timeout": limit})
                 behind_pooler = cursor.fetchone()[0]
         except ImproperlyConfigured:
             raise

@@ -16,6 +16,7 @@ from coordination import failpoints
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
 from coordination.caches.client.write_back import flusher as flushing_module
+from coordination.connections.django_db import lost_sessions
 from tests.support.caches.write_back_agents import (
     KEYS,
     WriteBackAgent,
@@ -155,6 +156,7 @@ def test_flusher_frozen_past_its_lease_writes_nothing(
     step: str,
 ) -> None:
     monkeypatch.setattr(flushing_module, "LEASE_MS", 500)
+    monkeypatch.setattr(lost_sessions, "SILENCE_MS", 2_000)
     cache = open_cache()
     cache.set("product:1", row(stock=1))
     (tmp_path / f"{step}.arm").write_text(

@@ -11,8 +11,7 @@ flusher whose shard lease has expired writes nothing.
 """
 
 import uuid
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
@@ -30,11 +29,7 @@ from coordination.caches.stores.redis.write_back.journal import (
     ShardLeases,
     WriteBackJournal,
 )
-from coordination.connections.django_db.database import in_transaction
-from coordination.connections.django_db.deadlines import (
-    atomic_with_deadline,
-    translate_connection_errors,
-)
+from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.exceptions import ConflictError
 from coordination.kernel.text_sanitizer import storable
 from coordination.runtime import clock
@@ -70,15 +65,7 @@ ATTEMPTS_MAX = 10
 """The maximum number of attempts to write a change that the cache's SOURCE keeps rejecting."""
 C = TypeVar("C", bound=KeyChange)
 _SET_TIMEOUTS = """
-SELECT set_config('application_name', 'concord flush', true), set_config('lock_timeout', %s, true),
-    set_config('statement_timeout', %s, true)
-"""
-# PostgreSQL 15.18 was observed not to end such sessions at idle_in_transaction_session_timeout.
-_TERMINATE_FROZEN = """
-SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-WHERE datname = current_database() AND application_name = 'concord flush'
-    AND state = 'idle in transaction'
-    AND state_change < clock_timestamp() - %s * interval '1 millisecond'
+SELECT set_config('lock_timeout', %s, true), set_config('statement_timeout', %s, true)
 """
 _DEAD_LETTER_KEYS = (
     "SELECT d.key FROM concord_cache_dead_letter d WHERE journal = %s AND shard IN ({shards})"
@@ -132,7 +119,6 @@ class Flusher:
         self._renew_at = 0.0
         self._batch_size = ROWS_MIN
         self._next_shard = 0
-        self._failed = False
         self.statement_timeout_ms = LEASE_MS
         """The database's timeout for one statement."""
 
@@ -157,15 +143,12 @@ class Flusher:
             return 0
         failpoints.hit("cache-flush.read")
         try:
-            if self._failed:
-                self._terminate_frozen_flushers()
             rejected = self._write(entries)
         except ShardLeaseLost:
             self._renew_at = 0.0
             return 0
         except Exception:
             self._batch_size = max(1, self._batch_size // 2)
-            self._failed = True
             raise
         failpoints.hit("cache-flush.commit.after")
         if not self._journal.acknowledge(self._leases, entries):
@@ -190,7 +173,7 @@ class Flusher:
         )
         if not dead_letter_rows.exists():
             return
-        with _transaction(self._source_adapter.using):
+        with read_committed(self._source_adapter.using):
             try:
                 self._fence(self._leases.tokens)
             except ShardLeaseLost:
@@ -261,7 +244,7 @@ class Flusher:
 
         With `isolate_errors`, a rejected change does not keep the others from being written.
         """
-        with _transaction(self._source_adapter.using):
+        with read_committed(self._source_adapter.using):
             watermark_rows = self._fence({entry.shard for entry in entries})
             unflushed = [
                 entry for entry in entries if not _is_flushed(entry, watermark_rows[entry.shard])
@@ -274,18 +257,6 @@ class Flusher:
                 self._advance_watermarks(watermark_rows, unflushed)
             failpoints.hit("cache-flush.commit.before")
         return rejected
-
-    def _terminate_frozen_flushers(self) -> None:
-        """Terminate the PostgreSQL sessions of flushers that are stuck in an open transaction.
-
-        A session counts as stuck once it has been idle in its transaction for `LEASE_MS`. Its row
-        locks would block other flushers.
-        """
-        connection = connections[self._source_adapter.using]
-        if connection.vendor == "postgresql":
-            with translate_connection_errors(connection.alias), connection.cursor() as cursor:
-                cursor.execute(_TERMINATE_FROZEN, [LEASE_MS])
-        self._failed = False
 
     def _fence(self, shards: Collection[int]) -> "dict[int, CacheWatermark]":
         """Lock and return the rows that record how far each journal shard is flushed (watermarks).
@@ -388,21 +359,6 @@ class Flusher:
             watermark.token = self._leases.tokens[entry.shard]
         changed = [watermark_rows[shard] for shard in {entry.shard for entry in entries}]
         watermarks.save_rows(self._source_adapter.using, changed)
-
-
-@contextmanager
-def _transaction(using: str) -> Iterator[None]:
-    """Run the block in `atomic()` with query deadlines, and at READ COMMITTED on PostgreSQL.
-
-    At a stricter isolation level, any concurrent write to one of the flushed rows would abort the
-    batch. A transaction that is already open keeps its level.
-    """
-    starts_transaction = connections[using].vendor == "postgresql" and not in_transaction(using)
-    with atomic_with_deadline(using):
-        if starts_transaction:
-            with connections[using].cursor() as cursor:
-                cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-        yield
 
 
 def _is_flushed(entry: JournalEntry, watermark: "CacheWatermark") -> bool:

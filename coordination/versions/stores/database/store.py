@@ -18,7 +18,7 @@ import django.db
 from django.db import connections, transaction
 
 from coordination import conf
-from coordination.connections.django_db import database, deadlines
+from coordination.connections.django_db import database, deadlines, lost_sessions
 from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
 from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
 from coordination.connections.django_db.errors import SQLITE_BUSY, SQLITE_LOCKED, sqlite_code
@@ -142,7 +142,13 @@ class DatabaseVersionStore:
     def _check(self, statements: Sequence[SqlTemplate], **values: Any) -> bool:
         # If the caller's code swallowed a database error, the atomic block is marked for rollback,
         # and Django would roll it back silently.
-        connections[self._using].validate_no_broken_transaction()
+        connection = connections[self._using]
+        connection.validate_no_broken_transaction()
+        is_outermost = len(connection.atomic_blocks) == 1 and connection.commit_on_exit
+        if is_outermost and connection.vendor == "postgresql":
+            # The caller's code has finished, and only the COMMIT follows.
+            claim = lost_sessions.claim_transaction(self._using, deadlines.STATEMENT_MS)
+            statements = [*(SqlTemplate(sql, ()) for sql in claim), *statements]
         try:
             return bool(self._run(*statements, **values))
         except (StatementError, django.db.DatabaseError) as error:

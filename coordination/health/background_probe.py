@@ -32,7 +32,8 @@ class BackgroundProbe:
         self.server = check.server
         self._check = check
         self._history = ProbeHistory()
-        self._changed = threading.Condition()
+        self._mutex = runtime.reentrant_mutex()
+        self._changed = threading.Condition(self._mutex)
         self._thread: threading.Thread | None = None
         self._attempt_at: float | None = None
         """When the current attempt began, or None while the probe is idle."""
@@ -40,7 +41,7 @@ class BackgroundProbe:
 
     def request(self) -> None:
         """Start a check, unless one is running."""
-        with self._changed:
+        with self._mutex:
             if self._attempt_at is None and not self._is_closed:
                 if self._thread is None:
                     name = f"concord-health-{self.server.alias or 'broker'}"
@@ -54,7 +55,7 @@ class BackgroundProbe:
         If the check is still running at the monotonic time `until`, stop waiting. An attempt that
         has run for more than `HUNG_S` seconds is added to the history as a failure.
         """
-        with self._changed:
+        with self._mutex:
             timeout = max(0.0, until - clock.monotonic())
             self._changed.wait_for(lambda: self._attempt_at is None, timeout)
             now, started_at = clock.monotonic(), self._attempt_at
@@ -67,7 +68,7 @@ class BackgroundProbe:
 
         Return the thread, or None if no thread is running.
         """
-        with self._changed:
+        with self._mutex:
             self._is_closed = True
             self._changed.notify_all()
             return self._thread
@@ -82,12 +83,12 @@ class BackgroundProbe:
         If the probe is closed or stays idle for `IDLE_S`, close its connection and return False,
         which ends the thread.
         """
-        with self._changed:
+        with self._mutex:
             self._changed.wait_for(lambda: self._attempt_at is not None or self._is_closed, IDLE_S)
             if self._attempt_at is not None and not self._is_closed:
                 return True
         self._check.close()  # outside the lock, because it may wait for the server
-        with self._changed:
+        with self._mutex:
             if self._attempt_at is not None and not self._is_closed:
                 return True
             self._thread = self._attempt_at = None
@@ -101,7 +102,7 @@ class BackgroundProbe:
         except Exception as failure:  # each server's client has its own errors
             logger.debug("The health check of %s failed.", self.server, exc_info=True)
             error = _describe(failure)
-        with self._changed:
+        with self._mutex:
             now = clock.monotonic()
             if error is None:
                 self._history = self._history.after_success(result, now)

@@ -2,15 +2,16 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, ClassVar, Self
 
-from asgiref.sync import sync_to_async
 from django.core import checks
 from django.db import models, router
 from django.db.models.signals import class_prepared
 
 from coordination.connections.django_db.atomic_blocks import guarded_save
-from coordination.connections.django_db.deadlines import atomic_with_deadline
+from coordination.connections.django_db.deadlines import atomic_with_deadline, own_atomic
+from coordination.connections.thread_pools import run_in_orm_thread
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
 from coordination.fencing.client import lost_update_check, token_check
 from coordination.fencing.client.cascade_deletes import cascading, guard_deletes
@@ -76,7 +77,7 @@ class FencedModel(GuardedModel):
 
     async def asave(self, *args: Any, token: Token | None = None, **kwargs: Any) -> None:
         """Async version of `save`."""
-        await sync_to_async(self.save)(*args, token=token, **kwargs)
+        await run_in_orm_thread(partial(self.save, *args, token=token, **kwargs))
 
     asave.alters_data = True  # type: ignore[attr-defined]
 
@@ -106,7 +107,7 @@ class FencedModel(GuardedModel):
         self, using: Any = None, keep_parents: bool = False, *, token: Token | None = None
     ) -> tuple[int, dict[str, int]]:
         """Async version of `delete`."""
-        return await sync_to_async(self.delete)(using, keep_parents, token=token)
+        return await run_in_orm_thread(partial(self.delete, using, keep_parents, token=token))
 
     adelete.alters_data = True  # type: ignore[attr-defined]
 
@@ -251,7 +252,7 @@ class FencedModel(GuardedModel):
             written = token_check.try_write(rows.filter(**unchanged), values, fence, update)
             if written:
                 return written
-        with atomic_with_deadline(using):
+        with own_atomic(using):
             lost_update_check.check([self], using, fields, fence)
             return token_check.write(rows, self.pk, values, fence, update)
 

@@ -4,24 +4,31 @@ Pickled querysets refer to this module and to `_token`, so neither may be rename
 """
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any, Literal, Self, TypeVar
 
-from asgiref.sync import sync_to_async
 from django.db import models
 from django.db.models.utils import resolve_callables
 
-from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
+from coordination.connections.django_db.deadlines import (
+    atomic_with_deadline,
+    own_atomic,
+    translate_timeouts,
+)
+from coordination.connections.thread_pools import run_in_orm_thread
 from coordination.exceptions import InvalidArgument
 from coordination.fencing.client import lost_update_check
 from coordination.fencing.client.cascade_deletes import cascade_token, cascading
 from coordination.fencing.client.stale_write_reports import report_stale_writes
 from coordination.fencing.client.token_check import FIELD, claim
 from coordination.fencing.tokens import UNFENCED, Token, Way, validate_token
+from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import table_of
 
 M = TypeVar("M", bound=models.Model)
 
 
+@awaits_writes
 class FencedQuerySet(models.QuerySet[M]):
     """A queryset whose write methods raise InvalidArgument unless `fenced(grant)` comes first.
 
@@ -59,7 +66,7 @@ class FencedQuerySet(models.QuerySet[M]):
 
     async def aclaim(self, *args: Any, **kwargs: Any) -> M:
         """Async version of `claim`."""
-        return await sync_to_async(self.claim)(*args, **kwargs)
+        return await run_in_orm_thread(partial(self.claim, *args, **kwargs))
 
     claim.alters_data = aclaim.alters_data = True  # type: ignore[attr-defined]
 
@@ -177,7 +184,7 @@ class FencedQuerySet(models.QuerySet[M]):
         if fence is UNFENCED:
             with translate_timeouts(self.db):
                 return super().update(**kwargs)
-        with atomic_with_deadline(self.db):
+        with own_atomic(self.db):
             # Claim the rows by key first. Django may put an UPDATE's conditions in a subquery,
             # which PostgreSQL does not evaluate again after waiting for another writer.
             keys = self._claim(fence)

@@ -11,12 +11,14 @@ from typing import Any, Self
 from django.db import connections, models, router
 
 from coordination.fencing_versions_base import last_read_state
+from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import row_key, table_of
 
 _loaded: ContextVar[list[Any] | None] = ContextVar("concord_refreshed", default=None)
 """Collects the instances that are loaded during `refresh_from_db`."""
 
 
+@awaits_writes
 class GuardedModel(models.Model):
     """A model whose instances remember the row state that they last read, to detect conflicts."""
 

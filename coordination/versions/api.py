@@ -2,12 +2,13 @@
 
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, TypeVar
 
-from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
+from asgiref.sync import async_to_sync, iscoroutinefunction
 
 from coordination import registry
-from coordination.connections.thread_pools import require_no_event_loop
+from coordination.connections.thread_pools import require_no_event_loop, run_in_orm_thread
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import names
 from coordination.kernel.callables import require_eager_result, require_sync_function
@@ -138,7 +139,7 @@ class OptimisticFunction:
             return async_to_sync(fn)(attempt)
 
         call = body if iscoroutinefunction(fn) else fn
-        return await sync_to_async(self.run)(call, name, retries=retries, using=using)
+        return await run_in_orm_thread(partial(self.run, call, name, retries=retries, using=using))
 
 
 optimistic = OptimisticFunction()

@@ -9,8 +9,13 @@ from typing import Any, Self, TypeVar
 from django.db import models
 from django.db.models import F, QuerySet
 
-from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
+from coordination.connections.django_db.deadlines import (
+    atomic_with_deadline,
+    own_atomic,
+    translate_timeouts,
+)
 from coordination.exceptions import InvalidArgument
+from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import has_column, table_of
 from coordination.versions.client import uncommitted_versions
 from coordination.versions.client.version_check import FIELD, bump
@@ -19,6 +24,7 @@ from coordination.versions.fields import SubmittedVersion
 M = TypeVar("M", bound=models.Model)
 
 
+@awaits_writes
 class VersionedQuerySet(models.QuerySet[M]):
     """A queryset whose writes increment each row's version.
 
@@ -44,7 +50,7 @@ class VersionedQuerySet(models.QuerySet[M]):
         # Django cannot use F() on a parent's table, so increment there first, which locks the rows.
         home = table_of(self.model, FIELD)
         key = home._meta.pk.name
-        with atomic_with_deadline(self.db):
+        with own_atomic(self.db):
             uncommitted_versions.note_updated(self.model, self.db)
             keys = list(self.order_by().values_list(key, flat=True))
             moved: QuerySet[Any] = QuerySet(home, using=self.db).filter(pk__in=keys)
@@ -91,6 +97,18 @@ class VersionedQuerySet(models.QuerySet[M]):
             rows = super().bulk_create(objs, batch_size, ignore_conflicts=ignore_conflicts)
             uncommitted_versions.note_inserted(rows, self.db)
         return rows
+
+    def get_or_create(self, *args: Any, **kwargs: Any) -> tuple[M, bool]:
+        """Get or create a row. A lost connection raises the same errors as in `save()`."""
+        self._for_write = True
+        with translate_timeouts(self.db):
+            return super().get_or_create(*args, **kwargs)
+
+    def update_or_create(self, *args: Any, **kwargs: Any) -> tuple[M, bool]:
+        """Update or create a row. A lost connection raises the same errors as in `save()`."""
+        self._for_write = True
+        with translate_timeouts(self.db):
+            return super().update_or_create(*args, **kwargs)
 
     update.alters_data = bulk_update.alters_data = True  # type: ignore[attr-defined]
     bulk_create.alters_data = True  # type: ignore[attr-defined]

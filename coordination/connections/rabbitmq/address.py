@@ -15,7 +15,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from coordination.kernel.urls import MALFORMED, is_well_formed, validate_host
 
 PORT, PORT_TLS = 5672, 5671
-HEARTBEAT_S = 20
+HEARTBEAT_S = 6
+"""Each side closes the connection after two such intervals of silence."""
 _UNSIGNED_SHORT_MAX = 65_535
 _TIMEOUT_MAX = 2**32
 

@@ -6,8 +6,8 @@ never blocks the thread.
 
 from __future__ import annotations
 
+import queue
 from collections.abc import Callable, Generator
-from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
 
 from coordination import runtime
@@ -53,7 +53,8 @@ class RabbitMQCall(Generic[T]):
     """
 
     def __init__(self, steps: Callable[[Any], Steps[T]]) -> None:
-        self.future: Future[T] = Future()
+        # Not a Future, whose lock a raising signal handler can leave held against the I/O thread.
+        self._outcomes: queue.SimpleQueue[tuple[Any, Exception | None]] = queue.SimpleQueue()
         self._make_steps = steps
         self._steps: Steps[T] | None = None
         self._mutex = runtime.mutex()
@@ -73,23 +74,29 @@ class RabbitMQCall(Generic[T]):
         self._steps = self._make_steps(connection)
         self._resume(None, None)
 
-    def abandon(self) -> bool:
-        """Record that the caller has stopped waiting. Return whether the call had started."""
-        with self._mutex:
-            self._abandoned = True
-            return self.started
+    def wait(
+        self, submit: Callable[[], None], timeout_s: float
+    ) -> tuple[T, Exception | None] | None:
+        """Submit the call, and return its result and error, or None after the timeout."""
+        try:
+            submit()
+            return self._outcomes.get(timeout=timeout_s)
+        except queue.Empty:
+            return None
+        finally:
+            with self._mutex:
+                self._abandoned = True
 
     def fail(self, error: Exception) -> None:
         """Pass `error` to the thread that waits for this call, unless the call has finished."""
-        if not self.future.done():
-            self.future.set_exception(error)
+        self._outcomes.put((None, error))
 
     def _resume(self, value: Any, error: Exception | None) -> None:
         assert self._steps is not None
         try:
             reply = self._steps.send(value) if error is None else self._steps.throw(error)
         except StopIteration as stop:
-            self.future.set_result(stop.value)
+            self._outcomes.put((stop.value, None))
         except Exception as failure:  # noqa: BLE001 - raised in the caller
             self.fail(failure)
         else:

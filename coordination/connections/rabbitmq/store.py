@@ -43,7 +43,7 @@ from coordination.connections.rabbitmq.errors import (
 )
 from coordination.connections.rabbitmq.pending_calls import AmqpReply, RabbitMQCall, Steps
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 __all__ = [
     "ACCESS_REFUSED",
@@ -147,7 +147,8 @@ class RabbitMQStore:
             queue: the queue that the call uses. If no reply arrives, later calls to this queue may
                 get a dedicated connection.
             mutates: whether the call changes anything on the server.
-            deadline_ms: how long the call may take. Defaults to the store's deadline.
+            deadline_ms: how long the call may take. Defaults to the store's deadline. The
+                caller's own deadline can shorten it.
 
         Raises:
             StoreUnavailable: the call did not start, or a read-only call got no reply. Nothing was
@@ -156,19 +157,23 @@ class RabbitMQStore:
             RabbitMQRefused: the server closed the channel. Errors of `steps` also propagate.
         """
         runtime.check_fork()
-        timeout_s = (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
+        limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
+        if (timeout_ms := deadlines.cap_ms(limit_ms)) <= 0:
+            raise self._connection_error("the deadline has passed", queue, started=False)
         call, dedicated = RabbitMQCall(steps), ConnectionKey(role, queue)
         key = dedicated if dedicated in self._suspect_queues else ConnectionKey(role)
         connection = self._connections.get(key)
         received = -1 if connection is None else connection.frames_received
-        self._submit((key, call))
+        outcome = call.wait(partial(self._submit, (key, call)), timeout_ms / 1000)
         # A queue that is down closes a consumer's connection, but just does not reply to a
         # publisher.
         queue_is_suspect = role is ConnectionRole.CONSUME
-        try:
-            error = call.future.exception(timeout_s)
-        except TimeoutError:
-            if call.abandon():
+        error: Exception | None
+        if outcome is not None:
+            result, error = outcome
+        else:
+            # One caller's short deadline is no reason to close a connection that others share.
+            if call.started and timeout_ms == limit_ms:
                 self._drop_if_silent(key, connection, received)
             error = RabbitMQLost("no answer came")
             # A healthy server still sends a consumer some frames, even if the queue does not
@@ -188,7 +193,7 @@ class RabbitMQStore:
         self._suspect_queues.discard(dedicated)
         if error is not None:
             raise error
-        return call.future.result()
+        return result
 
     def blocked(self) -> bool:
         """Return whether the server is blocking publishers."""

@@ -375,11 +375,11 @@ class RabbitMQQueues(UnsupportedOperations):
                 lease_ms=queue.visibility_ms,
                 deadline_ms=deadline_ms,
             )
-        except OutcomeUnknown:
-            inbox.claim(op, unacked)
-            raise
-        except BaseException:
-            inbox.put_back(unacked)
+        except BaseException as error:
+            if isinstance(error, CoordinationError) and not isinstance(error, OutcomeUnknown):
+                inbox.put_back(unacked)
+            else:  # the attempts may have started, so a repeat of the call must get these messages
+                inbox.claim(op, unacked)
             raise
 
     def _handle_starts(

@@ -32,7 +32,7 @@ from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import get_declaration
-from coordination.queues.stores.publishing import publish
+from coordination.queues.stores.publishing import PARTLY_REJECTED, publish
 from coordination.runtime.retry import pause_ms
 
 logger = logging.getLogger(__name__)
@@ -91,32 +91,54 @@ def has_outbox(using: str) -> bool:
 
 def relay_all() -> int:
     """Publish the due outbox messages of every database that has an outbox. Errors are logged."""
-
-    relayed = 0
-    for using in connections.settings:
-        try:
-            if not is_replica(using) and has_outbox(using):
-                with statement_deadline(using):
-                    relayed += relay(using)
-        except (DatabaseError, InterfaceError) as error:
-            logger.warning(
-                "could not relay the outbox of database %s, so its messages stay unpublished: %s",
-                using,
-                str(error).strip(),
-            )
-    return relayed
+    return sum(_relay_database(using) for using in connections.settings)
 
 
 def run(stop: threading.Event) -> None:
-    """Publish outbox messages to their queues until `stop` is set, retrying through outages."""
+    """Publish outbox messages to their queues until `stop` is set, retrying through outages.
+
+    Each database has its own thread, so that a silent one does not delay the others.
+    """
+    threads = [
+        threading.Thread(target=_run_database, args=(using, stop), name=f"outbox of {using}")
+        for using in connections.settings
+    ]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+def _run_database(using: str, stop: threading.Event) -> None:
     while not stop.is_set():
-        relayed = relay_all()
-        close_old_connections()
+        try:
+            relayed = _relay_database(using, stop)
+            close_old_connections()
+        except Exception:
+            logger.exception("could not relay the outbox of database %s; will retry", using)
+            relayed = 0
         if relayed < BATCH_SIZE:
             stop.wait(IDLE_S)
+    connections.close_all()
 
 
-def _relay_batch(using: str, publications: QuerySet[OutboxMessage]) -> int:
+def _relay_database(using: str, stop: threading.Event | None = None) -> int:
+    try:
+        if not is_replica(using) and has_outbox(using):
+            with statement_deadline(using):
+                return _relay_batch(using, _due(using), stop)
+    except (DatabaseError, InterfaceError) as error:
+        logger.warning(
+            "could not relay the outbox of database %s, so its messages stay unpublished: %s",
+            using,
+            str(error).strip(),
+        )
+    return 0
+
+
+def _relay_batch(
+    using: str, publications: QuerySet[OutboxMessage], stop: threading.Event | None = None
+) -> int:
     """Publish one batch of outbox messages, delete their rows, and return the number confirmed.
     `publications` selects the first row of each publish call.
     """
@@ -127,6 +149,8 @@ def _relay_batch(using: str, publications: QuerySet[OutboxMessage]) -> int:
     with read_committed(using):
         unusable: set[tuple[str, str]] = set()
         for first in publications.order_by("id")[:BATCH_SIZE]:
+            if stop is not None and stop.is_set():
+                break
             if unusable & {(first.store, ALL_QUEUES), (first.store, first.queue)}:
                 continue
             rows = _rows_of(first, using=using)
@@ -240,11 +264,13 @@ def _postpone(first: OutboxMessage, error: Exception, *, using: str) -> set[tupl
     )
     due_at = Now() + timedelta(milliseconds=wait_ms)
     kind = error.code if isinstance(error, CoordinationError) else type(error).__name__
+    if is_own_fault := isinstance(error, OutcomeUnknown) and error.reason == PARTLY_REJECTED:
+        kind = "partly_rejected"
     error_text = f"{kind}: {error}"[:ERROR_LENGTH_MAX]
     rows = OutboxMessage.objects.using(using)
     rows.filter(op=first.op).update(attempts=first.attempts + 1, error=error_text, due_at=due_at)
     others = rows.filter(first=None, store=first.store, due_at__lte=Now())
-    if isinstance(error, StoreUnavailable | OutcomeUnknown):
+    if isinstance(error, StoreUnavailable | OutcomeUnknown) and not is_own_fault:
         unusable = (first.store, ALL_QUEUES)
     elif isinstance(error, QueuePaused | Unroutable):
         unusable = (first.store, first.queue)

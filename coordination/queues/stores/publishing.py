@@ -9,6 +9,9 @@ from coordination.queues.core.types import Declaration, OutgoingMessage, Publish
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.retry import retry_if_unknown
 
+PARTLY_REJECTED = "some messages were rejected"
+"""The `reason` of an OutcomeUnknown that concerns only its own batch, not the store."""
+
 
 class Publication(NamedTuple):
     """The messages that one call published."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
 
@@ -19,12 +20,14 @@ from coordination.connections.rabbitmq.store import (
 )
 from coordination.exceptions import (
     CoordinationError,
+    InvalidArgument,
     OutcomeUnknown,
     QueueFull,
     StoreUnavailable,
     Unroutable,
 )
 from coordination.queues.core.types import Declaration
+from coordination.queues.stores.publishing import PARTLY_REJECTED
 from coordination.queues.stores.rabbitmq import topology
 from coordination.runtime import clock
 
@@ -38,6 +41,8 @@ For each call it keeps the ids of the messages that RabbitMQ confirmed, so a ret
 
 INSPECT_DEADLINE_MS = 500
 """The timeout for asking RabbitMQ whether a queue that rejected a message is full or down."""
+
+_TOO_LARGE = re.compile(r"message size \d+ is larger than (?:configured )?max size (\d+)")
 
 Setup = Callable[[RabbitMQConnection], Steps[str]]
 """A function that declares the exchanges, queues and bindings that a publish call needs on a
@@ -66,8 +71,8 @@ class ConfirmingPublisher:
     ) -> None:
         """Publish all messages. A retry with the same op id publishes only the unconfirmed ones.
 
-        Raises QueueFull, Unroutable or StoreUnavailable if nothing was published, and
-        OutcomeUnknown otherwise, including when the queue accepted only some messages.
+        Raises QueueFull, Unroutable, InvalidArgument or StoreUnavailable if nothing was published,
+        and OutcomeUnknown otherwise, including when the queue accepted only some messages.
         """
         confirmed_before = self._partial.get(op, set())
         rest = [each for each in envelopes if each.id not in confirmed_before]
@@ -79,6 +84,8 @@ class ConfirmingPublisher:
                 error, OutcomeUnknown
             ):
                 raise self._partial_error(queue, len(confirmed_before), len(envelopes)) from error
+            if limit := _TOO_LARGE.search(error.reason or ""):
+                self._check_sizes(queue, envelopes, int(limit[1]))
             raise
         responses = Counter(verdicts)
         if responses[ConfirmStatus.CONFIRMED] == len(rest):
@@ -239,6 +246,24 @@ class ConfirmingPublisher:
                 f"RabbitMQ store {alias!r}: {error}", name=name, store=alias, reason=error.reason
             ) from error
 
+    def _check_sizes(self, queue: Declaration, batch: Sequence[AmqpMessage], limit: int) -> None:
+        """Raise if this batch, and not another on its channel, exceeded RabbitMQ's size limit."""
+        bodies = (each.body.encode() if isinstance(each.body, str) else each.body for each in batch)
+        for index, size in enumerate(map(len, bodies)):
+            if size > limit:
+                problem = (
+                    f"A message for queue {queue.name!r} has {size} bytes, but RabbitMQ accepts at "
+                    f"most {limit}. Raise its max_message_size, or lower QUEUES['BODY_BYTES_MAX']."
+                )
+                if index == 0:  # RabbitMQ ignores the rest of the batch
+                    raise InvalidArgument(problem, name=queue.name, store=self._store.alias)
+                raise OutcomeUnknown(
+                    f"{problem} The {index} messages before it may have been published.",
+                    name=queue.name,
+                    store=self._store.alias,
+                    reason=PARTLY_REJECTED,
+                )
+
     def _check_not_blocked(self, name: str | None) -> None:
         if self._store.blocked():
             raise StoreUnavailable(
@@ -276,7 +301,7 @@ class ConfirmingPublisher:
             "the same op_id to send the rest.",
             name=queue.name,
             store=self._store.alias,
-            reason="some messages were rejected",
+            reason=PARTLY_REJECTED,
         )
 
     def _rejection_error(

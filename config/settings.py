@@ -245,7 +245,7 @@ CELERY_BROKER_TRANSPORT_OPTIONS = {
         # A killed worker's messages are redelivered after this time; the sweeper acts sooner.
         "visibility_timeout": 60,
         "socket_connect_timeout": 5,
-        "socket_timeout": 10,
+        "socket_timeout": 5,
         "socket_keepalive": True,
     },
     "rabbitmq": {},

@@ -30,7 +30,7 @@ _DEFAULTS: Final = {
 # No `visibility_timeout`: a worker applies its own to the messages of every project on the broker.
 _REDIS_TRANSPORT: Final = {
     "socket_connect_timeout": 5,
-    "socket_timeout": 10,
+    "socket_timeout": 5,
     "socket_keepalive": True,
 }
 

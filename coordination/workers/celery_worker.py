@@ -14,6 +14,7 @@ from celery.signals import celeryd_after_setup, setup_logging, worker_ready
 from coordination import conf, registry
 from coordination.celery_support import application
 from coordination.celery_support.default_routes import TASK_PREFIX
+from coordination.workers import broker_liveness
 
 _DEFAULTS: Final = {
     "broker_connection_retry_on_startup": True,
@@ -60,6 +61,7 @@ def run_celery_worker(
         without_mingle=True,
         without_heartbeat=True,
     )
+    broker_liveness.shorten_timeouts(worker)  # also if it serves only the project's queues
     worker.start()
     return int(worker.exitcode or 0)
 

@@ -36,6 +36,7 @@ PRIVATE = {
         "celery.app.routes:Router": "create_missing= lookup_route route",
         "celery.beat:Scheduler": "self._heap",
         "celery.fixups.django:DjangoWorkerFixup": "close_cache on_task_postrun on_task_prerun",
+        "celery.worker.consumer.consumer:Consumer": "connection_for_read self.amqheartbeat",
         "celery.worker.state": "active_requests all_total_count reserved_requests",
     },
     "Django": {

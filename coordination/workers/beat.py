@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from hashlib import sha256
 from typing import Any, ClassVar
 from urllib.parse import quote
@@ -19,8 +20,9 @@ from celery.exceptions import OperationalError
 from celery.utils.time import maybe_make_aware
 
 from coordination import conf
+from coordination.celery_support import sending
 from coordination.counters.api import counter
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.names import NAME_BYTES_MAX
 from coordination.locks.api import lock
 
@@ -50,6 +52,8 @@ class SharedScheduler(Scheduler):
     """The errors of a store or broker outage, which are logged without a traceback."""
     away = outage_errors
     """The former name of `outage_errors`."""
+    producer: Any = None
+    """Celery's own producer would wait for the broker without a limit, and not for its confirm."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         """Create the scheduler. The tasks' last run times are not read until the first `tick`."""
@@ -98,26 +102,27 @@ class SharedScheduler(Scheduler):
         with lock(shared_name(entry.name), ttl=SEND_LOCK_TTL_S, wait=2 * SEND_LOCK_TTL_S):
             if not self._is_unsent(entry, last_run):
                 return
-            super().apply_entry(entry, producer=producer)
-            if "producer" in self.__dict__:  # otherwise the broker is down and nothing was sent
-                self._last_runs[entry.name] = self._save_last_run(entry)
+            logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
+            try:
+                self.apply_async(entry, producer=producer, advance=False)
+            except (StoreUnavailable, OutcomeUnknown):
+                raise  # the task stays due
+            except Exception:
+                # One task that cannot be sent must not hold up the others.
+                logger.exception("Skipped a run of the periodic task %s.", entry.name)
+            self._last_runs[entry.name] = self._save_last_run(entry)
 
     def apply_async(self, entry: ScheduleEntry, *args: Any, **kwargs: Any) -> Any:
-        """Send a periodic task to the broker.
+        """Send a periodic task, and wait for the broker's confirm.
 
-        If the broker is down, the task stays due and is sent later, unlike in Celery's own
-        scheduler.
+        Raises StoreUnavailable or OutcomeUnknown if the broker is down, and else SchedulingError.
         """
+        send = partial(super().apply_async, entry, *args, **kwargs)
         try:
-            return super().apply_async(entry, *args, **kwargs)
+            return sending.confirmed(send, app=self.app)
         except SchedulingError as error:
-            connection_errors: tuple[Any, ...] = (
-                OperationalError,
-                *self.connection.recoverable_connection_errors,
-            )
-            if isinstance(error.__context__, connection_errors):
-                # The next tick then waits for a broker connection, as the first tick did.
-                del self.producer
+            if isinstance(error.__context__, StoreUnavailable | OutcomeUnknown):
+                raise error.__context__ from None
             raise
 
     def _is_unsent(self, entry: ScheduleEntry, last_run: Any) -> bool:

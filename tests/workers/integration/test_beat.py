@@ -175,13 +175,28 @@ def test_run_due_during_a_broker_outage_is_sent_after_recovery(
     ran(ago_s=7200)
     scheduler = begin(3600)
     scheduler.app.conf.broker_url = away.url
-    assert scheduler.producer  # it is connected
     away.kill()
     scheduler.tick()
     away.start()
     scheduler.tick()
     assert away.client().llen(QUEUE) == 1
     away.kill()
+
+
+def test_run_stays_due_until_the_broker_confirms_it(begin: Begin, tmp_path: Path) -> None:
+    (folder := tmp_path / "broker").mkdir()
+    full = OwnRedis(folder, "--maxmemory", "1")
+    ran(ago_s=7200)
+    scheduler = begin(3600)
+    scheduler.app.conf.broker_url = full.url
+    try:
+        scheduler.tick()
+        with full.client() as client:
+            client.config_set("maxmemory", 0)
+            scheduler.tick()
+            assert client.llen(QUEUE) == 1
+    finally:
+        full.kill()
 
 
 def test_old_results_are_deleted_as_by_celerys_own_scheduler(tmp_path: Path) -> None:

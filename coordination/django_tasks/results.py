@@ -13,8 +13,9 @@ from datetime import UTC, datetime, timedelta
 from traceback import format_exception
 from typing import Any, Final, ParamSpec, TypeVar
 
-from django.db import IntegrityError
+from django.db import IntegrityError, connections
 from django.db.models import QuerySet
+from django.db.models.functions import Now
 from django.utils import timezone
 
 from coordination import conf
@@ -36,7 +37,7 @@ from coordination.django_tasks.row_encryption import (
 )
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.text_sanitizer import storable
-from coordination.runtime.datetimes import for_database, for_orm, seconds_until
+from coordination.runtime.datetimes import for_database, for_orm
 from coordination.runtime.process_identity import identity
 from coordination.security.encryption import decrypt_json
 
@@ -164,15 +165,14 @@ def renew_heartbeats(receipts: Mapping[str, str], *, using: str) -> None:
     id.
     """
     rows = TaskRow.objects.using(using).filter(pk__in=receipts.values(), receipt__in=receipts)
-    running, until = rows.filter(status=RUNNING), _heartbeat_deadline(using)
+    running, until = rows.filter(status=RUNNING), _shared_now(using) + HEARTBEAT_TIMEOUT
     retry_read_committed(lambda: running.update(heard_until=until), using=using)
 
 
 def prune(*, using: str, at_most: int) -> int:
     """Delete task results whose retention period has ended, and return how many were deleted."""
-    now = timezone.now()
-    old = TaskRow.objects.using(using).filter(forget_at__lt=now)
-    old = old.exclude(status=RUNNING, heard_until__gt=now)
+    old = TaskRow.objects.using(using).filter(forget_at__lt=timezone.now())
+    old = old.exclude(status=RUNNING, heard_until__gt=_shared_now(using))
     with read_committed(using):
         # Skip locked rows, because all workers prune concurrently.
         locked = old.select_for_update(skip_locked=True).order_by("forget_at")
@@ -185,7 +185,7 @@ def _mark_running(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_las
     now = timezone.now()
     row.status, row.receipt, row.is_last = RUNNING, receipt, is_last
     row.started_at, row.last_attempted_at, row.finished_at = row.started_at or now, now, None
-    row.heard_until = _heartbeat_deadline(rows.db)
+    row.heard_until = _shared_now(rows.db) + HEARTBEAT_TIMEOUT
     row.workers.append(identity())
     return _save_fields(
         row,
@@ -195,8 +195,19 @@ def _mark_running(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_las
     )
 
 
-def _heartbeat_deadline(using: str) -> datetime:
-    return for_database(datetime.now(UTC) + HEARTBEAT_TIMEOUT, using=using)
+def _shared_now(using: str) -> Any:
+    """Return the current time for heartbeats, which one host writes and others judge.
+
+    Only on PostgreSQL does the database's own time not depend on a time zone setting.
+    """
+    if connections[using].vendor == "postgresql":
+        return Now()
+    return for_database(datetime.now(UTC), using=using)
+
+
+def _has_missed_heartbeats(row: TaskRow) -> bool:
+    rows = TaskRow.objects.using(row._state.db)
+    return rows.filter(pk=row.pk, heard_until__lt=_shared_now(rows.db)).exists()
 
 
 def fail_if_worker_lost(row: TaskRow, *, redelivered: bool = False) -> None:
@@ -207,7 +218,7 @@ def fail_if_worker_lost(row: TaskRow, *, redelivered: bool = False) -> None:
     """
     if row.status != RUNNING or row.heard_until is None:
         return
-    if redelivered or seconds_until(row.heard_until) < 0:
+    if redelivered or _has_missed_heartbeats(row):
         _add_error(row, WorkerVanished, f"Worker {row.workers[-1]} stopped sending heartbeats.")
         _end_attempt(row, row.heard_until, is_final=row.is_last)
 

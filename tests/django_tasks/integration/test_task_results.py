@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from typing import Any
 
 import pytest
+import time_machine
 from django.contrib.auth.models import Group
 from django.db import connections
 from django.utils import timezone
@@ -92,6 +94,19 @@ def test_task_without_a_heartbeat_is_not_reported_as_running(
     result.refresh()
     assert result.status == status
     assert result.errors[0].exception_class is results.WorkerVanished
+
+
+@pytest.mark.parametrize("hours", [-1, 1])
+def test_clock_of_the_worker_does_not_decide_whether_it_is_alive(
+    database: QueueBackend, name: str, hours: int
+) -> None:
+    result, using = task_bodies.add.using(queue_name=name).enqueue(), database.database
+    call = TaskRow.objects.get().call
+    with time_machine.travel(timedelta(hours=hours)):
+        results.start_attempt(result.id, call, receipt="1.a", is_last=True, using=using)
+    with time_machine.travel(timedelta(hours=-hours)):
+        result.refresh()
+    assert result.status == RUNNING
 
 
 @pytest.fixture

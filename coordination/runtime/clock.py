@@ -3,7 +3,7 @@
 Concord reads the time for leases, deadlines and stored timestamps here, because they are compared
 with the clocks of servers, which freezegun and time-machine cannot stop. Times that the caller
 passes in or reads back use `datetime.now()` instead, and so follow the mocked clock. Examples are
-`datetimes.seconds_until` and the timestamps in the results of Django's tasks.
+the timestamps in the results of Django's tasks.
 """
 
 import sys

@@ -23,15 +23,6 @@ def instants(moment: datetime) -> list[datetime]:
     return sorted({moment.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1)})
 
 
-def seconds_until(moment: datetime) -> float:
-    """Return the seconds until `moment`.
-
-    If a daylight-saving change gives a naive `moment` two meanings, use the one closer to now.
-    """
-    now = datetime.now(UTC)
-    return min(((instant - now).total_seconds() for instant in instants(moment)), key=abs)
-
-
 def for_orm(moment: datetime) -> datetime:
     """Convert `moment` to the form that the ORM uses: aware with USE_TZ, and naive without."""
     if timezone.is_aware(moment) == settings.USE_TZ:

@@ -18,14 +18,14 @@ def mark_granted(row: Continuation, token: int) -> None:
         send(row)
 
 
-def mark_timed_out(row: Continuation) -> None:
-    """Record that a Celery task timed out waiting for its lock, and send any `on_timeout` task."""
-    if repository.transition(row, ContinuationState.TIMED_OUT):
-        send(row)
-
-
 def send(row: Continuation) -> None:
-    """Send the Celery message for a task whose wait for a lock has ended, and mark it as sent.
+    """Publish the Celery message for a task whose wait has ended, and mark it as sent."""
+    publish(row)
+    repository.mark_sent(row)
+
+
+def publish(row: Continuation) -> None:
+    """Send the Celery message for a task whose wait for a lock has ended, and await its confirm.
 
     If the lock was granted, the message starts the task. Otherwise it starts the `on_timeout` task,
     if there is one.
@@ -38,4 +38,3 @@ def send(row: Continuation) -> None:
         )
     elif row.on_timeout is not None:
         routing.send_signature(row.decrypted("on_timeout"), task_id=f"{row.id}-timeout")
-    repository.mark_sent(row)

@@ -3,13 +3,14 @@
 The task runs once, and the lock is then released.
 """
 
+import inspect
 import logging
 import time
 from contextlib import suppress
 from typing import Any
 
 from celery import Signature, current_app
-from celery.exceptions import TaskPredicate
+from celery.exceptions import Retry, TaskPredicate
 from django.db import connections
 
 from coordination import conf
@@ -19,6 +20,7 @@ from coordination.connections.django_db.deadlines import translate_connection_er
 from coordination.exceptions import (
     CoordinationError,
     DecryptionFailed,
+    InvalidArgument,
     OutcomeUnknown,
     StoreUnavailable,
 )
@@ -190,13 +192,24 @@ def _call(signature: "Signature[Any]", row: Continuation, grant: Grant) -> None:
         args=args,
         kwargs=kwargs,
         headers={TOKEN_HEADER: grant.token},
-        called_directly=False,
+        called_directly=True,  # so that `retry()` sends no message, which would run unlocked
         retries=0,
     )
     try:
-        task.run(*args, **kwargs)
+        result = task.run(*args, **kwargs)
+    except Retry as error:
+        raise InvalidArgument(
+            f"{task.name} called retry() under run_locked, but the retry would run without the "
+            "lock. Call run_locked again instead."
+        ) from error
     finally:
         task.pop_request()
+    if inspect.iscoroutine(result) or inspect.isgenerator(result):
+        result.close()
+        raise InvalidArgument(
+            f"{task.name} returned a {type(result).__name__}, so its body has not run. Give "
+            "run_locked a task that is a plain function."
+        )
 
 
 def _release(grant: Grant) -> None:

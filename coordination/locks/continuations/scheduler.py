@@ -7,15 +7,19 @@ the continuation loses its place in the lock's wait queue.
 
 import asyncio
 import logging
+import math
 import secrets
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from django.db import DatabaseError, InterfaceError, connections
+from django.db.models import F
+from django.db.models.functions import Now
 
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadline
@@ -35,7 +39,6 @@ from coordination.locks.core.types import AcquireResult, Blocked, Granted, Reque
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock, timeouts
-from coordination.runtime.datetimes import seconds_until
 from coordination.runtime.process_identity import identity
 
 logger = logging.getLogger(__name__)
@@ -53,6 +56,7 @@ PRUNE_S = 3_600.0
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Work = Callable[[], Coroutine[Any, Any, None]]
 
 
 class ContinuationScheduler:
@@ -60,7 +64,7 @@ class ContinuationScheduler:
 
     def __init__(self) -> None:
         self._name = f"{identity()}:{secrets.token_hex(4)}"
-        self._tasks: dict[tuple[str, int], asyncio.Task[None]] = {}
+        self._tasks: dict[object, asyncio.Task[None]] = {}
         self._housekeeping_due = 0.0
         self._prune_due = 0.0
 
@@ -94,21 +98,22 @@ class ContinuationScheduler:
         claimed = await _in_database(repository.claim, self._name)
         self._tasks = {key: task for key, task in self._tasks.items() if not task.done()}
         for row in claimed:
-            key = (row.id, row.attempt)
-            if key not in self._tasks:
-                handler = (
-                    _renew_until_started
-                    if row.state == ContinuationState.GRANTED
-                    else _wait_for_lock
-                )
-                self._tasks[key] = asyncio.create_task(_log_errors(handler, row))
+            is_granted = row.state == ContinuationState.GRANTED
+            handler = _renew_until_started if is_granted else _wait_for_lock
+            self._start((row.id, row.attempt), f"continuation {row.id}", partial(handler, row))
         if clock.monotonic() >= self._housekeeping_due:
             self._housekeeping_due = clock.monotonic() + HOUSEKEEPING_S
-            await _in_database(_resend_messages)
-            await _requeue_dead()
+            for row in await _in_database(repository.unsent, limit=100):
+                self._start((row.id, "send"), f"continuation {row.id}", partial(_send, row))
+            self._start("dead", "the continuations of dead workers", _requeue_dead)
         if clock.monotonic() >= self._prune_due:
             self._prune_due = clock.monotonic() + PRUNE_S
             await _in_database(repository.prune)
+
+    def _start(self, key: object, what: str, work: Work) -> None:
+        """Run `work` unless it is running, without waiting: a silent server must not stop polls."""
+        if key not in self._tasks:
+            self._tasks[key] = asyncio.create_task(_log_errors(what, work))
 
 
 async def _wait_for_lock(row: Continuation) -> None:
@@ -116,8 +121,12 @@ async def _wait_for_lock(row: Continuation) -> None:
     store = lock_store(row.store)
     result = await _wait_in_queue(row, store)
     if isinstance(result, Granted):
-        await _in_database(dispatch.mark_granted, row, result.token)
-        await _renew_until_started(row)
+        granted = ContinuationState.GRANTED
+        if await _in_database(repository.transition, row, granted, token=result.token):
+            # The lease must not wait for the broker. The copy is safe from a requeue meanwhile.
+            what = f"continuation {row.id}"
+            steps = partial(_send, copy(row)), partial(_renew_until_started, row)
+            await asyncio.gather(*(_log_errors(what, step) for step in steps))
     elif isinstance(result, RequestFinished):
         await _in_database(
             repository.requeue, row, "the lease expired before the scheduler learned of the grant"
@@ -132,16 +141,18 @@ async def _wait_in_queue(row: Continuation, store: LockStore) -> Granted | Reque
     Return the store's reply once the request is no longer blocked, or None if the wait times out.
     """
     request = row.request()
+    left_s = math.inf if row.deadline_at is None else await _in_database(_seconds_left, row)
+    until = clock.monotonic() + left_s
 
     def poll(deadline_ms: int) -> AcquireResult:
         return store.acquire(request, waiter_ttl_ms=WAITER_TTL_MS, deadline_ms=deadline_ms)
 
     with waiting(store, request, waiter_ttl_ms=WAITER_TTL_MS) as waiter:
-        while _seconds_to_deadline(row) > 0:
+        while clock.monotonic() < until:
             result = await limits_of(store).polls.arun(poll, store=store)
             if not isinstance(result, Blocked):
                 return result
-            sleep_s = waiter.plan_sleep(result, left_s=_seconds_to_deadline(row))
+            sleep_s = waiter.plan_sleep(result, left_s=until - clock.monotonic())
             await waiter.wakeup.wait_async(sleep_s)
             waiter.raise_if_failed()
     return None
@@ -182,16 +193,21 @@ async def _time_out(row: Continuation, store: LockStore) -> None:
     details = {"reason": "wait timed out"}
     with suppress(CoordinationError):
         await in_thread(lambda: store.release(row.request(), details=details), store=store)
-    await _in_database(dispatch.mark_timed_out, row)
+    if await _in_database(repository.transition, row, ContinuationState.TIMED_OUT):
+        await _send(row)
 
 
-def _resend_messages() -> None:
-    for row in repository.unsent(limit=100):
+async def _send(row: Continuation) -> None:
+    """Send a continuation's message from a thread that may wait for the broker."""
+
+    def publish() -> None:
         try:
-            dispatch.send(row)
-        except Exception:
-            # One message that cannot be sent must not block the others.
-            logger.exception("Could not send the Celery message of continuation %s.", row.id)
+            dispatch.publish(row)
+        finally:
+            connections.close_all()  # those of an eager task or a signal receiver
+
+    await asyncio.get_running_loop().run_in_executor(_SENDER, publish)
+    await _in_database(repository.mark_sent, row)
 
 
 async def _requeue_dead() -> None:
@@ -213,22 +229,21 @@ async def _requeue_dead() -> None:
             await _in_database(repository.requeue, row, "the worker died or lost its lease")
 
 
-def _seconds_to_deadline(row: Continuation) -> float:
-    if row.deadline_at is None:
-        return float("inf")
-    return seconds_until(row.deadline_at)
+def _seconds_left(row: Continuation) -> float:
+    """Return how long a continuation may still wait, by the clock that set its deadline."""
+    rows = repository.all_rows().filter(id=row.id).annotate(left=F("deadline_at") - Now())
+    left = rows.values_list("left", flat=True).first()
+    return math.inf if left is None else float(left.total_seconds())
 
 
-async def _log_errors(handler: Callable[[Continuation], Any], row: Continuation) -> None:
+async def _log_errors(what: str, work: Work) -> None:
     try:
-        await handler(row)
+        await work()
     except (CoordinationError, DatabaseError, InterfaceError) as error:
-        # The next poll claims the row again.
-        logger.warning(
-            "Could not process continuation %s; will retry: %s", row.id, str(error).strip()
-        )
+        # A later poll starts the work again.
+        logger.warning("Could not process %s; will retry: %s", what, str(error).strip())
     except Exception:
-        logger.exception("Could not process continuation %s; will retry.", row.id)
+        logger.exception("Could not process %s; will retry.", what)
 
 
 async def _in_database(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -249,3 +264,4 @@ async def _in_database(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) 
 
 
 _DATABASE = ThreadPoolExecutor(1, thread_name_prefix="concord-continuations")
+_SENDER = ThreadPoolExecutor(1, thread_name_prefix="concord-continuation-sender")

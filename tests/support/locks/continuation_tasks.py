@@ -69,3 +69,13 @@ def late(who: str) -> None:
 @locked("{name}", on_busy="retry")
 def patient(name: str) -> None:
     log("had", name, 0)
+
+
+@shared_task(name="test.retrying", bind=True, ignore_result=True)
+def retrying(self: Any) -> None:
+    raise self.retry()
+
+
+@shared_task(name="test.coroutine", ignore_result=True)
+async def coroutine() -> None:
+    log("ran")

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import time_machine
 from celery.schedules import crontab
+from django.db.models.functions import Now
 
 from coordination.locks.continuations import scheduler
 from coordination.locks.continuations.tables import Continuation
@@ -81,12 +82,17 @@ def test_database_beats_keep_their_interval_over_the_repeated_hour(
     assert json.loads(process.stdout) == [45, 90, 135, 180], process.stderr
 
 
-def test_wait_of_a_continuation_is_real_time_without_use_tz(settings):
-    settings.USE_TZ, settings.TIME_ZONE = False, NEW_YORK
-    row = Continuation(deadline_at=datetime(2025, 11, 2, 1, 0, 20))  # noqa: DTZ001
+@pytest.mark.django_db(databases=ALIASES)
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_wait_of_a_continuation_ignores_the_clock_of_the_host(settings, use_tz):
+    settings.USE_TZ, settings.TIME_ZONE = use_tz, NEW_YORK
+    deadline_at = Now() + timedelta(hours=1)
+    row = Continuation.objects.create(
+        id="a", ttl_ms=1, metadata={}, signature={}, deadline_at=deadline_at
+    )
 
     with time_machine.travel(CLOCKS_GO_BACK - 10, tick=False):
-        assert scheduler._seconds_to_deadline(row) == 30
+        assert 3000 < scheduler._seconds_left(row) <= 3600
 
 
 @pytest.mark.django_db(transaction=True, databases=ALIASES)

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from decimal import Decimal
 
@@ -12,17 +13,22 @@ from pytest_django import Settings
 
 from config.servers import Servers
 from coordination import lock
-from coordination.exceptions import StoreUnavailable
+from coordination.connections import celery_broker
+from coordination.exceptions import InvalidArgument, StoreUnavailable
 from coordination.locks import tasks
 from coordination.locks.continuations import dispatch, runner
+from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.core.types import LockInfo
+from coordination.runtime.shutdown import background_thread
+from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.databases import ALIASES
 from tests.support.locks import continuation_tasks
 from tests.support.stack import Stack
 from tests.support.transactions import broker
 from tests.support.waiting import BEFORE_EXPIRY_S, until
 
+__all__ = ["own_redis"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 WORKER = (
@@ -221,6 +227,44 @@ def test_result_is_recorded_after_a_database_outage(
     assert runner.run(row.id, row.attempt) == "done"
     row.refresh_from_db()
     assert row.state == "done"
+
+
+@pytest.mark.parametrize("task", ["test.retrying", "test.coroutine"])
+def test_task_that_would_run_after_the_lock_fails(
+    name: str, settings: Settings, monkeypatch: pytest.MonkeyPatch, task: str
+) -> None:
+    settings.COORDINATION = django_settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
+    monkeypatch.setattr(dispatch, "send", lambda row: None)
+    broker.clear()
+    tasks.run_locked(name, signature(task), op_id=name)
+    (row,) = Continuation.objects.all()
+
+    with pytest.raises(InvalidArgument, match="run_locked"):
+        runner.run(row.id, row.attempt)
+    assert Continuation.objects.get().state == "failed"
+    assert broker.messages("celery") == []
+
+
+def test_frozen_broker_does_not_stop_the_scheduler(
+    name: str, settings: Settings, monkeypatch: pytest.MonkeyPatch, own_redis: OwnRedis
+) -> None:
+    settings.COORDINATION = django_settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
+    settings.CELERY_BROKER_URL = own_redis.url
+    monkeypatch.setattr(celery_broker, "TIMEOUT_S", 600.0)
+    stop, rows = threading.Event(), Continuation.objects
+    own_redis.freeze()
+    with background_thread(lambda: ContinuationScheduler().run(stop), name="sweep", stop=stop):
+        try:
+            for count in (1, 2):
+                with lock(f"{name}{count}"):
+                    run_locked(f"{name}{count}", count)
+                    until_kept(count)
+                until(lambda: not rows.exclude(state="granted").exists())
+            assert not rows.filter(told=True).exists()
+        finally:
+            own_redis.thaw()
+        until(lambda: not rows.filter(told=False).exists())
+    celery_broker.broker_of(current_app).close()
 
 
 def test_lock_is_released_when_the_task_fails(stack: Stack, name: str) -> None:

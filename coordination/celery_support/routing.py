@@ -107,6 +107,9 @@ def send_signature(payload: Mapping[str, Any], **options: Any) -> None:
     # Chains and chords copy their options into the message, and a router is not serializable.
     if signature.options.get("queue") and not signature.get("subtask_type"):
         options["router"] = _named_queue_router()
+    if current_app.conf.task_always_eager and signature.get("subtask_type"):
+        # An eager chain gives its id to every step, which Concord's tasks would take for repeats.
+        options.pop("task_id", None)
     if str(signature.task).startswith(TASK_PREFIX) and task_messages.is_enabled():
         signature, options = _protected(signature.clone(options.pop("args", ())), options)
     sending.confirmed(lambda: signature.apply_async(**options), app=current_app)

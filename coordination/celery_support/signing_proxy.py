@@ -6,20 +6,24 @@ key.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from types import MethodType
-from typing import Any, Final
+from typing import Any, Final, Never
 
 from celery import Signature
 from celery.local import Proxy
 
 from coordination.celery_support import task_messages
 from coordination.celery_support.task_messages import TaskCall
+from coordination.exceptions import InvalidArgument
 
 _REPLACED: Final = frozenset({"apply", "apply_async", "signature"})
 _SHORTCUTS: Final = frozenset(
     {"delay", "s", "si", "subtask", "delay_on_commit", "apply_async_on_commit"}
 )
 """The methods of a task that only call one of the replaced methods."""
+_BATCHES: Final = frozenset({"chunks", "map", "starmap"})
+"""The methods that put the arguments of many calls into a message for one of Celery's own tasks."""
 
 
 class SigningProxy(Proxy):  # type: ignore[type-arg]
@@ -33,6 +37,8 @@ class SigningProxy(Proxy):  # type: ignore[type-arg]
             return getattr(self, f"_protected_{name}")
         if name in _SHORTCUTS and task_messages.is_enabled():
             return MethodType(getattr(type(self._task()), name), self)
+        if name in _BATCHES and task_messages.is_enabled():
+            return partial(self._refuse_batch, name)
         return getattr(self._task(), name)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -79,6 +85,12 @@ class SigningProxy(Proxy):  # type: ignore[type-arg]
         signature.kwargs = task_messages.protect_signature(self.name, call, signature.options)
         signature.args = ()
         return signature  # type: ignore[no-any-return]
+
+    def _refuse_batch(self, method: str, *_: Any, **__: Any) -> Never:
+        raise InvalidArgument(
+            f"{self.name} cannot be called with {method}(), because Celery would send its "
+            "arguments neither signed nor encrypted. Use a group of si() signatures instead."
+        )
 
     def _task(self) -> Any:
         return self._get_current_object()

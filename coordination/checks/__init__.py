@@ -30,7 +30,7 @@ from coordination.checks.encryption import check_cipher, check_encryption_is_on
 from coordination.checks.login import check_login_throttle
 from coordination.checks.registration import TAG, Check
 from coordination.checks.servers import check_servers
-from coordination.checks.signing import check_signing_on_deploy
+from coordination.checks.signing import check_envelope_ttl, check_signing_on_deploy
 from coordination.checks.stores import (
     check_acceptors,
     check_redis_is_not_shared,
@@ -55,6 +55,7 @@ __all__ = [
     "check_coordinator",
     "check_database_stores",
     "check_encryption_is_on",
+    "check_envelope_ttl",
     "check_last_resources",
     "check_login_throttle",
     "check_misnamed_settings",

@@ -1,12 +1,35 @@
-"""Deployment checks of COORDINATION["SIGNING"]."""
+"""Checks of COORDINATION["SIGNING"]."""
 
 from collections.abc import Iterator
 
+from celery import current_app
 from django.core.checks import CheckMessage, Warning, register  # noqa: A004
 
 from coordination.celery_support import routing
 from coordination.checks.registration import TAG, with_settings
 from coordination.kernel.settings.values import Settings
+
+_REDIS_VISIBILITY_S = 3_600
+
+
+@register(TAG)
+@with_settings
+def check_envelope_ttl(settings: Settings) -> Iterator[CheckMessage]:
+    """Warn if a signed task would expire before the broker redelivers it."""
+    url = str(current_app.conf.broker_write_url) if settings.signing else ""
+    if not url.startswith(("redis", "sentinel", "sqs")):
+        return
+    options = current_app.conf.broker_transport_options or {}
+    visibility_s = float(options.get("visibility_timeout") or _REDIS_VISIBILITY_S)
+    if (ttl_s := settings.envelope_ttl_ms / 1000) < 2 * visibility_s:
+        yield Warning(
+            f"COORDINATION['ENVELOPE_TTL'] is {ttl_s:g} s, but the broker redelivers the task of a "
+            f"killed worker only after {visibility_s:g} s. Its signature may then have expired, "
+            "and the task would be rejected.",
+            hint=f"Set ENVELOPE_TTL to at least {2 * visibility_s:g}, or lower visibility_timeout "
+            "in CELERY_BROKER_TRANSPORT_OPTIONS.",
+            id="concord.W202",
+        )
 
 
 @register(TAG, deploy=True)

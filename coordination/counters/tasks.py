@@ -85,8 +85,8 @@ def _require_op_id(op_id: str | None) -> str:
     # Without an op id, a message that is delivered twice would count twice.
     if op_id is None:
         raise InvalidArgument(
-            "op_id cannot be None, because the change must count only once. Pass an id, or omit "
-            "op_id to use the task's id."
+            "op_id cannot be None, because the change must count only once. Pass an id. The "
+            "default is the task's id, which a direct call, map(), starmap() and chunks() lack."
         )
     return op_id
 

@@ -35,7 +35,9 @@ __all__ = ["SettingsError", "parse_settings"]
 
 DEFAULT_NODE = "local"
 OP_ID_TTL_S = 86_400
-ENVELOPE_TTL_S = 3_600
+ENVELOPE_TTL_S = 14_400
+"""Outlasts redeliveries by a Redis broker, each of which takes an hour by default."""
+_ENVELOPE_TTL_S_MIN = 3_600
 RETENTION_S = HISTORY_S = 7 * 86_400
 _ROOT = "COORDINATION"
 KEYS = (
@@ -81,6 +83,8 @@ def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> S
     default = _default(top, stores)
     sections = {key: section(top, key, _ROOT, known) for key, known in SECTION_KEYS.items()}
     consensus = _consensus(sections["CONSENSUS"], stores)
+    op_id_ttl_ms = duration(top, "OP_ID_TTL", OP_ID_TTL_S, _ROOT)
+    envelope_ttl_s = min(ENVELOPE_TTL_S, max(_ENVELOPE_TTL_S_MIN, op_id_ttl_ms / 1000))
     settings = Settings(
         node=node,
         stores=stores,
@@ -91,10 +95,10 @@ def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> S
         locks=_locks(sections["LOCKS"]),
         queues=_queues(sections["QUEUES"]),
         consensus=consensus,
-        op_id_ttl_ms=duration(top, "OP_ID_TTL", OP_ID_TTL_S, _ROOT),
+        op_id_ttl_ms=op_id_ttl_ms,
         history_ms=duration(top, "HISTORY", HISTORY_S, _ROOT),
         peers=_peers(top.get("PEERS"), node),
-        envelope_ttl_ms=duration(top, "ENVELOPE_TTL", ENVELOPE_TTL_S, _ROOT),
+        envelope_ttl_ms=duration(top, "ENVELOPE_TTL", envelope_ttl_s, _ROOT),
         http_participants=http_participants(top.get("HTTP_PARTICIPANTS"), _ROOT),
         http_callers=http_callers(top.get("HTTP_CALLERS"), _ROOT, own=node),
         continuations=validators.texts(top.get("CONTINUATIONS"), f"{_ROOT}['CONTINUATIONS']"),

@@ -7,12 +7,12 @@ from collections import deque
 from decimal import Decimal
 
 import pytest
-from celery import chain, current_app, signature
+from celery import chain, current_app, group, signature
 
 from coordination import counter, queue, tasks
 from coordination.audit.tables import AuditEntry
 from coordination.celery_support import refusals, routing, signatures
-from coordination.checks.signing import check_signing_on_deploy
+from coordination.checks.signing import check_envelope_ttl, check_signing_on_deploy
 from coordination.exceptions import BadSignature, InvalidArgument
 from coordination.runtime import clock
 from coordination.transactions.core.types import Phase
@@ -302,6 +302,27 @@ def test_imported_tasks_work_in_eager_mode(configure, signing, encryption, name,
         add.delay()
 
 
+def test_each_step_of_a_stored_chain_counts_in_eager_mode(configure, name, settings):
+    configure(SIGNING=None)
+    settings.CELERY_TASK_ALWAYS_EAGER = True
+    steps = chain(tasks.counter_add.si(name), tasks.counter_add.si(name))
+
+    routing.send_signature(dict(steps), task_id="after-commit")
+
+    assert counter(name).get() == 2
+
+
+@pytest.mark.parametrize(("signing", "encryption"), [(SIGNING, None), (None, ENCRYPTION)])
+def test_batches_that_cannot_be_protected_are_refused(configure, signing, encryption, name):
+    configure(SIGNING=signing, ENCRYPTION=encryption)
+    add = tasks.counter_add
+
+    for method in (add.map, add.starmap, add.chunks):
+        with pytest.raises(InvalidArgument, match="group"):
+            method([(name,)])
+    assert [each["value"] for each in group(add.si(name), add.si(name)).apply().get()] == [1, 2]
+
+
 def test_previous_result_cannot_join_a_signed_signature(name):
     travelled = signature(dict(tasks.counter_add.s(1)))
 
@@ -373,3 +394,21 @@ def test_deployment_check_warns_unless_unsigned_tasks_are_rejected(configure, si
     configure(SIGNING=signing)
 
     assert [each.id for each in check_signing_on_deploy(None)] == ids
+
+
+@pytest.mark.parametrize(
+    ("changes", "options", "ids"),
+    [
+        ({}, {}, []),
+        ({"ENVELOPE_TTL": 3600}, {}, ["concord.W202"]),
+        ({"ENVELOPE_TTL": 3600}, {"visibility_timeout": 60}, []),
+        ({}, {"visibility_timeout": 43_200}, ["concord.W202"]),
+        ({"OP_ID_TTL": 3600}, {}, ["concord.W202"]),
+        ({"ENVELOPE_TTL": 3600, "SIGNING": None}, {}, []),
+    ],
+)
+def test_check_warns_if_a_redelivered_task_has_expired(configure, settings, changes, options, ids):
+    configure(**changes)
+    settings.CELERY_BROKER_TRANSPORT_OPTIONS = options
+
+    assert [each.id for each in check_envelope_ttl(None)] == ids

@@ -31,6 +31,7 @@ from coordination.caches.client.write_back.options import (
 )
 from coordination.caches.client.write_back.source_adapter import SourceAdapter
 from coordination.caches.client.write_back.tenant_schemas import key_layout
+from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import CacheEntry, StoredValue
 from coordination.caches.stores.redis.store import SHARDS, pages, prefix_of, shard_of
 from coordination.caches.stores.redis.write_back.journal import WriteBackJournal
@@ -126,11 +127,11 @@ class WriteBackTiers(Tiers):
         SOURCE has no `load` method with which to read the values again.
         """
         self.require_readable()
-        existed = []
+        existed: list[bool] = []
         for page in pages(keys):
-            for key, (had_value, version) in zip(
-                page, self.journal_values.evict(page), strict=True
-            ):
+            with after_write("Some values were evicted", has_written=bool(existed)):
+                evicted = self.journal_values.evict(page)
+            for key, (had_value, version) in zip(page, evicted, strict=True):
                 self._record_write(key, version)
                 existed.append(had_value)
         return existed

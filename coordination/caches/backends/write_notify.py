@@ -17,6 +17,7 @@ from coordination.caches.client.ignore_exceptions import compute_despite_outage,
 from coordination.caches.client.legacy_keys import legacy_patterns
 from coordination.caches.client.tiers import Tiers
 from coordination.caches.client.unsupported_django_redis import reject_client
+from coordination.caches.core.partial_writes import after_write
 from coordination.caches.stores.redis.django_redis_fallback import (
     MISSING,
     NO_EXPIRY,
@@ -200,7 +201,8 @@ class WriteNotifyCache(CoherentCache):
         self.tiers.write(
             self._name(key, version + delta), value, ttl_ms=stored.ttl_ms, display_key=key
         )
-        self.tiers.delete_many([name])
+        with after_write("The value was copied to the new version, but not deleted from the old"):
+            self.tiers.delete_many([name])
         return version + delta
 
     @ignorable
@@ -295,7 +297,10 @@ class WriteNotifyCache(CoherentCache):
         reject_client(client)
         cache = self._with_prefix(prefix)
         pages = cache.tiers.values.matching(cache._pattern(pattern, version)[0], pending=True)
-        return sum(sum(cache.tiers.delete_many(page)) for page in pages)
+        first = next(pages, [])
+        deleted = sum(cache.tiers.delete_many(first))
+        with after_write("Some of the matching values were deleted", has_written=bool(first)):
+            return deleted + sum(sum(cache.tiers.delete_many(page)) for page in pages)
 
     def close(self, **kwargs: Any) -> None:
         """Close the idle connections after a request, if django-redis's CLOSE_CONNECTION is set."""

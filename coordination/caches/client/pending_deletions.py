@@ -19,10 +19,13 @@ from coordination.connections.django_db.lifecycle import close_old_connections
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.django_db.replicas import is_replica
 from coordination.exceptions import CoordinationError
+from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
 BATCH = 100
+BATCH_S = 5.0
+"""How long a batch may go on. A session that holds rows and stays silent is taken for lost."""
 IDLE_S = 1.0
 GRACE = timedelta(seconds=2)
 """How old a `CacheRemoval` row must be before the sweeper processes it.
@@ -51,6 +54,7 @@ def _sweep_cache(due: QuerySet[CacheRemoval], tiers: Tiers | None) -> int:
     Stop early if the cache fails. Return the number of rows that were completed.
     """
     done = []
+    until = clock.monotonic() + BATCH_S
     with read_committed(due.db):
         rows = due
         if connections[due.db].features.has_select_for_update_skip_locked:
@@ -66,6 +70,8 @@ def _sweep_cache(due: QuerySet[CacheRemoval], tiers: Tiers | None) -> int:
                 )
                 break
             done.append(row.id)
+            if clock.monotonic() >= until:
+                break
         due.filter(id__in=done).delete()
     return len(done)
 

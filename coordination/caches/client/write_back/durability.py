@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from coordination.caches.client.write_back.options import Durability, JournalOptions, WhenFull
+from coordination.caches.core.partial_writes import after_write
 from coordination.caches.stores.redis.write_back.store import FULL, Send
 from coordination.connections.redis.errors import is_rejection
 from coordination.connections.redis.server_info import server_info
@@ -141,7 +142,8 @@ class DurabilityGuard:
         if options.when_full is WhenFull.THROUGH:
             reply = write_through()
             if reply is not None:
-                self._wait_for_flush([key])
+                with after_write("The change is in the journal, but could not be flushed"):
+                    self._wait_for_flush([key])
             return reply
         deadline, attempt = clock.monotonic() + options.wait_ms / 1000, 0
         while options.when_full is WhenFull.BLOCK and (now := clock.monotonic()) < deadline:

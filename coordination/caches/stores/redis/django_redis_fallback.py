@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.pubsub_messages import INVALIDATED
 from coordination.caches.core.types import StoredValue
 from coordination.caches.stores.redis.store import (
@@ -49,7 +50,8 @@ class FallbackScript(BatchedScript):
         if denied:
             self._values.can_access_legacy_keys = False
             retries = [self._wrapped(calls[index]) for index in denied]
-            retried = super().many(retries, deadline_ms=deadline_ms)
+            with after_write("Some keys were changed", has_written=len(denied) < len(calls)):
+                retried = super().many(retries, deadline_ms=deadline_ms)
             for index, reply in zip(denied, retried, strict=True):
                 replies[index] = reply
         return replies
@@ -187,5 +189,7 @@ class FallbackValueStore(RedisValueStore):
 
 def _is_denied(reply: object) -> bool:
     """Return whether Redis refused to run a command because of its keys (CROSSSLOT or an ACL)."""
-    reason = (reply.reason or "") if isinstance(reply, CoordinationError) else ""
+    if not isinstance(reply, CoordinationError) or reply.applied is not False:
+        return False
+    reason = reply.reason or ""
     return reason.startswith("CROSSSLOT") or (reason.startswith("NOPERM") and "key" in reason)

@@ -20,6 +20,7 @@ from coordination.caches.core.pubsub_messages import (
     notification_prefix,
 )
 from coordination.caches.core.types import StoredValue, ValueVersion
+from coordination.connections.redis.errors import raise_batch_error
 from coordination.connections.redis.server_info import server_info
 from coordination.connections.redis.store import Argument, Command, RedisStore, Script
 from coordination.exceptions import CoordinationError, OutcomeUnknown
@@ -185,9 +186,13 @@ class RedisValueStore:
             self._set_call(key, payload, ttl_ms=ttl_ms, send_value=send_value[key])
             for key, payload in payloads.items()
         ]
+        replies = self._set.many(calls)
+        for reply in replies:
+            if isinstance(reply, OutcomeUnknown):
+                raise reply
         return [
             reply if isinstance(reply, CoordinationError) else parse_version(reply)
-            for reply in self._set.many(calls)
+            for reply in replies
         ]
 
     def delete_many(
@@ -253,11 +258,8 @@ class RedisValueStore:
             )
             for shard in range(SHARDS)
         ]
-        cleared: list[Any] = []
-        for reply in self._clear.many(calls):
-            if isinstance(reply, CoordinationError):
-                raise reply
-            cleared.append(reply)
+        cleared = self._clear.many(calls)
+        raise_batch_error(cleared)
         with self._deleting_hidden_values():
             for values in self.keys(self._value):
                 floors = [cleared[shard_of(value.removeprefix(self._value))] for value in values]
@@ -408,10 +410,8 @@ def _version(header: bytes | None) -> ValueVersion | None:
 
 
 def parse_deletions(replies: Sequence[Any]) -> list[tuple[bool, ValueVersion]]:
-    """Parse replies of delete.lua into (existed, version). Raises the first error among them."""
-    for reply in replies:
-        if isinstance(reply, CoordinationError):
-            raise reply
+    """Parse replies of delete.lua into (existed, version). Raises if any of them is an error."""
+    raise_batch_error(replies)
     return [(reply[:1] == b"1", parse_version(reply[2:])) for reply in replies]
 
 

@@ -14,6 +14,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.pubsub_messages import INVALIDATED
 from coordination.caches.core.types import StoredValue, ValueVersion, cache_context
 from coordination.caches.stores.redis.store import (
@@ -28,7 +29,7 @@ from coordination.caches.stores.redis.store import (
     shard_of,
 )
 from coordination.connections.redis.store import Argument, RedisStore, Script
-from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.exceptions import CoordinationError
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
 
 LOAD_TOKEN_MS = 10_000
@@ -114,14 +115,8 @@ class JournalScript(BatchedScript):
             if reply is not None and not isinstance(reply, CoordinationError)
         ]
         if written:
-            try:
+            with after_write("The change is in Redis, but its durability could not be confirmed"):
                 durability.wait_until_durable(written)
-            except StoreUnavailable as error:
-                raise OutcomeUnknown(
-                    f"The change is in Redis, but its durability could not be confirmed: {error}",
-                    store=self._values.alias,
-                    reason=error.reason,
-                ) from error
         return replies
 
     def _handle_full_journal(self, call: ScriptCall) -> Any:

@@ -5,6 +5,7 @@ may change the key.
 from collections.abc import Sequence
 from enum import Enum
 
+from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import StoredValue
 from coordination.caches.stores.redis.store import (
     RedisValueStore,
@@ -234,13 +235,15 @@ class OwnedValueStore(RedisValueStore):
             raise self._unknown_node_error(node)
         self.store.pipeline([("SET", drained, "", "PX", DRAINED_MS), ("PUBLISH", lease, DRAIN)])
         backoff = ReleaseBackoff(self.deadline_ms)
-        while self.store.call("EXISTS", lease):
-            if not backoff.pause():
-                raise OutcomeUnknown(
-                    f"Node {node!r} did not confirm the drain request within {self.deadline_ms} "
-                    "ms. It will stop owning keys when it receives the request.",
-                    store=self.alias,
-                )
+        with after_write(f"Node {node!r} was asked to drain, but its lease could not be read"):
+            while self.store.call("EXISTS", lease):
+                if not backoff.pause():
+                    raise OutcomeUnknown(
+                        f"Node {node!r} did not confirm the drain request within "
+                        f"{self.deadline_ms} ms. It will stop owning keys when it receives the "
+                        "request.",
+                        store=self.alias,
+                    )
 
     def renew_lease(self, lease_ms: int) -> NodeStatus:
         """Start or extend the lease that lets this process own cache keys.

@@ -65,25 +65,6 @@ def _run_hook_and_commit(
     connection.commit()
 
 
-def before_transactions(hook: Callable[[BaseDatabaseWrapper], None]) -> None:
-    """Call `hook` whenever any connection turns autocommit off, as the outermost `atomic()` does.
-
-    Django has no signal for the start of a transaction. The patch is permanent and installed once.
-    """
-    original = BaseDatabaseWrapper.set_autocommit
-    if getattr(original, "concord_hook", None) is hook:
-        return
-
-    @wraps(original)
-    def set_autocommit(connection: Any, autocommit: bool, *args: Any, **kwargs: Any) -> None:
-        if not autocommit and (connection.autocommit or connection.connection is None):
-            hook(connection)
-        original(connection, autocommit, *args, **kwargs)
-
-    set_autocommit.concord_hook = hook  # type: ignore[attr-defined]
-    BaseDatabaseWrapper.set_autocommit = set_autocommit  # type: ignore[method-assign, assignment]
-
-
 def intercept_on_commit(connection: BaseDatabaseWrapper, on_commit: Callable[..., None]) -> None:
     """Replace the connection's `on_commit()`, until `restore_on_commit`.
 

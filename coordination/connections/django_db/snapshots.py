@@ -5,11 +5,16 @@ snapshot of its first query. The start of the transaction is a lower bound for t
 """
 
 import math
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.utils import load_backend
 from psycopg.pq import TransactionStatus
 
 from coordination.connections.django_db import patches, testcase
@@ -24,7 +29,8 @@ _started_at: WeakKeyDictionary[BaseDatabaseWrapper, float] = WeakKeyDictionary()
 
 def track_transactions() -> None:
     """Start recording when transactions begin, which only PostgreSQL can report itself."""
-    patches.before_transactions(_record_start)
+    for database in connections.settings.values():
+        _track_engine(database["ENGINE"])
 
 
 def oldest_snapshot() -> float | None:
@@ -43,9 +49,21 @@ def oldest_snapshot() -> float | None:
     return min(times, default=None)
 
 
-def _record_start(connection: BaseDatabaseWrapper) -> None:
-    if connection.vendor != "postgresql":
+@cache
+def _track_engine(engine: str) -> None:
+    with suppress(ImproperlyConfigured):  # an unused alias may lack its driver
+        backend = load_backend(engine).DatabaseWrapper
+        if backend.vendor != "postgresql":
+            # Every connection has that attribute, so the hook is always on.
+            patches.hook_backend_methods(backend, {"set_autocommit": _record}, attribute="vendor")
+
+
+def _record(
+    method: Callable[..., None], connection: Any, _: str, *args: Any, **kwargs: Any
+) -> None:
+    if connection.autocommit or connection.connection is None:
         _started_at[connection] = clock.monotonic()
+    method(connection, *args, **kwargs)
 
 
 def _snapshot_of(connection: Any) -> float | None:

@@ -45,7 +45,7 @@ def snapshot(request, tmp_path, monkeypatch, django_db_setup, django_db_blocker)
         del connections["rows"]
 
 
-def test_result_is_returned_but_not_stored(cache, snapshot):
+def test_result_is_returned_but_not_stored(snapshot, cache):
     for name, invalidate in INVALIDATIONS.items():
         with snapshot():
             invalidate(cache)

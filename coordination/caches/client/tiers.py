@@ -18,6 +18,7 @@ from coordination.caches.client.near_cache import NearCache
 from coordination.caches.client.notification_listener import ChangeListener
 from coordination.caches.client.options import CacheOptions, CopyMode
 from coordination.caches.client.serialization import DIGITS_BITS_MAX, Codec, load_codec_class
+from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import (
     CacheEntry,
     LocalCopy,
@@ -391,16 +392,8 @@ class Tiers:
         """
         existed: list[bool] = []
         for page in pages(keys):
-            try:
+            with after_write("Only some of the keys were deleted", has_written=bool(existed)):
                 removed = self._change(page, partial(self.values.delete_many, page, **transaction))
-            except StoreUnavailable as error:
-                if not existed:
-                    raise
-                raise OutcomeUnknown(
-                    f"Cache {self.name!r}: only {len(existed)} of {len(keys)} keys were deleted. "
-                    f"Repeat the call. {error}",
-                    store=self.name,
-                ) from error
             for key, (had_value, version) in zip(page, removed, strict=True):
                 self._record_write(key, version)
                 existed.append(had_value)

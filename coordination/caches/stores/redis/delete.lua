@@ -6,6 +6,7 @@
 -- ARGV[7] token  of the delete_on_commit transaction, if there is one
 -- ARGV[8] mark   milliseconds for which cache fills are blocked; '' removes the mark
 --   → '1 ' if there was a value or else '0 ', followed by the version of the deletion
+--#key_types 5 zset
 redis.call('DEL', KEYS[4])   -- needs no memory; after one write, Redis allows the rest when out of memory
 --#current_value
 --#next_version

@@ -6,6 +6,7 @@
 -- ARGV[3] number  of the last flushed entry
 -- ARGV[4…] for each key, the key and the number of its last flushed change
 --   → 1, or 0 if the flusher has lost the shard
+--#key_types 3 hash
 local lease = redis.call('HGET', KEYS[1], ARGV[1])
 if not lease or string.match(lease, '^%d+') ~= ARGV[2] then return 0 end
 redis.call('XTRIM', KEYS[2], 'MINID', ARGV[3] .. '-1')

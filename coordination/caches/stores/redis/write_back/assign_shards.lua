@@ -8,6 +8,7 @@
 -- ARGV[4] name      the id to give the journal if it has none yet
 -- ARGV[5…] shards
 --   → the journal's id, then the shard and fencing token of each shard that the caller now holds
+--#key_types 1 zset hash
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 redis.call('HSETNX', KEYS[2], 'journal', ARGV[4])

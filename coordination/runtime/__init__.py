@@ -5,7 +5,7 @@ README.md explains how Concord's state stays valid in servers that fork or use g
 
 from coordination.runtime import greenlets, imports, uwsgi
 from coordination.runtime.hooks import check_fork, register
-from coordination.runtime.mutexes import mutex, reentrant_mutex
+from coordination.runtime.mutexes import acquire_within, mutex, reentrant_mutex
 from coordination.runtime.threads import (
     keeps_sessions,
     pausing,
@@ -15,6 +15,7 @@ from coordination.runtime.threads import (
 )
 
 __all__ = [
+    "acquire_within",
     "check_fork",
     "keeps_sessions",
     "mutex",

@@ -21,6 +21,22 @@ def reentrant_mutex() -> "threading.RLock":
     return cast("threading.RLock", _guarded(threading.RLock()))
 
 
+def acquire_within(lock: Any, seconds: float) -> bool:
+    """Like `lock.acquire(timeout=seconds)`, but a signal handler that raises cannot leak the lock.
+
+    Call no other function between this one and the `try` whose `finally` releases the lock.
+    """
+    acquired: list[bool] = []
+    try:
+        # `extend` stores the result in C, where an assignment would come after the handler.
+        acquired.extend(map(lock.acquire, (True,), (seconds,)))
+    except BaseException:
+        if acquired == [True]:
+            lock.release()
+        raise
+    return acquired[0]
+
+
 def _guarded(lock: object) -> object:
     return _GuardedLock(lock) if _IS_WITH_INTERRUPTIBLE else lock
 
@@ -36,15 +52,7 @@ class _GuardedLock:
         self.__exit__ = lock.__exit__
 
     def __enter__(self) -> bool:
-        acquired: list[bool] = []
-        try:
-            # `extend` stores the result in C, where an assignment would come after the handler.
-            acquired.extend(map(self.acquire, (True,)))
-        except BaseException:
-            if acquired:
-                self.release()
-            raise
-        return True
+        return acquire_within(self._lock, -1)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._lock, name)

@@ -1,6 +1,7 @@
 """A semaphore that stays usable when a signal handler raises."""
 
 import queue
+from functools import partial
 
 
 class SignalSafeSemaphore:
@@ -16,15 +17,18 @@ class SignalSafeSemaphore:
         self._free: queue.SimpleQueue[None] = queue.SimpleQueue()
         for _ in range(number):
             self._free.put(None)
+        self.release = partial(self._free.put, None)
+        """Releases one permit. A handler could raise on entry to a method written in Python."""
 
     def acquire(self, *, timeout: float = 0) -> bool:
         """Wait up to `timeout` seconds for a permit. Return whether one was acquired."""
+        taken: list[None] = []
         try:
-            self._free.get(timeout=timeout)
+            taken.extend(map(self._free.get, (True,), (timeout,)))  # see `acquire_within`
         except queue.Empty:
             return False
+        except BaseException:
+            if taken:
+                self.release()
+            raise
         return True
-
-    def release(self) -> None:
-        """Release one permit."""
-        self._free.put(None)

@@ -8,6 +8,8 @@ import pytest
 
 from coordination import runtime
 from coordination.runtime import mutexes
+from coordination.runtime.semaphore import SignalSafeSemaphore
+from tests.support.runtime.interrupted_calls import interruptions
 
 KINDS = pytest.mark.parametrize("create", [runtime.mutex, runtime.reentrant_mutex])
 
@@ -83,3 +85,18 @@ def test_condition_releases_the_lock_while_it_waits(create):
     with lock:
         threading.Thread(target=notify).start()
         assert changed.wait(60)
+
+
+def test_interrupted_wait_with_a_timeout_leaks_no_lock_or_permit():
+    lock, semaphore = runtime.mutex(), SignalSafeSemaphore(1)
+
+    def use_both():
+        if runtime.acquire_within(lock, 1):
+            lock.release()
+        if semaphore.acquire():
+            semaphore.release()
+
+    for _ in interruptions(use_both, runtime):
+        assert is_free(lock)
+        assert semaphore.acquire()
+        semaphore.release()

@@ -7,7 +7,14 @@ from types import MappingProxyType, TracebackType
 from typing import Any, Never
 
 from coordination.connections.thread_pools import require_no_event_loop
-from coordination.exceptions import CoordinationError, InvalidArgument, LockTimeout, NotOwner
+from coordination.exceptions import (
+    CoordinationError,
+    InvalidArgument,
+    LockTimeout,
+    NotOwner,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
 from coordination.kernel.names import Name
 from coordination.locks.api import Lock
 from coordination.locks.client.grant import Grant
@@ -66,10 +73,19 @@ class MultiGrant:
         any.
         """
         require_no_event_loop("release", "arelease")
+        # A retry skips the locks that the earlier call released.
+        grants = [grant for grant in self.grants if not grant.released] or self.grants
         try:
-            release_each(self.grants, Grant.release)
+            release_each(grants, Grant.release)
+        except StoreUnavailable as error:
+            if not any(grant.released for grant in grants):
+                raise
+            raise OutcomeUnknown(
+                f"Only some locks of {self!r} were released. Call release() again. {error}",
+                store=error.store,
+            ) from error
         except BaseException as error:
-            clean_up_if_interrupted(error, partial(release_each, self.grants, Grant.release))
+            clean_up_if_interrupted(error, partial(release_each, grants, Grant.release))
             raise
 
     async def arelease(self) -> None:

@@ -25,6 +25,8 @@ from coordination.exceptions import (
 )
 from coordination.locks.client.call_limits import limits_of
 from coordination.locks.client.deadlock_detector import MonitoredWaiter, deadlock_detector
+from coordination.locks.client.grant import AbandonedRequest
+from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.outages import OutageTracker
 from coordination.locks.client.waiter import LockWaiter, never_cancelled, waiting
 from coordination.locks.core.deadlocks import DeadlockCycle
@@ -109,7 +111,8 @@ def acquire(
         raise  # the store rejected the request, so there is nothing to cancel
     except BaseException as error:
         # The caller is leaving, so the lock must not be granted to this request later.
-        cancel_request(store, request, error)
+        is_unsent = outage is None and isinstance(error, StoreUnavailable)
+        cancel_request(store, request, error, retries=not is_unsent)
         raise
     return None
 
@@ -229,10 +232,11 @@ def cancel_request(
     cause: BaseException | None = None,
     *,
     deadline_ms: int | None = None,
+    retries: bool = True,
 ) -> None:
     """Remove the request from the lock's wait queue, or release the lock if it was just granted.
 
-    `cause` is the exception that ends the wait, if any. Store errors are logged, not raised.
+    `cause` is the exception that ends the wait, if any. See `handling_cancel_errors` for errors.
     """
     cancel = partial(
         limits_of(store).polls.run,
@@ -240,7 +244,7 @@ def cancel_request(
         deadline_ms=deadline_ms or cleanup_ms(cause),
     )
     try:
-        with logging_cancel_errors(request):
+        with handling_cancel_errors(store, request, retries=retries):
             deadlines.run_cleanup(cancel)
     except BaseException as error:
         clean_up_if_interrupted(error, cancel)
@@ -259,16 +263,23 @@ def send_cancel(
 
 
 @contextmanager
-def logging_cancel_errors(request: LockRequest) -> Iterator[None]:
-    """Wrap code that cancels a lock request, so that store errors are logged instead of raised."""
+def handling_cancel_errors(
+    store: LockStore, request: LockRequest, *, retries: bool = True
+) -> Iterator[None]:
+    """Wrap code that cancels a request. After a store error, retry that in the background.
+
+    Pass `retries=False` if the request never reached the store, so that the calls that fail during
+    an outage do not pile up.
+    """
     try:
         yield
     except CoordinationError as error:
-        logger.warning(
-            "Could not leave the wait queue of %s; the queued request will expire: %s",
-            request.resource,
-            error,
-        )
+        logger.warning("Could not leave the wait queue of %s: %s", request.resource, error)
+        if retries:
+            lifetime_ms = max(request.ttl_ms, WAITER_TTL_MS)
+            lease_renewer.release_later(
+                AbandonedRequest(request, store=store, lifetime_ms=lifetime_ms)
+            )
 
 
 def _deadlock_error(cycle: DeadlockCycle, request: LockRequest) -> Deadlock:

@@ -4,6 +4,7 @@ Calls to the store are short and have a deadline, so they run in a thread pool. 
 calls can be long, and it occupies no thread.
 """
 
+from contextlib import suppress
 from functools import partial
 from typing import cast
 
@@ -12,7 +13,7 @@ from coordination.locks.client.acquisition import (
     WAITER_TTL_MS,
     WaitSteps,
     cancel_request,
-    logging_cancel_errors,
+    handling_cancel_errors,
     require_active,
     send_acquire,
     send_cancel,
@@ -44,19 +45,21 @@ async def acquire(
     leaves the wait queue, or releases the lock if the lock was just granted.
     """
     wait = TimedWait(wait_s)
-    outage = OutageTracker(request.resource, until=wait.until)
+    outage = None
     sent_at = clock.monotonic()
     try:
         try:
             join = partial(send_acquire, store, request, WAITER_TTL_MS if wait_s != 0 else 0)
             reply, sent_at = await limits_of(store).joins.arun(join, store=store, until=wait.until)
         except OutcomeUnknown as error:
+            outage = OutageTracker(request.resource, until=wait.until)
             reply = outage.first_reply_lost(error, store, sent_at=sent_at)
         result = require_active(reply, request, store)
         if isinstance(result, Granted):
             return AcquiredLease(result, sent_at)
         if result.position is None:
             return None
+        outage = outage or OutageTracker(request.resource, until=wait.until)
         with (
             wait_span(store, request),
             waiting(store, request, waiter_ttl_ms=WAITER_TTL_MS) as waiter,
@@ -72,7 +75,8 @@ async def acquire(
     except InvalidArgument:
         raise  # the store rejected the request, so there is nothing to cancel
     except BaseException as error:
-        await abandon(store, request, error)
+        is_unsent = outage is None and isinstance(error, StoreUnavailable)
+        await abandon(store, request, error, retries=not is_unsent)
         raise
     leave_ms = wait.request_ms(store.deadline_ms, at_least_ms=LAST_TRY_MS)
     await cancel(store, request, deadline_ms=leave_ms)
@@ -109,22 +113,24 @@ async def cancel(store: LockStore, request: LockRequest, *, deadline_ms: int) ->
     """
     send = partial(send_cancel, store, request, None)
     try:
-        with logging_cancel_errors(request):
+        with handling_cancel_errors(store, request):
             await limits_of(store).polls.arun(send, store=store, deadline_ms=deadline_ms)
     except BaseException as error:
         await abandon(store, request, error)
         raise
 
 
-async def abandon(store: LockStore, request: LockRequest, cause: BaseException) -> None:
+async def abandon(
+    store: LockStore, request: LockRequest, cause: BaseException, *, retries: bool = True
+) -> None:
     """Like `cancel`, after the exception `cause`. Another cancellation does not stop it.
 
     This is safe while a call is still in flight, because a cancelled id is not granted later.
     """
-    call = partial(cancel_request, store, request, cause)
+    call = partial(cancel_request, store, request, cause, retries=retries)
     if isinstance(cause, GeneratorExit):  # a closed coroutine cannot wait
         lock_threads.submit(call, store=store)
         return
     until = clock.monotonic() + cleanup_ms(cause) / 1000
-    with logging_cancel_errors(request):
+    with suppress(OutcomeUnknown):  # no thread was free in time, but the call still runs
         await lock_threads.run_until(call, alias=store.alias, until=until, is_cleanup=True)

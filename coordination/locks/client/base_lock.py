@@ -64,8 +64,8 @@ class BaseLock:
         object was created with.
 
         Raises InvalidArgument if this object already holds the lock, and StoreUnavailable or
-        OutcomeUnknown if the store fails. A lock that was granted despite the error is freed when
-        its lease expires. If the store goes down during the wait, the call keeps retrying for up to
+        OutcomeUnknown if the store fails. A lock that was granted despite the error is released in
+        the background. If the store goes down during the wait, the call keeps retrying for up to
         30 seconds.
         """
         if unknown:

@@ -9,6 +9,7 @@ import math
 import os
 import weakref
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from typing import Protocol
@@ -354,6 +355,26 @@ class Grant:
 
     def __repr__(self) -> str:
         return f"<Grant {self.name} token {self.token} on {self.store}>"
+
+
+class AbandonedRequest(Grant):
+    """A request that its caller has given up, but that the store may still queue or have granted.
+
+    It lets the renewal thread retry the release for as long as the store could keep the request.
+    """
+
+    def __init__(self, request: LockRequest, *, store: LockStore, lifetime_ms: int) -> None:
+        lease = Granted(token=0, since_us=0, until_us=lifetime_ms * 1000, now_us=0)
+        acquired = AcquiredLease(lease, clock.monotonic())
+        super().__init__(request, acquired, store=store, waited=0, max_hold_ms=None, renewals=None)
+        _grants.discard(self)
+
+    def _release(self, *, deadline_ms: int | None = None) -> None:
+        with suppress(NotOwner):  # it was never granted
+            super()._release(deadline_ms=deadline_ms)
+
+    def __repr__(self) -> str:
+        return f"<abandoned request for {self.name} on {self.store}>"
 
 
 def _hold_deadline(max_hold_ms: int | None, *, since: float) -> float:

@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 
 from coordination import locked, locks, multilock, runtime
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.client import acquisition
 from coordination.locks.client.deadlock_detector import deadlock_detector
 from coordination.locks.client.heartbeat import heartbeat_of
@@ -23,6 +24,10 @@ TTL_S = 10 * DEADLINE_S
 def generous_cancel_deadline(monkeypatch):
     monkeypatch.setattr(waits, "CLEANUP_MS", DEADLINE_S * 1000)
     monkeypatch.setattr(deadlines, "CLEANUP_S", DEADLINE_S)
+
+
+def refuse(*_, **__):
+    raise StoreUnavailable("refused")
 
 
 def assert_no_longer_monitored(store, resource):
@@ -136,3 +141,39 @@ async def test_release_of_a_cancelled_task_is_finished(made, name, using, how):
     await cancel_until_done(task)
 
     assert [each.released for each in grant.grants] == [True, True]
+
+
+@pytest.mark.one_store
+@pytest.mark.parametrize("is_async", [False, True])
+def test_grant_whose_reply_was_lost_is_released_after_the_outage(
+    made, store, monkeypatch, is_async
+):
+    one, acquire = made(ttl=TTL_S, wait=0), store.acquire
+
+    def lose_reply(*args, **options):
+        acquire(*args, **options)
+        raise OutcomeUnknown("no reply")
+
+    monkeypatch.setattr(store, "acquire", lose_reply)
+    monkeypatch.setattr(store, "release", refuse)
+    with pytest.raises(OutcomeUnknown):
+        asyncio.run(one.aacquire()) if is_async else one.acquire()
+    assert one.info().holders
+    monkeypatch.undo()
+
+    until(lambda: not one.info().holders)
+
+
+@pytest.mark.one_store
+def test_partial_release_of_a_multilock_can_be_repeated(name, using, store, monkeypatch):
+    grant, release = held(multilock(name, f"{name}:2", using=using).acquire()), store.release
+
+    def refuse_first_lock(request, **options):
+        return (refuse if request.name == name else release)(request, **options)
+
+    monkeypatch.setattr(store, "release", refuse_first_lock)
+    with pytest.raises(OutcomeUnknown):
+        grant.release()
+    monkeypatch.undo()
+
+    grant.release()

@@ -81,7 +81,11 @@ def redeclare(store: QueueStore, name: str, given: Mapping[str, Any]) -> Declara
 
     Return the resulting options, and cache them in this process.
     """
-    return _put(store, store.declare(name, given, replace=True))
+    declaration = store.declare(name, given, replace=True)
+    try:
+        return _put(store, declaration)
+    except StoreUnavailable as error:  # the options are saved, but not the dead letters' permit
+        raise OutcomeUnknown(str(error), name=name, store=store.alias) from error
 
 
 def _put(store: QueueStore, declaration: Declaration) -> Declaration:

@@ -1,0 +1,82 @@
+"""Fenced and versioned writes whose connection is reset, or whose caller is cancelled."""
+
+import asyncio
+import threading
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.db import OperationalError, connection, transaction
+from django.db.models.signals import pre_save
+
+from coordination.exceptions import CoordinationError, StoreUnavailable
+from tests.support.guarded.models import Account, Document
+from tests.support.waiting import apass_time
+
+pytestmark = pytest.mark.usefixtures("on_postgresql")
+
+WRITES = {
+    "fenced save": lambda: Account().save(token=1),
+    "fenced update": lambda: Account.objects.fenced(1).update(balance=1),
+    "versioned save": lambda: Document().save(),
+    "versioned get_or_create": lambda: Document.objects.get_or_create(title="a"),
+    "versioned update_or_create": lambda: Document.objects.update_or_create(title="a"),
+}
+ASYNC_WRITES = {
+    "fenced asave": (Account, lambda: Account().asave(token=1)),
+    "fenced acreate": (Account, lambda: Account.objects.fenced(1).acreate()),
+    "versioned asave": (Document, lambda: Document().asave()),
+    "versioned acreate": (Document, lambda: Document.objects.acreate(title="a")),
+}
+
+
+def reset(execute, sql, params, many, context):
+    return execute("SELECT pg_terminate_backend(pg_backend_pid())", None, False, context)
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+def test_a_reset_raises_a_truthful_error_that_is_also_djangos(write):
+    with pytest.raises(CoordinationError) as alone, connection.execute_wrapper(reset):
+        write()
+    with pytest.raises(StoreUnavailable) as rolled_back:
+        with transaction.atomic(), connection.execute_wrapper(reset):
+            write()
+
+    assert isinstance(alone.value, OperationalError)
+    assert isinstance(rolled_back.value, OperationalError)
+
+
+def test_a_write_that_may_have_committed_is_never_reported_as_not_applied():
+    def commit_and_reset(execute, *arguments):
+        execute(*arguments)
+        reset(execute, *arguments)
+
+    with pytest.raises(CoordinationError) as lost, connection.execute_wrapper(commit_and_reset):
+        Account().save(token=1)
+
+    assert (lost.value.applied, Account.objects.count()) == (None, 1)
+
+
+@pytest.mark.parametrize(("model", "write"), ASYNC_WRITES.values(), ids=ASYNC_WRITES)
+def test_a_cancelled_write_ends_before_its_caller_goes_on(model, write):
+    started, may_go_on = threading.Event(), threading.Event()
+
+    def pause(**_):
+        started.set()
+        may_go_on.wait()
+
+    async def cancel():
+        task = asyncio.create_task(write())
+        await asyncio.to_thread(started.wait)
+        task.cancel()
+        await apass_time(0.05)
+        was_done = task.done()
+        may_go_on.set()
+        await asyncio.wait([task])
+        return was_done, task.cancelled()
+
+    pre_save.connect(pause, sender=model)
+    try:
+        assert async_to_sync(cancel)() == (False, True)
+    finally:
+        pre_save.disconnect(pause, sender=model)
+    assert model.objects.count() == 1

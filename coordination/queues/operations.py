@@ -8,6 +8,8 @@ even if the requesting process dies.
 
 import logging
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -15,6 +17,8 @@ from coordination import conf
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import RunningIntervention, intervention
+from coordination.connections.django_db.deadlines import translate_timeouts
+from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, DatabaseUnavailable
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import note_text
@@ -219,11 +223,11 @@ def _start_bulk(request: BulkRequest, *, actor: str, reason: str, within_s: floa
     }
     store = request.place.queue.store
     cursor = None if request.last_seq is None else store.first_cursor(request.last_seq)
-    row, created = QueueSweep.objects.using(using).get_or_create(
-        op=request.op,
-        defaults=fields
-        | {"state": BulkState.RUNNING, "cursor": cursor, "actor": actor, "reason": reason},
-    )
+    initial = {"state": BulkState.RUNNING, "cursor": cursor, "actor": actor, "reason": reason}
+    with translate_timeouts(using):
+        row, created = QueueSweep.objects.using(using).get_or_create(
+            op=request.op, defaults=fields | initial
+        )
     if not created and any(getattr(row, field) != value for field, value in fields.items()):
         raise InvalidArgument(
             f"The operation id {request.op!r} already belongs to a different operation "
@@ -231,8 +235,9 @@ def _start_bulk(request: BulkRequest, *, actor: str, reason: str, within_s: floa
         )
     if created:
         logger.info("%s of queue %s on %s by %s", row.verb, row.queue, row.store, actor)
-    error = runner.advance(request.op, within_s=within_s)
-    row.refresh_from_db(using=using)
+    with _under_way():
+        error = runner.advance(request.op, within_s=within_s)
+        row.refresh_from_db(using=using)
     if error is not None and row.steps == 0:
         raise error
     return row
@@ -250,10 +255,12 @@ def resume_bulk(op: str, *, actor: str, within_s: float = INLINE_RUN_S) -> Queue
         record.before = {"store": row.store, "queue": row.queue, **_progress(row)}
         if runner.resume(op):
             logger.info("%s of queue %s resumed by %s", row.verb, row.queue, actor)
-        error = runner.advance(op, within_s=within_s)
-        if error is not None:
+        steps = row.steps
+        with _under_way():
+            error = runner.advance(op, within_s=within_s)
+            row = get_bulk(op)
+        if error is not None and row.steps == steps:
             raise error
-        row = get_bulk(op)
         record.after = _progress(row)
         return row
 
@@ -266,7 +273,8 @@ def stop_bulk(op: str, *, actor: str) -> QueueSweep:
         record.before = {"store": row.store, "queue": row.queue, **_progress(row)}
         if runner.stop(op, actor=actor):
             logger.info("%s of queue %s stopped by %s", row.verb, row.queue, actor)
-        row = get_bulk(op)
+        with _under_way():
+            row = get_bulk(op)
         record.after = _progress(row)
         return row
 
@@ -274,10 +282,23 @@ def stop_bulk(op: str, *, actor: str) -> QueueSweep:
 def get_bulk(op: str) -> QueueSweep:
     """Return the row of a bulk operation. Raises InvalidArgument if it does not exist."""
     using = conf.current().transactions.using
-    row = QueueSweep.objects.using(using).filter(op=op).first()
+    with translate_timeouts(using):
+        row = QueueSweep.objects.using(using).filter(op=op).first()
     if row is None:
         raise InvalidArgument(f"There is no bulk operation with the id {short_repr(op)}.")
     return row
+
+
+@contextmanager
+def _under_way() -> Iterator[None]:
+    """Raise OutcomeUnknown if the database is lost after the call has changed something."""
+    try:
+        with translate_timeouts(conf.current().transactions.using):
+            yield
+    except DatabaseUnavailable as error:
+        raise DatabaseOutcomeUnknown(
+            str(error), store=error.store, reason=error.reason
+        ) from error.__cause__
 
 
 def _progress(row: QueueSweep) -> dict[str, Any]:

@@ -12,10 +12,11 @@ then shows how far the operation got.
 
 import logging
 import threading
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 from django.db import DatabaseError, InterfaceError
 from django.db.models import QuerySet
+from django.db.models.functions import Now
 from django.utils import timezone
 
 from coordination import conf
@@ -40,7 +41,6 @@ from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import get_declaration
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.clock import monotonic
-from coordination.runtime.datetimes import for_database
 from coordination.runtime.retry import pause_ms
 
 logger = logging.getLogger(__name__)
@@ -84,7 +84,7 @@ def advance_all() -> int:
     """
     using = _using()
     due = QueueSweep.objects.using(using).filter(
-        state=BulkState.RUNNING, steps__gt=0, due_at__lte=_now()
+        state=BulkState.RUNNING, steps__gt=0, due_at__lte=Now()
     )
     # Never run an operation's first step here. It would include messages published after the
     # operator confirmed the operation.
@@ -132,9 +132,7 @@ def _step(op: str) -> _BulkStepOutcome | None:
         return None
     repeatable = _has_repeatable_steps(current.store)
     # Commit `stepping` before the step, so that a crash cannot look like a step that never started.
-    if not repeatable and not _update(
-        rows.filter(stepping=False), stepping=True, stepped_at=_now()
-    ):
+    if not repeatable and not _update(rows.filter(stepping=False), stepping=True, stepped_at=Now()):
         return None
     with read_committed(using):
         row = rows.select_for_update(skip_locked=True).first()
@@ -142,7 +140,7 @@ def _step(op: str) -> _BulkStepOutcome | None:
             return None
         error = _apply_step(row, repeatable=repeatable)
         hit("queue.sweep.step.after")
-        row.stepping, row.stepped_at = False, _now()
+        row.stepping, row.stepped_at = False, Now()
         if row.state != BulkState.RUNNING:
             row.ended_at = timezone.now()
         row.save(using=using)
@@ -157,7 +155,7 @@ def _apply_step(row: QueueSweep, *, repeatable: bool) -> CoordinationError | Non
         _record_failure(row, error, repeatable=repeatable)
         return error
     row.done, row.steps, row.cursor = row.done + result.done, row.steps + 1, result.cursor
-    row.error, row.failures, row.due_at = "", 0, _now()
+    row.error, row.failures, row.due_at = "", 0, Now()
     if result.cursor is None or row.done >= row.at_most:
         row.state = BulkState.DONE
     return None
@@ -201,7 +199,7 @@ def _record_failure(row: QueueSweep, error: CoordinationError, *, repeatable: bo
     row.error, row.failures = f"{error.code}: {error}"[:ERROR_LENGTH_MAX], row.failures + 1
     retryable = isinstance(error, StoreUnavailable | OutcomeUnknown | QueueFull)
     wait_ms = pause_ms(row.failures, base_ms=BACKOFF_MS, cap_ms=BACKOFF_MS_MAX)
-    row.due_at = _now(timedelta(milliseconds=wait_ms))
+    row.due_at = Now() + timedelta(milliseconds=wait_ms)
     if error.applied is None and (row.steps == 0 or not repeatable):
         row.state = BulkState.STOPPED
     elif row.steps == 0 or not retryable:
@@ -214,7 +212,7 @@ def _stop_abandoned(using: str) -> None:
     A locked row is skipped, because the lock shows that its process is still running the step.
     """
     abandoned = QueueSweep.objects.using(using).filter(
-        state=BulkState.RUNNING, stepping=True, stepped_at__lt=_now(-ABANDONED_AFTER)
+        state=BulkState.RUNNING, stepping=True, stepped_at__lt=Now() - ABANDONED_AFTER
     )
     with read_committed(using):
         ops = list(abandoned.select_for_update(skip_locked=True).values_list("op", flat=True))
@@ -250,7 +248,7 @@ def resume(op: str) -> bool:
         ended_by="",
         error="",
         failures=0,
-        due_at=_now(),
+        due_at=Now(),
     )
 
 
@@ -261,10 +259,6 @@ def _transition(op: str, before: BulkState, **changed: object) -> bool:
 
 def _update(rows: QuerySet[QueueSweep], **changed: object) -> int:
     return retry_read_committed(lambda: rows.update(**changed), using=rows.db)
-
-
-def _now(offset: timedelta = timedelta()) -> datetime:
-    return for_database(datetime.now(UTC) + offset, using=_using())
 
 
 def _has_repeatable_steps(alias: str) -> bool:

@@ -28,7 +28,6 @@ __all__ = ["own_redis"]
 ROOT = Path(__file__).resolve().parents[3]
 NEW_YORK = "America/New_York"
 CLOCKS_GO_BACK = datetime(2025, 11, 2, 6, tzinfo=UTC).timestamp()
-CLOCKS_GO_FORWARD = datetime(2025, 3, 9, 7, tzinfo=UTC).timestamp()
 
 
 def test_beat_restarted_in_the_repeated_hour_sends_a_daily_task_once(own_redis, settings):
@@ -96,14 +95,13 @@ def test_wait_of_a_continuation_ignores_the_clock_of_the_host(settings, use_tz):
 
 
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
-def test_sweep_step_is_not_declared_lost_when_the_clocks_go_forward(settings):
+def test_only_the_databases_clock_declares_a_sweep_step_lost(settings):
     settings.USE_TZ, settings.TIME_ZONE = False, NEW_YORK
-    began = datetime.fromtimestamp(CLOCKS_GO_FORWARD, UTC)
-    QueueSweep.objects.create(op="a", state="running", at_most=1, stepping=True, stepped_at=began)
+    QueueSweep.objects.create(op="a", state="running", at_most=1, stepping=True)
 
-    with time_machine.travel(CLOCKS_GO_FORWARD + 1, tick=False) as clock:
+    with time_machine.travel(datetime.now(UTC) + timedelta(hours=1)):
         runner.advance_all()
-        assert QueueSweep.objects.get().state == "running"
-        clock.shift(runner.ABANDONED_AFTER + timedelta(seconds=1))
-        runner.advance_all()
-        assert QueueSweep.objects.get().state == "stopped"
+    assert QueueSweep.objects.get().state == "running"
+    QueueSweep.objects.update(stepped_at=Now() - runner.ABANDONED_AFTER)
+    runner.advance_all()
+    assert QueueSweep.objects.get().state == "stopped"

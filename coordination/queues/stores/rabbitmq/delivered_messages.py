@@ -26,7 +26,7 @@ from coordination.exceptions import StoreUnavailable
 from coordination.queues.core.types import BATCH_BYTES_MAX, Declaration
 from coordination.queues.stores.rabbitmq import messages, topology
 from coordination.queues.stores.rabbitmq.messages import UnackedMessage
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.runtime.wakeup import WakeupRegistry
 
 IDLE_S = 5.0
@@ -304,7 +304,7 @@ class Inbox:
 
     def _prefetch(self, count: int, deadline_ms: int) -> None:
         due = clock.monotonic() + deadline_ms / 1000
-        if not self._prefetching.acquire(timeout=deadline_ms / 1000):
+        if not runtime.acquire_within(self._prefetching, deadlines.cap_ms(deadline_ms) / 1000):
             raise StoreUnavailable(
                 f"Queue {self.queue.name!r}: timed out waiting for another thread's request to "
                 "RabbitMQ, which is not responding.",

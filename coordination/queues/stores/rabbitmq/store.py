@@ -106,7 +106,16 @@ class RabbitMQQueues(UnsupportedOperations):
             return declarations.require_match(current, given, store=self.alias)
         changed = self._state.declare(declarations.with_changes(current, given), replace=True)
         if current.dead_letter is not None and changed.dead_letter != current.dead_letter:
-            self._publisher.unbind_dead(current)
+            try:
+                self._publisher.unbind_dead(current)
+            except StoreUnavailable as error:
+                raise OutcomeUnknown(
+                    f"The options of queue {name!r} were saved, but RabbitMQ may still send dead "
+                    f"letters to {current.dead_letter!r}. {error}",
+                    name=name,
+                    store=self.alias,
+                    reason=error.reason,
+                ) from error
         return changed
 
     def publish(

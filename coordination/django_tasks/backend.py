@@ -17,7 +17,7 @@ from django.utils import timezone
 
 from coordination import conf, registry
 from coordination.connections.django_db import atomic_blocks, tenants
-from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
 from coordination.django_tasks import results
 from coordination.django_tasks.framework import (
     DEFAULT_TASK_QUEUE_NAME,
@@ -123,7 +123,8 @@ class QueueBackend(BaseTaskBackend):
                 partial(_insert_or_log, row, using=using), using=open_aliases[0], robust=True
             )
         elif open_aliases:
-            results.insert(row, using=using)
+            with translate_timeouts(using):
+                results.insert(row, using=using)
         else:
             _insert_or_log(row, using=using)
         result = results.to_task_result(row, task)
@@ -134,7 +135,8 @@ class QueueBackend(BaseTaskBackend):
         """Return a task's result. Raises TaskResultDoesNotExist if it is unknown or has been
         pruned.
         """
-        return results.find(result_id, using=self.database)
+        with statement_deadline(self.database):
+            return results.find(result_id, using=self.database)
 
     def check(self, **kwargs: Any) -> list[CheckMessage]:
         """Run Django's checks, and report E070 if the settings make it impossible to enqueue."""

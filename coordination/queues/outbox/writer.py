@@ -5,6 +5,7 @@ from typing import Any
 
 from django.db import IntegrityError, transaction
 
+from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
 from coordination.exceptions import NotSupportedByStore
 from coordination.queues.core import op_id_digests
 from coordination.queues.core.types import OutgoingMessage
@@ -35,7 +36,9 @@ def write(
     Raises InvalidArgument if the op id was used for different messages, and NotSupportedByStore if
     the database has no outbox table.
     """
-    if not has_outbox(using):
+    with translate_timeouts(using):
+        is_migrated = has_outbox(using)
+    if not is_migrated:
         raise NotSupportedByStore(
             f"Database {using!r} has no concord_outbox table, which is needed to publish inside "
             f"atomic(). Run manage.py migrate coordination --database={using}. If the project "
@@ -59,15 +62,17 @@ def write(
         )
         for number, each in enumerate(batch)
     ]
-    if _insert_first_row(rows[0], using=using):
-        for row in rows[1:]:
-            row.first = rows[0].id
-        OutboxMessage.objects.using(using).bulk_create(rows[1:])
+    with translate_timeouts(using):
+        if _insert_first_row(rows[0], using=using):
+            for row in rows[1:]:
+                row.first = rows[0].id
+            OutboxMessage.objects.using(using).bulk_create(rows[1:])
 
     # Not a partial: Django logs the `__qualname__` of a failed hook, and an AttributeError there
     # would surface after the commit.
     def relay_after_commit() -> None:
-        relay.relay(using, op)
+        with statement_deadline(using):
+            relay.relay(using, op)
 
     # If this fails, `concord sweep` relays the messages later.
     transaction.on_commit(relay_after_commit, using=using, robust=True)

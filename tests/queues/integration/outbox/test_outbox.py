@@ -1,9 +1,12 @@
 """A message published inside `atomic()` is published if and only if the transaction commits."""
 
+import os
 import secrets
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -13,17 +16,20 @@ from django.db import connections, transaction
 from pytest_django import Settings
 
 from coordination import Message, queue
-from coordination.exceptions import InvalidArgument, NotSupportedByStore
+from coordination.connections.django_db import deadlines
+from coordination.exceptions import InvalidArgument, NotSupportedByStore, StoreUnavailable
 from coordination.management.subcommands import sweep
 from coordination.queues.api import Queue
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
+from coordination.runtime.shutdown import background_thread
 from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.outbox import committed_and_killed, make_due, rows
 from tests.support.queues.stores import sqlite_queues
+from tests.support.waiting import until
 
 __all__ = ["own_redis", "sqlite_queues"]
 
@@ -281,6 +287,30 @@ def test_frozen_store_delays_only_the_first_commit(own: OwnRedis, q: Queue) -> N
     relay.relay_all()
     assert {each.body for each in drained(q)} == {"before", 0, 1, 2, 3}
     assert rows() == []
+
+
+def test_blocked_database_does_not_delay_the_outbox_of_another(
+    own: OwnRedis, q: Queue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deadlines, "STATEMENT_MS", 600_000)
+    with monkeypatch.context() as killed:
+        killed.setattr(relay, "relay", lambda *_: 0)
+        with transaction.atomic(using="bank_a"):
+            q.publish("mine")
+    stop = threading.Event()
+    with ExitStack() as running, transaction.atomic():
+        connections["default"].cursor().execute("LOCK TABLE concord_outbox")
+        running.enter_context(background_thread(lambda: relay.run(stop), name="relay", stop=stop))
+        until(lambda: rows("bank_a") == [])
+
+
+def test_lost_connection_is_reported_as_not_applied(own: OwnRedis, q: Queue) -> None:
+    with transaction.atomic():
+        with socket.socket(fileno=os.dup(connections["default"].connection.fileno())) as raw:
+            raw.shutdown(socket.SHUT_RDWR)
+        with pytest.raises(StoreUnavailable):
+            q.publish("lost")
+        transaction.set_rollback(True)
 
 
 def test_paused_queue_does_not_block_other_queues(own: OwnRedis, q: Queue) -> None:

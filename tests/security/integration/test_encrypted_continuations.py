@@ -9,6 +9,7 @@ from coordination import DecryptionFailed, InvalidArgument, lock
 from coordination.locks import task_handlers
 from coordination.locks.continuations import dispatch, enqueue, repository, runner
 from coordination.locks.continuations.tables import Continuation
+from coordination.locks.continuations.types import ContinuationState
 from tests.support.databases import WITH_LEDGERS
 from tests.support.locks import continuation_tasks
 from tests.support.security.key_rotation import empty_stores, use_keys
@@ -81,8 +82,9 @@ def test_timeout_task_waits_for_its_key(use_keys):
     with lock("secret"):
         row = run_locked()
         use_keys("new")
+        repository.transition(row, ContinuationState.TIMED_OUT)
         with pytest.raises(DecryptionFailed):
-            dispatch.mark_timed_out(row)
+            dispatch.send(row)
     assert not Continuation.objects.get().told
 
     use_keys("old")

@@ -16,6 +16,7 @@ from django.utils import timezone
 from coordination.connections.django_db import database, deadlines
 from coordination.connections.django_db.database import UNREACHABLE
 from coordination.connections.django_db.errors import SQLITE_BUSY, sqlite_code
+from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
 from coordination.transactions.branches import session_state, xa_attempt
 from coordination.transactions.branches.xa_attempt import (
     TIMEOUT_MS_MAX,
@@ -36,7 +37,7 @@ SELECT pg_try_advisory_xact_lock(hashtextextended(%s, 0)),
     set_config('statement_timeout', %s, true),
     set_config('idle_in_transaction_session_timeout', coalesce(
         %s, nullif(current_setting('idle_in_transaction_session_timeout'), '0'), %s), true),
-    {xa_attempt.DISABLE_TRANSACTION_TIMEOUT}"""
+    {xa_attempt.DISABLE_TRANSACTION_TIMEOUT}, {MARK_TRANSACTION}"""
 LOCK_SQLITE = "DELETE FROM concord_barrier WHERE false"
 """A statement that changes no rows. It is run only to acquire SQLite's database-wide write lock."""
 INSERT_BARRIER = """

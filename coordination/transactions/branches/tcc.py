@@ -146,7 +146,7 @@ def _transaction(
         yield idempotency_barrier.lock_branch(
             work.using, context.branch, lock_ms=lock_ms, statement_ms=statement_ms, idle_ms=limit_ms
         )
-        connection = connections[work.using]
+        connection: Any = connections[work.using]
         connection.run_on_commit[:] = [
             (savepoints, _as_project_code(hook), robust)
             for savepoints, hook, robust in connection.run_on_commit

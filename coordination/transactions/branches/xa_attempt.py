@@ -14,6 +14,7 @@ import secrets
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
+from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -27,6 +28,7 @@ from coordination.connections.django_db.database import (
     StatementError,
 )
 from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
 from coordination.runtime import deadlines
 from coordination.security import encryption
 from coordination.transactions import spans
@@ -49,7 +51,8 @@ function is already limited by the distributed transaction's deadline.
 """
 ENTER = f"""
 SELECT concord_enter(%s, %s, %s), {session_state.COLUMNS},
-    set_config('idle_in_transaction_session_timeout', %s, true), {DISABLE_TRANSACTION_TIMEOUT}"""
+    set_config('idle_in_transaction_session_timeout', %s, true), {DISABLE_TRANSACTION_TIMEOUT},
+    {MARK_TRANSACTION}"""
 # Reading the witness inside a SERIALIZABLE transaction would conflict with every branch that
 # inserts one, and under REPEATABLE READ the snapshot is older than the lock. At those levels the
 # two halves of `concord_enter` run as separate transactions. If another attempt completes between
@@ -60,7 +63,8 @@ SELECT CASE WHEN NOT pg_try_advisory_xact_lock(hashtextextended(%s, 0)) THEN 'B'
     {session_state.COLUMNS},
     set_config('concord.branch', %s, true), set_config('concord.committed', %s, false),
     set_config('lock_timeout', %s, true), set_config('statement_timeout', %s, true),
-    set_config('idle_in_transaction_session_timeout', %s, true), {DISABLE_TRANSACTION_TIMEOUT}"""
+    set_config('idle_in_transaction_session_timeout', %s, true), {DISABLE_TRANSACTION_TIMEOUT},
+    {MARK_TRANSACTION}"""
 SEAL = "SELECT concord_seal(%s, %s, %s::jsonb, %s)"
 COMMITTED_ITSELF = "SELECT current_setting('concord.committed', true) = %s"
 
@@ -450,7 +454,7 @@ class XaAttempt:
 
 def _limit_if_connecting(using: str) -> AbstractContextManager[None]:
     """Return a deadline for entering or leaving `atomic()`, unless that needs no round trip."""
-    connection = connections[using]
+    connection: Any = connections[using]
     raw = connection.connection
     is_ready = raw is not None and not raw.closed and not connection.health_check_enabled
     return (

@@ -154,3 +154,13 @@ def test_sweeper_exits_while_a_loop_is_blocked(monkeypatch: pytest.MonkeyPatch) 
 
     assert not ended.is_set()
     released.set()
+
+
+@pytest.mark.parametrize("name", ["xa", "tcc"])
+def test_a_branch_is_marked_so_that_its_lost_session_is_ended(name: str) -> None:
+    names: list[tuple[str]] = []
+    hooks["stop"] = lambda: names.extend(ledger.execute("bank_a", "SHOW application_name"))
+    beside(f"test.stopped.{name}").submit()
+    hooks["stop"]()
+
+    assert [" [concord " in each for (each,) in names] == [True, False]

@@ -27,7 +27,7 @@ from coordination.connections.postgresql.pool import (
     Row,
     Value,
 )
-from coordination.exceptions import CoordinationError, StoreUnavailable
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel import text_sanitizer
 from coordination.kernel.settings.values import StoreSettings
 from coordination.queues.core import declarations
@@ -380,7 +380,13 @@ class PostgreSQLQueues(SqlQueues):
         current = declarations.from_fields(queue.name, json.loads(result))
         if current.dead_letter is not None and current == queue:
             # Declare the dead-letter queue now, before the first dead letter arrives.
-            self._save_declaration(declarations.for_dead_letters(current))
+            try:
+                self._save_declaration(declarations.for_dead_letters(current))
+            except CoordinationError as error:
+                if not replace:
+                    raise
+                # The new options are already saved.
+                raise OutcomeUnknown(str(error), name=queue.name, store=self.alias) from error
         return current
 
 

@@ -75,7 +75,7 @@ class ChangeListener:
         subscribed. No ping is sent while a recent one is still unanswered.
         """
         runtime.check_fork()
-        if not self._mutex.acquire(blocking=False):
+        if not runtime.acquire_within(self._mutex, 0):
             return
         try:
             if self._thread is None:

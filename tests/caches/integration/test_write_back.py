@@ -6,10 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from django.db import connections, transaction
+from django.db import OperationalError, connections, transaction
 
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance, dead_letters
+from coordination.connections.django_db import deadlines
 from coordination.exceptions import (
     ConflictError,
     InvalidArgument,
@@ -43,6 +44,21 @@ def test_a_write_is_in_the_database_after_the_flush(open_cache: Open) -> None:
 
     found = Product.objects.get()
     assert (found.id, found.name, found.price, found.labels) == (7, "new", 1.5, {"x": [1]})
+
+
+def test_a_miss_does_not_wait_forever_for_the_database(
+    open_cache: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cache = open_cache()
+    monkeypatch.setattr(deadlines, "STATEMENT_MS", 200)
+
+    with transaction.atomic(), connections["default"].cursor() as cursor:
+        # The miss reads on another connection, which the lock blocks.
+        cursor.execute(f"LOCK TABLE {Product._meta.db_table}")
+        with pytest.raises(StoreUnavailable) as raised:
+            cache.get("product:7")
+
+    assert isinstance(raised.value, OperationalError)
 
 
 def test_only_the_last_change_of_a_key_is_written(open_cache: Open) -> None:

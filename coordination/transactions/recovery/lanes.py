@@ -45,8 +45,7 @@ class Lanes:
                 return
             self._queued[lane][key] = job
             if self._threads[lane] < self._threads_max:
-                runtime.start_thread(partial(self._serve, lane), lane, joined=False)
-                self._threads[lane] += 1
+                self._start_thread(lane)
             self._changed.notify_all()
 
     def wait_until_idle(self) -> None:
@@ -63,16 +62,28 @@ class Lanes:
             self._changed.wait_for(lambda: not self._threads.total(), until - clock.monotonic())
 
     def _serve(self, lane: str) -> None:
-        while (taken := self._take(lane)) is not None:
-            key, job = taken
-            try:
-                job()
-            except BaseException:  # a participant's SystemExit must not end the lane
-                logger.exception("Could not run %s in the lane %r; will retry.", key, lane)
-            return_pooled_connections()
+        try:
+            while (taken := self._take(lane)) is not None:
+                key, job = taken
+                try:
+                    job()
+                    return_pooled_connections()
+                except BaseException:  # a participant's SystemExit must not end the lane
+                    logger.exception("Could not run %s in the lane %r; will retry.", key, lane)
+                with self._changed:
+                    self._running.remove((lane, key))
+                    self._changed.notify_all()
+            connections.close_all()
+        finally:
             with self._changed:
-                self._running.remove((lane, key))
+                self._threads[lane] -= 1
+                if self._queued[lane] and not self._is_closed:  # submitted while this one ended
+                    self._start_thread(lane)
                 self._changed.notify_all()
+
+    def _start_thread(self, lane: str) -> None:
+        runtime.start_thread(partial(self._serve, lane), lane, joined=False)
+        self._threads[lane] += 1
 
     def _take(self, lane: str) -> tuple[str, Job] | None:
         """Wait for the lane's oldest job. Return None if this thread must end."""
@@ -80,9 +91,6 @@ class Lanes:
             queued = self._queued[lane]
             self._changed.wait_for(lambda: queued or self._is_closed, IDLE_S)
             if self._is_closed or not queued:
-                connections.close_all()
-                self._threads[lane] -= 1
-                self._changed.notify_all()
                 return None
             key = next(iter(queued))
             self._running.add((lane, key))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from django.db.models import QuerySet
 
 from coordination.caches.backends.write_back import WriteBackCache
+from coordination.caches.client.write_back.database_reads import database_reads
 from coordination.caches.stores.redis.store import SHARDS
 from coordination.caches.stores.redis.write_back.journal import ShardCounts
 from coordination.exceptions import StoreUnavailable
@@ -53,17 +54,18 @@ def balance(cache: WriteBackCache) -> Balance:
     """Count how many of the cache's writes are flushed, still in the journal, rejected or lost.
 
     The counts come from both Redis and the database, so they are read again if a flush commits in
-    between. Raises StoreUnavailable if that happens on every attempt, or if Redis does not respond.
-    Database errors propagate.
+    between. Raises StoreUnavailable if that happens on every attempt, or if Redis or the database
+    does not respond.
     """
-    for _ in range(ATTEMPTS):
-        before = _watermarks(cache)
-        counts = cache.tiers.journal.count_entries(
-            {shard: watermark[0] for shard, watermark in before.items()}
-        )
-        dead = dead_letters(cache).count()
-        if _watermarks(cache) == before:
-            return _add_up(before, counts, dead)
+    with database_reads(cache.tiers.source_adapter.using):
+        for _ in range(ATTEMPTS):
+            before = _watermarks(cache)
+            counts = cache.tiers.journal.count_entries(
+                {shard: watermark[0] for shard, watermark in before.items()}
+            )
+            dead = dead_letters(cache).count()
+            if _watermarks(cache) == before:
+                return _add_up(before, counts, dead)
     raise StoreUnavailable(
         f"Cannot count the pending and flushed changes of cache {cache.tiers.name!r}: a flush to "
         "the database committed during every attempt to count. Try again later.",

@@ -1,6 +1,7 @@
 """A write-back cache writes to Redis at once, and to the database later and exactly once."""
 
 import asyncio
+from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ from django.db import OperationalError, connections, transaction
 
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance, dead_letters
+from coordination.caches.stores.tables import CacheWatermark
 from coordination.connections.django_db import deadlines
 from coordination.exceptions import (
     ConflictError,
@@ -46,7 +48,7 @@ def test_a_write_is_in_the_database_after_the_flush(open_cache: Open) -> None:
     assert (found.id, found.name, found.price, found.labels) == (7, "new", 1.5, {"x": [1]})
 
 
-def test_a_miss_does_not_wait_forever_for_the_database(
+def test_reads_do_not_wait_forever_for_the_database(
     open_cache: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cache = open_cache()
@@ -59,6 +61,10 @@ def test_a_miss_does_not_wait_forever_for_the_database(
             cache.get("product:7")
 
     assert isinstance(raised.value, OperationalError)
+    with closing(connections.create_connection("default")) as other, other.cursor() as cursor:
+        cursor.execute("BEGIN; LOCK TABLE " + CacheWatermark._meta.db_table)
+        with pytest.raises(StoreUnavailable):
+            balance(cache)
 
 
 def test_only_the_last_change_of_a_key_is_written(open_cache: Open) -> None:

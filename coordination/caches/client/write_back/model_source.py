@@ -22,8 +22,6 @@ from coordination.caches.stores.database.version_conflicts import (
     check_row_versions,
     is_versioned,
 )
-from coordination.connections.django_db.deadlines import translate_timeouts
-from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, DatabaseUnavailable
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 
@@ -76,12 +74,10 @@ class ModelSource:
             unique_value: key for key in keys if (unique_value := self._parse_key(key)) is not None
         }
         rows = self._rows.filter(**{f"{self._unique_field.name}__in": list(names)})
-        try:
-            with translate_timeouts(self.using):
-                found = list(rows.values_list(self._unique_field.attname, *self._field_names))
-        except DatabaseOutcomeUnknown as error:  # a read changes nothing
-            raise DatabaseUnavailable(str(error), store=self.using, reason=error.reason) from error
-        return {names[row_key]: self._value(values) for row_key, *values in found}
+        return {
+            names[row_key]: self._value(values)
+            for row_key, *values in rows.values_list(self._unique_field.attname, *self._field_names)
+        }
 
     def store(self, batch: Mapping[str, Any]) -> None:
         """Insert or update a row for each key."""

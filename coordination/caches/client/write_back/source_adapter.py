@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from coordination.caches.client.serialization import Codec
 from coordination.caches.client.write_back import tenant_schemas
+from coordination.caches.client.write_back.database_reads import database_reads
 from coordination.caches.client.write_back.model_source import DEFAULT, ModelSource, load_source
 from coordination.exceptions import InvalidArgument
 
@@ -90,7 +91,7 @@ class SourceAdapter:
             by_schema[self._schema(key)][self._source_key(key)] = key
         payloads = {}
         for schema, names in by_schema.items():
-            with tenant_schemas.use_schema(schema, self.using):
+            with database_reads(self.using), tenant_schemas.use_schema(schema, self.using):
                 values: Mapping[str, Any] = self.source.load(list(names))
             for name, value in values.items():
                 payloads[names[name]] = self._codec.encode(value, names[name], display_key=name)[0]

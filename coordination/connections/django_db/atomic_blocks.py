@@ -8,7 +8,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 
 from coordination.connections.django_db import patches, testcase
-from coordination.connections.django_db.database import in_transaction
+from coordination.connections.django_db.database import close_if_in_transaction, in_transaction
 from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
 from coordination.connections.django_db.lifecycle import without_pool
 
@@ -74,9 +74,8 @@ def close_if_left_open(using: str) -> Iterator[None]:
     try:
         yield
     finally:
-        if not in_outer_transaction and _is_open(connections[using]):
-            connections[using].close()
-            patches.unset_connection(using)  # this also discards Django's record of the open blocks
+        if not in_outer_transaction:
+            close_if_in_transaction(using)
 
 
 @contextmanager
@@ -93,15 +92,6 @@ def outside_transaction(using: str) -> Iterator[None]:
     finally:
         patches.set_connection(using, original)
         temporary.close()
-
-
-def _is_open(connection: BaseDatabaseWrapper) -> bool:
-    """Return whether Django or the driver has a transaction open.
-
-    An interrupted `atomic()` can leave the two in disagreement, so both are checked.
-    """
-    raw = connection.connection
-    return in_transaction(connection.alias) or not getattr(raw, "autocommit", True)
 
 
 def roll_back_to_depth(connection: BaseDatabaseWrapper, depth: int) -> bool:

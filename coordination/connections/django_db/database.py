@@ -18,7 +18,7 @@ from django.db import InterfaceError, OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
-from coordination.connections.django_db import tenants
+from coordination.connections.django_db import patches, tenants
 from coordination.connections.django_db.connecting import connect_by
 from coordination.connections.django_db.errors import (
     NOT_IN_PREREQUISITE_STATE,
@@ -50,6 +50,7 @@ __all__ = [
     "StatementBatch",
     "StatementError",
     "StatementResult",
+    "close_if_in_transaction",
     "fire_and_forget",
     "in_transaction",
     "is_done",
@@ -212,3 +213,16 @@ def in_transaction(using: str) -> bool:
         return True
     # Not get_autocommit(), which would connect.
     return connection.connection is not None and not connection.autocommit
+
+
+def close_if_in_transaction(using: str) -> None:
+    """Replace this thread's connection if Django or the driver has a transaction open.
+
+    An interrupted `atomic()` can leave the two in disagreement, so both are checked.
+    """
+    connection = connections[using]
+    raw = connection.connection
+    driver_has_one = not getattr(raw, "autocommit", True) or getattr(raw, "in_transaction", False)
+    if driver_has_one or in_transaction(using):
+        connection.close()
+        patches.unset_connection(using)  # this also discards Django's record of the open blocks

@@ -24,14 +24,15 @@ from psycopg.waiting import Ready, Wait
 from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.connecting import connect_by
 from coordination.connections.django_db.database import (
+    close_if_in_transaction,
     in_transaction,
     require_time_left,
     translate_error,
 )
 from coordination.connections.django_db.errors import (
-    CONNECTION_FAILURES,
     DatabaseOutcomeUnknown,
     DatabaseUnavailable,
+    ends_session,
 )
 from coordination.connections.django_db.polling import (
     NO_TIME_LEFT,
@@ -74,8 +75,7 @@ def translate_timeouts(using: str) -> Iterator[None]:
             raw = connection.connection
             yield
     except (OperationalError, InterfaceError, InternalError) as error:
-        sqlstate = getattr(error.__cause__, "sqlstate", None) or ""
-        is_lost = raw is None or raw.closed or sqlstate.startswith(CONNECTION_FAILURES)
+        is_lost = raw is None or raw.closed or ends_session(error.__cause__)
         if not is_lost or isinstance(error, CoordinationError):
             raise
         is_unapplied = raw is None or in_outer_transaction
@@ -116,10 +116,15 @@ def atomic_with_deadline(using: str) -> Iterator[None]:
     Use it for a write that takes several statements. `translate_timeouts` lists the errors.
     """
     in_outer_transaction = in_transaction(using)
-    with translate_timeouts(using), transaction.atomic(using=using):
-        if not in_outer_transaction:
-            transaction.on_commit(partial(lift_deadline, using), using=using)
-        yield
+    try:
+        with translate_timeouts(using), transaction.atomic(using=using):
+            if not in_outer_transaction:
+                transaction.on_commit(partial(lift_deadline, using), using=using)
+            yield
+    except BaseException:
+        if not in_outer_transaction:  # a signal handler may have raised inside `atomic()` itself
+            close_if_in_transaction(using)
+        raise
 
 
 @contextmanager
@@ -143,17 +148,22 @@ def own_atomic(using: str, *setup: str) -> Iterator[None]:
 @contextmanager
 def atomic_with_commit_deadline(using: str) -> Iterator[None]:
     """Like `atomic()`, with a deadline for BEGIN and COMMIT but not for the block's queries."""
-    block = transaction.atomic(using=using)
-    with statement_deadline(using):
-        block.__enter__()
+    block, in_outer_transaction = transaction.atomic(using=using), in_transaction(using)
     try:
-        yield
-    except BaseException as error:
         with statement_deadline(using):
-            block.__exit__(type(error), error, error.__traceback__)
+            block.__enter__()
+        try:
+            yield
+        except BaseException as error:
+            with statement_deadline(using):
+                block.__exit__(type(error), error, error.__traceback__)
+            raise
+        with statement_deadline(using):
+            block.__exit__(None, None, None)
+    except BaseException:
+        if not in_outer_transaction:
+            close_if_in_transaction(using)
         raise
-    with statement_deadline(using):
-        block.__exit__(None, None, None)
 
 
 def statement_deadline(using: str) -> AbstractContextManager[None]:
@@ -239,7 +249,7 @@ def _limit_of(connection: BaseDatabaseWrapper) -> _Limit | None:
 def _apply(connection: BaseDatabaseWrapper, limit: _Limit | None) -> None:
     """Apply `limit` to the connection's current session, and to those that it opens later."""
     vars(connection)["concord_limit"] = limit
-    patches.intercept_connect(connection, limit and partial(_connect, connection, limit))
+    patches.intercept_connect(connection, partial(_connect, connection, limit) if limit else None)
     if (raw := connection.connection) is None:
         return
     if limit is None:

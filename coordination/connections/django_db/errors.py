@@ -13,6 +13,8 @@ SERIALIZATION_FAILURE = "40001"
 
 CONNECTION_FAILURES = ("08", "57P01", "57P02", "57P03", "57P05", "25P03", "25P04")
 """SQLSTATE prefixes after which the outcome of the running statement is unknown."""
+FATAL_SEVERITIES = ("FATAL", "PANIC")
+"""These end the session whatever the SQLSTATE, possibly after the commit record was written."""
 
 SQLITE_BUSY, SQLITE_LOCKED = 5, 6
 """SQLite's result codes for a locked database and a locked table.
@@ -53,6 +55,14 @@ def sqlite_code(error: BaseException) -> int:
     return int(getattr(error.__cause__, "sqlite_errorcode", 0)) & 0xFF
 
 
+def ends_session(error: BaseException | None) -> bool:
+    """Return whether psycopg's `error` is the server's last message on its connection."""
+    return isinstance(error, psycopg.Error) and (
+        (error.sqlstate or "").startswith(CONNECTION_FAILURES)
+        or error.diag.severity_nonlocalized in FATAL_SEVERITIES
+    )
+
+
 def close_if_standby(connection: BaseDatabaseWrapper) -> bool:
     """Close the connection if its server is read-only, such as the old primary after a failover.
 
@@ -89,7 +99,7 @@ def translate_error(
     broken = raw is None or raw.closed or raw.broken
     # An error without a SQLSTATE comes from psycopg itself, or was raised by a participant's code.
     no_reply = not sqlstate and isinstance(cause, psycopg.OperationalError)
-    if no_reply or sqlstate.startswith(CONNECTION_FAILURES) or broken:
+    if no_reply or ends_session(cause) or broken:
         discard(connection)
         return ConnectionLost(
             f"connection to {connection.alias!r} lost: {error}", store=connection.alias

@@ -17,7 +17,7 @@ from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatu
 
 from coordination.connections.django_db import lost_sessions
 from coordination.connections.django_db.connecting import Host, one_line
-from coordination.connections.django_db.errors import CONNECTION_FAILURES, StatementError
+from coordination.connections.django_db.errors import StatementError, ends_session
 from coordination.connections.django_db.pipeline import STALE_PREPARED_STATES
 from coordination.connections.django_db.polling import poll_until
 from coordination.connections.postgresql.session import DEADLINE_MS, ConnectFailed, open_session
@@ -232,7 +232,7 @@ def _checked(result: pq.abc.PGresult) -> pq.abc.PGresult:
         raw_message = result.error_field(DiagnosticField.MESSAGE_PRIMARY) or result.error_message
         message = raw_message.decode(errors="replace")
         sqlstate = (result.error_field(DiagnosticField.SQLSTATE) or b"").decode()
-        if not sqlstate or sqlstate.startswith(CONNECTION_FAILURES):
+        if not sqlstate or ends_session(psycopg.errors.error_from_result(result)):
             raise psycopg.OperationalError(message)
         raise StatementError(message, sqlstate=sqlstate)
     return result

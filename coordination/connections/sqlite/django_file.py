@@ -121,7 +121,7 @@ class DjangoFile:
         """
         deadline_ms = deadlines.cap_ms(deadline_ms)
         lock, until = _write_locks[self._using], clock.monotonic() + deadline_ms / 1000
-        if not lock.acquire(timeout=deadline_ms / 1000):
+        if not runtime.acquire_within(lock, deadline_ms / 1000):
             raise self._unavailable(
                 TimeoutError("timed out waiting for other threads to finish writing")
             )

@@ -5,14 +5,12 @@ import threading
 
 import pytest
 from asgiref.sync import async_to_sync
-from django.db import OperationalError, connection, transaction
+from django.db import OperationalError, connection, connections, transaction
 from django.db.models.signals import pre_save
 
 from coordination.exceptions import CoordinationError, StoreUnavailable
 from tests.support.guarded.models import Account, Document
 from tests.support.waiting import apass_time
-
-pytestmark = pytest.mark.usefixtures("on_postgresql")
 
 WRITES = {
     "fenced save": lambda: Account().save(token=1),
@@ -34,6 +32,7 @@ def reset(execute, sql, params, many, context):
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+@pytest.mark.usefixtures("on_postgresql")
 def test_a_reset_raises_a_truthful_error_that_is_also_djangos(write):
     with pytest.raises(CoordinationError) as alone, connection.execute_wrapper(reset):
         write()
@@ -45,6 +44,7 @@ def test_a_reset_raises_a_truthful_error_that_is_also_djangos(write):
     assert isinstance(rolled_back.value, OperationalError)
 
 
+@pytest.mark.usefixtures("on_postgresql")
 def test_a_write_that_may_have_committed_is_never_reported_as_not_applied():
     def commit_and_reset(execute, *arguments):
         execute(*arguments)
@@ -57,6 +57,7 @@ def test_a_write_that_may_have_committed_is_never_reported_as_not_applied():
 
 
 @pytest.mark.parametrize(("model", "write"), ASYNC_WRITES.values(), ids=ASYNC_WRITES)
+@pytest.mark.usefixtures("on_postgresql")
 def test_a_cancelled_write_ends_before_its_caller_goes_on(model, write):
     started, may_go_on = threading.Event(), threading.Event()
 
@@ -80,3 +81,21 @@ def test_a_cancelled_write_ends_before_its_caller_goes_on(model, write):
     finally:
         pre_save.disconnect(pause, sender=model)
     assert model.objects.count() == 1
+
+
+def test_a_signal_right_after_begin_leaves_no_transaction_open(using):
+    rows, interrupted = Account.objects.using(using).fenced(1), connections[using]
+    rows.create()
+    set_autocommit = interrupted.set_autocommit
+
+    def begin_and_raise(*args, **kwargs):
+        del interrupted.set_autocommit
+        set_autocommit(*args, **kwargs)
+        raise TimeoutError
+
+    interrupted.set_autocommit = begin_and_raise
+    with pytest.raises(TimeoutError):
+        rows.update(balance=1)
+
+    assert connections[using].get_autocommit()
+    assert rows.update(balance=2) == 1

@@ -10,7 +10,7 @@ from django.db import models, router
 from django.db.models.signals import class_prepared
 
 from coordination.connections.django_db.atomic_blocks import guarded_save
-from coordination.connections.django_db.deadlines import atomic_with_deadline, own_atomic
+from coordination.connections.django_db.deadlines import atomic_with_deadline
 from coordination.connections.thread_pools import run_in_orm_thread
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
 from coordination.fencing.client import lost_update_check, token_check
@@ -252,7 +252,7 @@ class FencedModel(GuardedModel):
             written = token_check.try_write(rows.filter(**unchanged), values, fence, update)
             if written:
                 return written
-        with own_atomic(using):
+        with atomic_with_deadline(using):
             lost_update_check.check([self], using, fields, fence)
             return token_check.write(rows, self.pk, values, fence, update)
 

@@ -10,11 +10,7 @@ from typing import Any, Literal, Self, TypeVar
 from django.db import models
 from django.db.models.utils import resolve_callables
 
-from coordination.connections.django_db.deadlines import (
-    atomic_with_deadline,
-    own_atomic,
-    translate_timeouts,
-)
+from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
 from coordination.connections.thread_pools import run_in_orm_thread
 from coordination.exceptions import InvalidArgument
 from coordination.fencing.client import lost_update_check
@@ -184,7 +180,7 @@ class FencedQuerySet(models.QuerySet[M]):
         if fence is UNFENCED:
             with translate_timeouts(self.db):
                 return super().update(**kwargs)
-        with own_atomic(self.db):
+        with atomic_with_deadline(self.db):
             # Claim the rows by key first. Django may put an UPDATE's conditions in a subquery,
             # which PostgreSQL does not evaluate again after waiting for another writer.
             keys = self._claim(fence)

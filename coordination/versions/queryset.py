@@ -9,11 +9,7 @@ from typing import Any, Self, TypeVar
 from django.db import models
 from django.db.models import F, QuerySet
 
-from coordination.connections.django_db.deadlines import (
-    atomic_with_deadline,
-    own_atomic,
-    translate_timeouts,
-)
+from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
 from coordination.exceptions import InvalidArgument
 from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import has_column, table_of
@@ -50,7 +46,7 @@ class VersionedQuerySet(models.QuerySet[M]):
         # Django cannot use F() on a parent's table, so increment there first, which locks the rows.
         home = table_of(self.model, FIELD)
         key = home._meta.pk.name
-        with own_atomic(self.db):
+        with atomic_with_deadline(self.db):
             uncommitted_versions.note_updated(self.model, self.db)
             keys = list(self.order_by().values_list(key, flat=True))
             moved: QuerySet[Any] = QuerySet(home, using=self.db).filter(pk__in=keys)
@@ -107,7 +103,7 @@ class VersionedQuerySet(models.QuerySet[M]):
     def update_or_create(self, *args: Any, **kwargs: Any) -> tuple[M, bool]:
         """Update or create a row. A lost connection raises the same errors as in `save()`."""
         self._for_write = True
-        with translate_timeouts(self.db):
+        with atomic_with_deadline(self.db):
             return super().update_or_create(*args, **kwargs)
 
     update.alters_data = bulk_update.alters_data = True  # type: ignore[attr-defined]

@@ -110,16 +110,20 @@ def translate_connection_errors(using: str) -> Iterator[None]:
 
 
 @contextmanager
-def atomic_with_deadline(using: str) -> Iterator[None]:
+def atomic_with_deadline(using: str, *setup: str) -> Iterator[None]:
     """Like `atomic()`, but limit each query to `STATEMENT_MS` and raise a Concord error on timeout.
 
     Use it for a write that takes several statements. `translate_timeouts` lists the errors.
+
+    If the block begins a PostgreSQL transaction, that transaction starts with the SQL statements
+    `setup`, and is ended as lost if it goes `lost_sessions.SILENCE_MS` without a statement.
     """
     in_outer_transaction = in_transaction(using)
     try:
         with translate_timeouts(using), transaction.atomic(using=using):
             if not in_outer_transaction:
                 transaction.on_commit(partial(lift_deadline, using), using=using)
+                _claim_transaction(connections[using], setup)
             yield
     except BaseException:
         if not in_outer_transaction:  # a signal handler may have raised inside `atomic()` itself
@@ -127,22 +131,12 @@ def atomic_with_deadline(using: str) -> Iterator[None]:
         raise
 
 
-@contextmanager
-def own_atomic(using: str, *setup: str) -> Iterator[None]:
-    """Like `atomic_with_deadline`, for a block that never pauses for `lost_sessions.SILENCE_MS`.
-
-    If the block begins a PostgreSQL transaction, that transaction starts with the SQL statements
-    `setup`, and cannot keep its locks after its client has gone.
-    """
-    connection = connections[using]
-    begins = connection.vendor == "postgresql" and not in_transaction(using)
-    with atomic_with_deadline(using):
-        if begins:
-            claim = lost_sessions.claim_transaction(using, deadlines.cap_ms(STATEMENT_MS))
-            # Django's cursor might prepare the text, which fails for several statements.
-            with connection.wrap_database_errors:
-                connection.connection.execute(";".join((*setup, *claim)), prepare=False).close()
-        yield
+def _claim_transaction(connection: BaseDatabaseWrapper, setup: tuple[str, ...]) -> None:
+    if connection.vendor == "postgresql":
+        claim = lost_sessions.claim_transaction(connection.alias, deadlines.cap_ms(STATEMENT_MS))
+        # Django's cursor might prepare the text, which fails for several statements.
+        with connection.wrap_database_errors:
+            connection.connection.execute(";".join((*setup, *claim)), prepare=False).close()
 
 
 @contextmanager
@@ -339,6 +333,11 @@ def _wait(
             raise
     except StatementTimeout:
         limit.timed_out = True
+        raise
+    except BaseException as error:
+        # After a signal handler's exception, Django would go on using the closed session.
+        if raw.closed and not (isinstance(error, psycopg.Error) or connection.in_atomic_block):
+            connection.close()
         raise
 
 

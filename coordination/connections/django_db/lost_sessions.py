@@ -88,7 +88,7 @@ def limit_lock_waits(deadline_ms: int) -> str:
 
 
 def claim_transaction(using: str, deadline_ms: int) -> list[str]:
-    """Return the statements that mark the open transaction, in which only Concord's code runs.
+    """Return the statements that mark the open transaction, which Concord must have begun.
 
     They also limit its lock waits, unless the project has set its own limit.
     """

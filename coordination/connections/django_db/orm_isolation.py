@@ -12,7 +12,7 @@ from typing import TypeVar
 from django.db import OperationalError
 
 from coordination.connections.django_db.database import in_transaction
-from coordination.connections.django_db.deadlines import own_atomic, translate_timeouts
+from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
 from coordination.connections.django_db.errors import StatementError
 from coordination.exceptions import StoreUnavailable
 
@@ -47,11 +47,11 @@ def raise_if_conflict(error: StatementError, *, store: str, using: str) -> None:
 
 
 def read_committed(using: str) -> AbstractContextManager[None]:
-    """Run the block in `own_atomic`, at the READ COMMITTED isolation level on PostgreSQL.
+    """Run the block in `atomic_with_deadline`, at READ COMMITTED on PostgreSQL.
 
     If the caller already has a transaction open, its isolation level stays as it is.
     """
-    return own_atomic(using, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+    return atomic_with_deadline(using, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
 
 def retry_read_committed(write: Callable[[], T], *, using: str) -> T:

@@ -8,6 +8,7 @@ from asgiref.sync import async_to_sync
 from django.db import OperationalError, connection, connections, transaction
 from django.db.models.signals import pre_save
 
+from coordination.connections.django_db import polling
 from coordination.exceptions import CoordinationError, StoreUnavailable
 from tests.support.guarded.models import Account, Document
 from tests.support.waiting import apass_time
@@ -98,4 +99,22 @@ def test_a_signal_right_after_begin_leaves_no_transaction_open(using):
         rows.update(balance=1)
 
     assert connections[using].get_autocommit()
+    assert rows.update(balance=2) == 1
+
+
+@pytest.mark.usefixtures("on_postgresql")
+def test_a_signal_during_the_commit_reaches_the_caller(monkeypatch):
+    rows, poll_until, commits = Account.objects.fenced(1), polling.poll_until, []
+    rows.create()
+
+    def interrupt_once(*args):
+        if not commits and not connection.in_atomic_block and not connection.autocommit:
+            commits.append(args)
+            raise TimeoutError
+        return poll_until(*args)
+
+    monkeypatch.setattr(polling, "poll_until", interrupt_once)
+    with pytest.raises(TimeoutError):
+        rows.update(balance=1)
+
     assert rows.update(balance=2) == 1

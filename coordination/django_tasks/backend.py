@@ -135,7 +135,7 @@ class QueueBackend(BaseTaskBackend):
         """Return a task's result. Raises TaskResultDoesNotExist if it is unknown or has been
         pruned.
         """
-        with statement_deadline(self.database):
+        with translate_timeouts(self.database):
             return results.find(result_id, using=self.database)
 
     def check(self, **kwargs: Any) -> list[CheckMessage]:

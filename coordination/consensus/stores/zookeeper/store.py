@@ -31,7 +31,7 @@ from coordination.consensus.stores.zookeeper.register_tree import (
     SendRequests,
     make_parents,
 )
-from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock
 
 RETRY_DELAY_S = 0.02
@@ -103,9 +103,19 @@ class ZooKeeperRegisters:
             self._floor = None
             if not isinstance(done, ZooKeeperRefused):
                 break
-        for old in self._tree.periods(send):
-            if old < period:
-                self._tree.remove(old, send)
+        try:
+            for old in self._tree.periods(send):
+                if old < period:
+                    self._tree.remove(old, send)
+        except CoordinationError as error:
+            if floor >= period or error.applied is not False:
+                raise
+            raise OutcomeUnknown(
+                f"The registers before period {period} are forgotten, but not all of their nodes "
+                f"were deleted. Repeat the call: {error}",
+                store=self._store.alias,
+                reason=error.reason,
+            ) from error
 
     def floor(self, send: SendRequests) -> tuple[int, int]:
         """Return the lowest period number that is still kept, and its ZooKeeper node's version.

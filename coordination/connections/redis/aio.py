@@ -19,7 +19,7 @@ from coordination.connections.redis.cluster import is_redirect
 from coordination.connections.redis.connection import NO_TIME_LEFT
 from coordination.connections.redis.errors import RedisReplyError, translate_reply
 from coordination.connections.redis.options import ConnectionOptions, parse_options
-from coordination.connections.redis.primary_watcher import PrimaryWatcher
+from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
 from coordination.connections.redis.slots import key_of
 from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS, Argument
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable

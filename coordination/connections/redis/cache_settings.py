@@ -18,7 +18,7 @@ from coordination.connections.redis.address import (
     split_locations,
 )
 from coordination.connections.redis.options import IGNORED_OPTIONS, TLS_OPTIONS
-from coordination.connections.redis.sentinel import make_pool
+from coordination.connections.redis.sentinel.pool import make_pool
 from coordination.kernel.settings.validators import (
     SettingsError,
     as_flag,

@@ -28,9 +28,9 @@ from coordination.connections.redis.errors import (
     translate_reply,
 )
 from coordination.connections.redis.pending_replies import PendingCommands, PendingScript
-from coordination.connections.redis.primary_watcher import PrimaryWatcher
 from coordination.connections.redis.script_guard import guarded
-from coordination.connections.redis.sentinel import SentinelPool, make_pool
+from coordination.connections.redis.sentinel.pool import SentinelPool, make_pool
+from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import slot_of, slot_of_key
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable

@@ -7,8 +7,8 @@ import redis
 from pytest_django import Settings
 
 from coordination import counter, lock, registry
-from coordination.connections.redis import primary_watcher
 from coordination.connections.redis.aio import AsyncRedisConnection
+from coordination.connections.redis.sentinel import watcher
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from tests.support.connections.own_redis import OwnRedis, own_redis
@@ -78,7 +78,7 @@ def test_unknown_service_is_named_in_the_error(location: str) -> None:
 def test_every_connection_leaves_the_former_primary_when_sentinel_announces_a_switch(
     location: str, replica: OwnRedis, settings: Settings, monkeypatch: pytest.MonkeyPatch, account
 ) -> None:
-    monkeypatch.setattr(primary_watcher, "CHECK_S", 60)
+    monkeypatch.setattr(watcher, "CHECK_S", 60)
     settings.COORDINATION = {"NODE": "test", "STORES": {"redis": location}}
     sentinel = redis.Redis(port=int(location.split("/")[2].rpartition(":")[2]))
     sentinel.execute_command("ACL", "SETUSER", "default", account)

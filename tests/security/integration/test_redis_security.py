@@ -15,7 +15,7 @@ from coordination import counter, fenced_value, lock, optimistic, queue, registr
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.backends.write_notify import WriteNotifyCache
-from coordination.connections.redis import sentinel_client
+from coordination.connections.redis.sentinel import client as sentinel_client
 from coordination.doctor import redis as redis_probe
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.membership import Membership

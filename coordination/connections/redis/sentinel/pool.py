@@ -15,8 +15,8 @@ from coordination.connections.redis.address import (
 from coordination.connections.redis.connection import RedisConnection, RedisConnectionLost
 from coordination.connections.redis.errors import RedisReplyError
 from coordination.connections.redis.pool import RedisPool
-from coordination.connections.redis.primary_watcher import PrimaryWatcher
-from coordination.connections.redis.sentinel_client import Sentinels
+from coordination.connections.redis.sentinel.client import Sentinels
+from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
 
 
 class SentinelPool(RedisPool):

@@ -15,7 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import runtime
 from coordination.connections.redis.connection import RedisConnectionLost, RedisSubscription
-from coordination.connections.redis.sentinel_client import Sentinels
+from coordination.connections.redis.sentinel.client import Sentinels
 from coordination.runtime import clock
 
 CHECK_S = 1.0

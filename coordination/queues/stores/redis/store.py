@@ -14,7 +14,7 @@ from coordination import conf
 from coordination.connections.redis.hash_scan import field_pairs
 from coordination.connections.redis.notifier import RedisNotifier
 from coordination.connections.redis.store import Command, RedisStore
-from coordination.exceptions import NotSupportedByStore
+from coordination.exceptions import CoordinationError, NotSupportedByStore, OutcomeUnknown
 from coordination.queues.core import declarations, op_id_digests
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import (
@@ -376,7 +376,13 @@ class RedisQueues:
         current = codec.decode_declaration(reply.decode(), queue.name)
         if current.dead_letter is not None and current == queue:
             # Declare the dead-letter queue now, before the first dead letter arrives.
-            self._declare_dead_letters(current)
+            try:
+                self._declare_dead_letters(current)
+            except CoordinationError as error:
+                if not replace:
+                    raise
+                # The new options are already saved.
+                raise OutcomeUnknown(str(error), name=queue.name, store=self.alias) from error
         return current
 
     def _declare_dead_letters(self, queue: Declaration) -> None:

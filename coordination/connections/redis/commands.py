@@ -38,7 +38,7 @@ def is_write(name: Argument) -> bool:
 def encode_commands(commands: Sequence[Command]) -> bytes:
     """Return the bytes that send `commands`. Raises TypeError for an unsupported argument."""
     # The type stub allows only commands of one element.
-    return b"".join([pack_command(_stringify_numbers(command)) for command in commands])  # type: ignore[arg-type]
+    return b"".join(map(pack_command, map(_stringify_numbers, commands)))  # type: ignore[arg-type]
 
 
 def _stringify_numbers(command: Command) -> tuple[Argument, ...]:
@@ -51,7 +51,7 @@ def _stringify_numbers(command: Command) -> tuple[Argument, ...]:
     return tuple(
         [
             repr(part)
-            if (kind := type(part)) not in _STRINGS and (kind is int or issubclass(kind, float))
+            if type(part) not in _STRINGS and (type(part) is int or isinstance(part, float))
             else part
             for part in command
         ]

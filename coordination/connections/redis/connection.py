@@ -69,10 +69,11 @@ class RedisConnection:
     def send(self, data: bytes, until: float) -> None:
         """Write packed commands. Raises RedisConnectionLost unless all is written by ``until``."""
         try:
-            seconds_left(until)
-            sent = 0
+            if clock.monotonic() >= until:
+                raise TimeoutError
+            sent = self._write(data, until) if data else 0
             while sent < len(data):
-                sent += self._write(data[sent:] if sent else data, until)
+                sent += self._write(data[sent:], until)
         except OSError as error:
             raise RedisConnectionLost(describe_failure(error, "writing")) from error
 
@@ -184,7 +185,7 @@ class RedisConnection:
         return 0
 
     def _recv(self, until: float) -> bytes:
-        while self._is_blocking and seconds_left(until) > _RECV_TIMEOUT_S:
+        while self._is_blocking and until - clock.monotonic() > _RECV_TIMEOUT_S:
             try:
                 return self._socket.recv(_READ_BYTES)
             except BlockingIOError:

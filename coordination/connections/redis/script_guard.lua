@@ -1,9 +1,10 @@
 -- The frame around every script that writes. script_guard.py explains it and fills in the two gaps.
-local any_key = KEYS[1]
-local may = any_key and redis.acl_check_cmd
+-- Each function and captured variable costs every call an allocation, so there are few of them.
 local guard_passed, has_written = false, false
 
-local function guarded_write(call, ...)
+-- Run a write with `call`, which is redis.call or redis.pcall. Without `call`, run a notification.
+local function guarded(call, ...)
+    if not call then return tonumber(redis.pcall(...)) or 0 end
     if not guard_passed then
         local function deny(command)
             error('NOPERM the account may not run ' .. command .. ', which this operation needs. '
@@ -24,13 +25,10 @@ $checks
     return reply
 end
 
-local function guarded_publish(...)
-    return tonumber(redis.pcall(...)) or 0
-end
-
 local succeeded, reply = pcall(function()
 $body
 end)
+if succeeded and type(reply) ~= 'table' then return reply end
 local failure = type(reply) == 'table' and reply.err or not succeeded and tostring(reply)
 if not failure then return reply end
 return {err = (has_written and 'MIDWAY ' or '') .. failure}

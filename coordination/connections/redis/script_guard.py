@@ -26,6 +26,7 @@ from coordination.connections.redis.commands import ARGUMENT_COUNTS, is_write
 _CALL = re.compile(r"""redis\.(p?call)\((?:\s*['"](\w+)['"])?""")
 _KEY_TYPES = re.compile(r"--#key_types (\d+) (.+)")
 _ONLY_CALLS = re.compile(r"--#only_calls (.+)")
+_DECLARE_MAY = "local may = KEYS[1] and redis.acl_check_cmd"
 
 
 @lru_cache(maxsize=256)
@@ -35,7 +36,8 @@ def guarded(source: str) -> str:
     if body == source:
         return source
     required = {name.upper() for function, name in _CALL.findall(source) if function == "call"}
-    checks = [
+    checks = [_DECLARE_MAY]
+    checks += [
         f"if may and not {_permission(name)} then deny('{name}') end"
         for name in sorted(required & ARGUMENT_COUNTS.keys())
     ]
@@ -53,13 +55,14 @@ def _guarded_call(call: re.Match[str]) -> str:
     function, name = call[1], (call[2] or "").upper()
     command = call[0].partition("(")[2]
     if name == "PUBLISH":
-        return f"guarded_publish({command}"
-    return f"guarded_write(redis.{function}, {command}" if is_write(name) else call[0]
+        return f"guarded(nil, {command}"
+    return f"guarded(redis.{function}, {command}" if is_write(name) else call[0]
 
 
 def _short_check(line: re.Match[str]) -> str:
-    return f"guard_passed = not may or {' and '.join(map(_permission, line[1].split()))}"
+    permissions = " and ".join(map(_permission, line[1].split()))
+    return f"do {_DECLARE_MAY} guard_passed = not may or {permissions} end"
 
 
 def _permission(name: str) -> str:
-    return f"may('{name}'{', any_key' * ARGUMENT_COUNTS[name]})"
+    return f"may('{name}'{', KEYS[1]' * ARGUMENT_COUNTS[name]})"

@@ -50,7 +50,7 @@ class RedisServer:
             OutcomeUnknown: the commands were sent, but not every reply arrived in time.
         """
         replies = self.receive(self.send(commands, until), commands, until)
-        if replies and all(map(_is_readonly, replies)):
+        if replies and type(replies[0]) is RedisReplyError and all(map(_is_readonly, replies)):
             # The server was demoted and ran none of them. Its address may lead to the new primary.
             self.pool.drop()
             replies = self.receive(self.send(commands, until), commands, until)
@@ -77,7 +77,10 @@ class RedisServer:
         """Read the replies to the commands that `send` sent. Raises OutcomeUnknown."""
         started = clock.monotonic()
         try:
-            replies = [connection.read(until) for _ in commands]
+            if len(commands) == 1:  # a comprehension would cost a function call
+                replies = [connection.read(until)]
+            else:
+                replies = [connection.read(until) for _ in commands]
         except RedisConnectionLost as lost:
             connection.close()
             self.pool.drop_if_silent(since=started)

@@ -332,8 +332,10 @@ class Script:
         """
         store = self._store
         until = store._until(deadline_ms)
-        tail = (len(keys), *keys, *arguments)
+        tail = (str(len(keys)), *keys, *arguments)
         replies = store._exchange((("EVALSHA", self.sha, *tail),), until)
+        if type(replies[0]) is bytes:  # the fast path of locks and counters
+            return replies[0]
         if _is_noscript(replies[0]):
             replies = store._exchange((("EVAL", self._source, *tail),), until)
         return store._single_reply(replies)

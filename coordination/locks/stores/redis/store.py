@@ -65,6 +65,7 @@ This must equal STREAM_LENGTH in prelude.lua.
 """
 _HERE = Path(__file__).parent
 OPERATIONS = ("acquire", "release", "renew", "force", "revoke", "info", "heartbeat")
+_RELEASE_RESULTS = {result.encode(): result for result in ReleaseResult}
 
 
 @cache
@@ -160,7 +161,7 @@ class RedisLocks:
             result_ttl_ms=request.result_ttl_ms,
             deadline_ms=deadline_ms,
         )
-        return ReleaseResult(reply.decode())
+        return _RELEASE_RESULTS[reply]
 
     def renew(
         self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None

@@ -28,6 +28,8 @@ _NOT_SERVING = frozenset(
 # Redis 6.2 wraps the error of a script's command: "ERR Error running script …: -OOM …". A script
 # that re-raises the error gives "@user_script: 38: -OOM …".
 _INSIDE_SCRIPT = re.compile(r"^(?:ERR Error running script .*: )?@user_script: \d+: -([A-Z]+) ")
+# A denial inside a script has no code of its own. The second text is that of Redis 7.2 and later.
+_DENIED_IN_SCRIPT = re.compile(r"The user executing the script can't|ACL failure in script")
 
 
 class RedisReplyError(CoordinationError):
@@ -48,6 +50,12 @@ def translate_reply(error: RedisReplyError, alias: str) -> CoordinationError:
     text = str(error)
     if error.error_code == MIDWAY:
         return _partly_applied("a script", text.removeprefix(f"{MIDWAY} "), alias)
+    if _DENIED_IN_SCRIPT.search(text):
+        return StoreUnavailable(
+            f"Redis store {alias!r} refused the command: {text}",
+            store=alias,
+            reason=f"NOPERM {text}",
+        )
     if error.error_code == "WRONGPASS":
         return StoreUnavailable(
             f"Redis store {alias!r} refused: {text} Check the user and the password. In a URL, "

@@ -12,7 +12,7 @@ from coordination import counter, fenced_value, lock, optimistic, queue
 from coordination.connections.redis.commands import ARGUMENT_COUNTS, is_write
 from coordination.connections.redis.errors import RedisReplyError, raise_batch_error
 from coordination.connections.redis.store import RedisStore
-from coordination.exceptions import CoordinationError, OutcomeUnknown
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.queues.stores.redis.keys import key_of
 from coordination.runtime.retry import retry_if_unknown
 from tests.support.connections.own_redis import OwnRedis, own, own_redis
@@ -72,7 +72,7 @@ def test_batch_in_which_another_write_ran_has_an_unknown_outcome(own_redis: OwnR
 def test_denied_command_fails_a_call_before_its_first_write(own: OwnRedis) -> None:
     queue("q").publish("declared")
     with own.client() as client:
-        for command in ("set", "hset", "pexpire", "zadd", "xadd"):
+        for command in ("time", "set", "hset", "pexpire", "zadd", "xadd"):
             client.execute_command("ACL", "SETUSER", "default", "+@all", f"-{command}")
             for kind, write in WRITES.items():
                 before = contents(own)
@@ -82,7 +82,7 @@ def test_denied_command_fails_a_call_before_its_first_write(own: OwnRedis) -> No
                     failure = error
                 else:
                     continue
-                assert failure.applied is False, (kind, command)
+                assert isinstance(failure, StoreUnavailable), (kind, command)
                 # A failed acquire records that it cancelled its request.
                 changed = {key for key, _ in contents(own).items() - before.items()}
                 assert not [key for key in changed if kind != "lock" or b":held:" in key]

@@ -456,10 +456,10 @@ def _limit_if_connecting(using: str) -> AbstractContextManager[None]:
     """Return a deadline for entering or leaving `atomic()`, unless that needs no round trip."""
     connection: Any = connections[using]
     raw = connection.connection
-    is_ready = raw is not None and not raw.closed and not connection.health_check_enabled
-    return (
-        nullcontext() if is_ready and using not in tenants.aliases() else statement_deadline(using)
-    )
+    needs_check = connection.health_check_enabled and not connection.health_check_done
+    if raw is None or raw.closed or needs_check or using in tenants.aliases():
+        return statement_deadline(using)
+    return nullcontext()
 
 
 def check_can_commit(connection: BaseDatabaseWrapper) -> None:

@@ -12,12 +12,13 @@ from django.db import connections
 
 from coordination import conf
 from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement
+from coordination.connections.django_db.database import Statement, StatementError
 from coordination.exceptions import InvalidArgument, OutcomeUnknown
 from coordination.kernel import durations
 from coordination.kernel.suggestions import unknown_message
 from coordination.runtime import clock, deadlines, timeouts
 from coordination.transactions.client.aio import in_thread
+from coordination.transactions.execution.action_runner import as_store_unavailable
 
 PAUSE_MS, PAUSE_MS_MAX = 2, 100
 NAMED_MAX = 3
@@ -86,7 +87,11 @@ def _unapplied(gids: list[str] | None, using: tuple[str, ...]) -> list[str]:
     """Return the decided transactions (among `gids`, if given) that have unfinished branches."""
     aliases = list(using) or None
     statement = Statement(UNAPPLIED, (gids, gids, aliases, aliases))
-    return [row[0] for row in database.run(conf.current().transactions.using, statement)[0].rows]
+    coordinator = conf.current().transactions.using
+    try:
+        return [row[0] for row in database.run(coordinator, statement)[0].rows]
+    except StatementError as error:
+        raise as_store_unavailable(coordinator, "list unapplied transactions", error) from error
 
 
 def _timeout_error(pending: list[str]) -> OutcomeUnknown:

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from coordination import distributed_transaction, read_fence
-from coordination.exceptions import InvalidArgument, OutcomeUnknown
+from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.transactions.client import read_fence as fence
 from coordination.transactions.stores.tables import Transaction
 from tests.support.databases import ALIASES
@@ -78,3 +78,10 @@ def test_fence_ignores_undecided_transactions(die_at: Callable[..., None]) -> No
 def test_an_unknown_database_is_refused() -> None:
     with pytest.raises(InvalidArgument, match="Did you mean 'bank_a'"):
         read_fence("bank_c_a")
+
+
+def test_a_rejected_query_raises_store_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fence, "UNAPPLIED", fence.UNAPPLIED + " LIMIT -1")
+
+    with pytest.raises(StoreUnavailable):
+        read_fence()

@@ -19,7 +19,7 @@ from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 
-from coordination.connections.django_db import atomic_blocks, database, deadlines
+from coordination.connections.django_db import atomic_blocks, database, deadlines, lost_sessions
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.runtime.deadlines import run_project_code
@@ -111,7 +111,7 @@ def reserve(
     VotedNo or MustRollBack if the work must not commit, and BranchBusy if another attempt is
     running. Everything is rolled back in those cases.
     """
-    with _transaction(work, context, limit_ms) as rows:
+    with _transaction(work, context, limit_ms, idle_ms=limit_ms) as rows:
         if not rows.insert(TRY, TRY):
             return False
         hit("branch.prepare.before")
@@ -131,12 +131,12 @@ def reserve(
 
 @contextmanager
 def _transaction(
-    work: BranchWork, context: Context, limit_ms: int | None = None
+    work: BranchWork, context: Context, limit_ms: int | None = None, *, idle_ms: int | None
 ) -> Iterator[BarrierRows]:
     """Open the database transaction of one TCC step, and lock the branch against other attempts.
 
     `limit_ms` is the timeout of each statement. Pass None for a step that runs after the decision,
-    when the transaction's deadline no longer applies.
+    when the transaction's deadline no longer applies. `idle_ms` is as for `lock_branch`.
     """
     statement_ms = decided_timeout_ms(work) if limit_ms is None else limit_ms
     lock_ms = idempotency_barrier.FINISH_LOCK_MS if limit_ms is None else limit_ms
@@ -144,7 +144,7 @@ def _transaction(
     atomic = transaction.atomic(using=work.using, durable=True)
     with atomic_blocks.close_if_left_open(work.using), guard, atomic:
         yield idempotency_barrier.lock_branch(
-            work.using, context.branch, lock_ms=lock_ms, statement_ms=statement_ms, idle_ms=limit_ms
+            work.using, context.branch, lock_ms=lock_ms, statement_ms=statement_ms, idle_ms=idle_ms
         )
         connection: Any = connections[work.using]
         connection.run_on_commit[:] = [
@@ -185,7 +185,11 @@ def _block_reserve(using: str, gid: str) -> bool:
         with atomic_blocks.close_if_left_open(using), deadlines.statement_deadline(using), atomic:
             limit_ms = idempotency_barrier.FINISH_LOCK_MS
             rows = idempotency_barrier.lock_branch(
-                using, gid, lock_ms=limit_ms, statement_ms=limit_ms
+                using,
+                gid,
+                lock_ms=limit_ms,
+                statement_ms=limit_ms,
+                idle_ms=lost_sessions.SILENCE_MS,
             )
             return rows.forbid_reserve()
     except (DatabaseError, InterfaceError) as error:
@@ -214,8 +218,10 @@ def run_finish_step(work: BranchWork, participant: Participant, step: FinishStep
     """
     gid = work.branch_gid
     context = Context(gid=work.gid, branch=gid)
+    # Only a project's code may be idle for long. A queue's or counter's step is Concord's own.
+    idle_ms = None if participant.route is None else lost_sessions.SILENCE_MS
     try:
-        with _transaction(work, context) as rows:
+        with _transaction(work, context, idle_ms=idle_ms) as rows:
             actual = step(work, rows, partial(_call, work, context, participant), participant)
         if actual is ActualOutcome.COMMITTED and participant.on_finished is not None:
             hit("branch.ended.before")

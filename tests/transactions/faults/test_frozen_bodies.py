@@ -6,8 +6,9 @@ import signal
 import pytest
 from django.db import connections
 
-from coordination import TCC, distributed_transaction, participant
-from coordination.transactions.branches import xa_attempt
+from coordination import TCC, counter, distributed_transaction, participant
+from coordination.connections.django_db import lost_sessions
+from coordination.transactions.branches import tcc, xa_attempt
 from coordination.transactions.execution import worker
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Transaction
@@ -123,3 +124,30 @@ def test_worker_frozen_after_the_decision_locks_rows_only_until_the_idle_timeout
         "",
     )
     assert (ledger.amount("bank_a"), ledger.amount("bank_b")) == (101, 101)
+
+
+def test_caller_frozen_in_a_counters_step_is_lost_as_soon_as_any_other_client(monkeypatch):
+    monkeypatch.setattr(lost_sessions, "SILENCE_MS", 300)
+
+    def freezes_in_confirm():
+        call = tcc._call
+        tcc._call = lambda *args: (os.kill(os.getpid(), signal.SIGSTOP), call(*args))
+        with distributed_transaction("frozen") as tx:
+            tx.add("frozen", 1, using="redis")
+        return True
+
+    def ended():
+        sweep()
+        work_off()
+        return Transaction.objects.get().ended_at is not None
+
+    connections.close_all()
+    frozen = fork(freezes_in_confirm)
+    try:
+        assert os.WIFSTOPPED(os.waitpid(frozen, os.WUNTRACED)[1])
+        until(ended, "its end")
+    finally:
+        os.kill(frozen, signal.SIGCONT)
+        os.waitpid(frozen, 0)
+
+    assert counter("frozen", using="redis").get() == 1

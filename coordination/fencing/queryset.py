@@ -10,7 +10,11 @@ from typing import Any, Literal, Self, TypeVar
 from django.db import models
 from django.db.models.utils import resolve_callables
 
-from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
+from coordination.connections.django_db.deadlines import (
+    atomic_with_deadline,
+    claim_inner_atomic,
+    translate_timeouts,
+)
 from coordination.connections.thread_pools import run_in_orm_thread
 from coordination.exceptions import InvalidArgument
 from coordination.fencing.client import lost_update_check
@@ -80,7 +84,7 @@ class FencedQuerySet(models.QuerySet[M]):
         """Get or create a row. `fenced(token)` must be called first, even if the row exists."""
         self._fence("get_or_create()")
         self._for_write = True
-        with translate_timeouts(self.db):
+        with claim_inner_atomic(self.db):
             return super().get_or_create(defaults, **kwargs)
 
     def update_or_create(
@@ -128,7 +132,7 @@ class FencedQuerySet(models.QuerySet[M]):
             for row in rows:
                 setattr(row, FIELD, fence)
         self._for_write = True
-        with translate_timeouts(self.db):
+        with claim_inner_atomic(self.db):
             created = super().bulk_create(rows, batch_size, ignore_conflicts=ignore_conflicts)
             for row in created:
                 lost_update_check.remember(

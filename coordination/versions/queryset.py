@@ -9,7 +9,11 @@ from typing import Any, Self, TypeVar
 from django.db import models
 from django.db.models import F, QuerySet
 
-from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
+from coordination.connections.django_db.deadlines import (
+    atomic_with_deadline,
+    claim_inner_atomic,
+    translate_timeouts,
+)
 from coordination.exceptions import InvalidArgument
 from coordination.fencing_versions_base.async_writes import awaits_writes
 from coordination.fencing_versions_base.model_introspection import has_column, table_of
@@ -89,7 +93,7 @@ class VersionedQuerySet(models.QuerySet[M]):
                 "update_conflicts=True. Use update_or_create() instead."
             )
         self._for_write = True
-        with translate_timeouts(self.db):
+        with claim_inner_atomic(self.db):
             rows = super().bulk_create(objs, batch_size, ignore_conflicts=ignore_conflicts)
             uncommitted_versions.note_inserted(rows, self.db)
         return rows
@@ -97,7 +101,7 @@ class VersionedQuerySet(models.QuerySet[M]):
     def get_or_create(self, *args: Any, **kwargs: Any) -> tuple[M, bool]:
         """Get or create a row. A lost connection raises the same errors as in `save()`."""
         self._for_write = True
-        with translate_timeouts(self.db):
+        with claim_inner_atomic(self.db):
             return super().get_or_create(*args, **kwargs)
 
     def update_or_create(self, *args: Any, **kwargs: Any) -> tuple[M, bool]:

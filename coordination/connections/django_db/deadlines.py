@@ -131,6 +131,25 @@ def atomic_with_deadline(using: str, *setup: str) -> Iterator[None]:
         raise
 
 
+@contextmanager
+def claim_inner_atomic(using: str) -> Iterator[None]:
+    """Like `translate_timeouts`, for a method of Django's that may begin a transaction itself.
+
+    That transaction is ended as lost like one of `atomic_with_deadline`.
+    """
+    connection, is_settled = connections[using], in_transaction(using)
+
+    def claim_first(execute: Callable[..., Any], *args: Any) -> Any:
+        nonlocal is_settled
+        if not is_settled and connection.in_atomic_block:
+            is_settled = True
+            _claim_transaction(connection, ())
+        return execute(*args)
+
+    with translate_timeouts(using), connection.execute_wrapper(claim_first):
+        yield
+
+
 def _claim_transaction(connection: BaseDatabaseWrapper, setup: tuple[str, ...]) -> None:
     if connection.vendor == "postgresql":
         claim = lost_sessions.claim_transaction(connection.alias, deadlines.cap_ms(STATEMENT_MS))

@@ -228,7 +228,8 @@ class RedisConnection:
 
 
 def _wait_ready(poll: select.poll, until: float) -> None:
-    if not poll.poll(seconds_left(until) * 1000):
+    # After a stall past the deadline, poll() returns without looking at the socket again.
+    if not (poll.poll(max(0.0, until - clock.monotonic()) * 1000) or poll.poll(0)):
         raise TimeoutError
 
 

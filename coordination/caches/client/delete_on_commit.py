@@ -21,6 +21,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from coordination.caches.client.aliases import tiers_by_alias
 from coordination.caches.client.tiers import Tiers
 from coordination.connections.django_db import patches, tenants
+from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.testcase import is_innermost
 from coordination.exceptions import CoordinationError, InvalidArgument, NotSupportedByStore
@@ -95,7 +96,7 @@ class PendingDeletion:
             return
         try:
             self.tiers.delete_many(self.names, token=self.row.token)
-            with tenants.activated({}):
+            with statement_deadline(str(self.row._state.db)), tenants.activated({}):
                 self.row.delete(using=self.row._state.db)
         except (CoordinationError, DatabaseError, InterfaceError) as error:
             logger.warning(
@@ -143,7 +144,8 @@ def delete_on_commit(tiers: Tiers, names: Sequence[bytes]) -> None:
     if not in_transaction:
         tiers.delete_many(names)
     for connection in in_transaction:
-        with tenants.activated({}):  # `concord sweep` reads the public schema
+        # `concord sweep` reads the public schema.
+        with translate_timeouts(connection.alias), tenants.activated({}):
             row = _insert_row(tiers, names, using=connection.alias)
         if patches.commit_is_intercepted(connection.alias):
             # a prepared transaction is committed without hooks, so `concord sweep` deletes the keys
@@ -162,7 +164,7 @@ def _is_read_only(connection: BaseDatabaseWrapper) -> bool:
     """
     if connection.alias == DEFAULT_DB_ALIAS or connection.vendor != "postgresql":
         return False
-    with connection.cursor() as cursor:
+    with translate_timeouts(connection.alias), connection.cursor() as cursor:
         cursor.execute("SHOW transaction_read_only")
         return bool(cursor.fetchone() == ("on",))
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, Final, ParamSpec, TypeVar
 
 from django.core.checks import CheckMessage, Error
@@ -17,7 +17,11 @@ from django.utils import timezone
 
 from coordination import conf, registry
 from coordination.connections.django_db import atomic_blocks, tenants
-from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
+from coordination.connections.django_db.deadlines import (
+    statement_deadline,
+    translate_connection_errors,
+    translate_timeouts,
+)
 from coordination.django_tasks import results
 from coordination.django_tasks.framework import (
     DEFAULT_TASK_QUEUE_NAME,
@@ -119,8 +123,9 @@ class QueueBackend(BaseTaskBackend):
             call, within=within, **self._publish_options(task)
         )
         if open_aliases and within is None:
+            # Not a partial: Django logs the `__qualname__` of a hook that raises.
             transaction.on_commit(
-                partial(_insert_or_log, row, using=using), using=open_aliases[0], robust=True
+                lambda: _insert_or_log(row, using=using), using=open_aliases[0], robust=True
             )
         elif open_aliases:
             with translate_timeouts(using):
@@ -135,7 +140,7 @@ class QueueBackend(BaseTaskBackend):
         """Return a task's result. Raises TaskResultDoesNotExist if it is unknown or has been
         pruned.
         """
-        with translate_timeouts(self.database):
+        with translate_connection_errors(self.database):
             return results.find(result_id, using=self.database)
 
     def check(self, **kwargs: Any) -> list[CheckMessage]:

@@ -9,7 +9,6 @@ processed. Leases and delays use the server's clock. `functions.sql` describes t
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
 from random import random
 from typing import Any
 
@@ -355,8 +354,8 @@ class PostgreSQLQueues(SqlQueues):
         # may commit it. Consumers find its messages by polling.
         atomic = connections[self._using].in_atomic_block
         if atomic and not patches.commit_is_intercepted(self._using):
-            wake = partial(self.wake, name, count)
-            transaction.on_commit(wake, using=self._using, robust=True)
+            # Not a partial: Django logs the `__qualname__` of a hook that raises.
+            transaction.on_commit(lambda: self.wake(name, count), using=self._using, robust=True)
 
     def wake(self, name: str, count: int) -> None:
         """Notify waiting consumers of messages that were committed without a NOTIFY."""

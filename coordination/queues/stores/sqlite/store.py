@@ -272,8 +272,10 @@ class SqliteQueues(SqlQueues):
                 db.execute(TRIM_EVENTS, (EVENT_LOG_LENGTH,))
         # Notify after the commit, because a notified waiter reads immediately.
         if connections[self._settings.using].in_atomic_block:
-            wake = partial(self._notify, tx.to_notify)
-            transaction.on_commit(wake, using=self._settings.using, robust=True)
+            # Not a partial: Django logs the `__qualname__` of a hook that raises.
+            transaction.on_commit(
+                lambda: self._notify(tx.to_notify), using=self._settings.using, robust=True
+            )
         elif not joined:
             self._notify(tx.to_notify)
 

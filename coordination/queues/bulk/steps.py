@@ -17,7 +17,7 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import storable, unstorable_reason
 from coordination.queues.client import op_ids
 from coordination.queues.client.options import check_count
-from coordination.queues.core.types import BulkStepResult, Declaration
+from coordination.queues.core.types import BulkStepResult, Capability, Declaration
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.process_identity import identity
 from coordination.runtime.retry import retry_if_unknown
@@ -56,7 +56,10 @@ def run_steps(
         size = STEP_SIZE if limit is None else min(STEP_SIZE, limit - done)
         call = partial(step, op_ids.for_step(op, number), size, cursor)
         try:
-            result = retry_if_unknown(call, deadline_ms=store.deadline_ms)
+            if Capability.REPEATABLE_STEPS in store.capabilities:
+                result = retry_if_unknown(call, deadline_ms=store.deadline_ms)
+            else:  # a retry would take other messages, and not count those of the first try
+                result = call(store.deadline_ms)
         except CoordinationError as error:
             if not done:
                 raise

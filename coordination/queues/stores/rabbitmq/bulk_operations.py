@@ -121,6 +121,16 @@ class RabbitMQBulkOperations:
         self, queue: Declaration, limit: int, cursor: str | None, deadline_ms: int | None
     ) -> tuple[list[UnackedMessage], int]:
         name = topology.queue_name(queue.name)
+        fetched: list[UnackedMessage] = []
+        is_abandoned = False
+
+        def abandon() -> None:
+            # The steps go on after their caller has left, and would keep the messages unacked.
+            nonlocal is_abandoned
+            is_abandoned = True
+            while fetched:
+                if (each := fetched.pop(0)).channel.open:
+                    each.channel.requeue(each.message.tag)
 
         def steps(connection: RabbitMQConnection) -> Steps[tuple[list[UnackedMessage], int]]:
             yield from topology.declare(connection, queue, store=self._store.alias)
@@ -130,16 +140,22 @@ class RabbitMQBulkOperations:
                 left = left or (yield from connection.count_or_fail(name))
             else:
                 left = int(cursor)
-            fetched: list[UnackedMessage] = []
+            fetched.clear()  # these steps are repeated if the broker closes the channel
             for reply in [channel.get(name) for _ in range(min(limit, left))]:
                 message = yield reply
                 if message is not None:
                     fetched.append(UnackedMessage(channel, message, messages.id_of(message)))
+                if is_abandoned:
+                    abandon()
             return fetched, left
 
-        return topology.run_on_consumer(
-            self._store, queue, steps, needs_queue=True, deadline_ms=deadline_ms
-        )
+        try:
+            return topology.run_on_consumer(
+                self._store, queue, steps, needs_queue=True, deadline_ms=deadline_ms
+            )
+        except BaseException:
+            self._store.call_soon(abandon)
+            raise
 
     def _settle(self, fetched: Sequence[UnackedMessage], *, done: Set[int]) -> None:
         def send() -> None:

@@ -114,7 +114,8 @@ def fire_and_forget(
     using: str, *statements: Statement, deadline_ms: int = CALL_DEADLINE_MS
 ) -> None:
     """Send `statements` whose loss is harmless, and do not wait. An error is logged, not raised."""
-    batch = start(using, *statements, deadline_ms=deadline_ms)
+    # The thread of an async call waits for the batch after the call's deadline has been lifted.
+    batch = start(using, *statements, deadline_ms=deadlines.cap_ms(deadline_ms))
     if batch.error is not None:
         log_unawaited_error(batch.error)
     batch.is_unawaited = True

@@ -50,6 +50,9 @@ def release_connections() -> None:
     call.
     """
     for connection in connections.all(initialized_only=True):
+        owner = connection.connection if holds_pooled(connection) else connection
+        if (pipeline := vars(owner).get("concord_pipeline")) is not None:
+            pipeline.drain()  # Django would wait too, but then reconnect without a deadline
         if connection.connection is not None and connection.vendor != "sqlite":
             # The call has its result, and an error here means that the connection is gone anyway.
             with suppress(django.db.Error):

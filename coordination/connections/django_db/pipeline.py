@@ -213,6 +213,13 @@ class Pipeline:
         """Wait for all pending batches, so that other code can use the connection."""
         connection = self._connection
         assert connection is not None
+        self.drain()
+        connection.ensure_connection()
+
+    def drain(self) -> None:
+        """Wait for all pending batches. If they fail, the connection is closed and not reopened."""
+        if (connection := self._connection) is None:
+            return
         if connection.connection is not self.raw or self.raw.closed:
             # Celery closes the connection after each task. The server still runs what was sent.
             for batch in self._pending:
@@ -220,7 +227,6 @@ class Pipeline:
             self.abort(psycopg.OperationalError("the connection was closed"))
         elif self._pending:
             wait(self._pending[-1])
-        connection.ensure_connection()
 
     def abort(self, error: BaseException) -> None:
         """Close the connection and fail all pending batches."""

@@ -65,10 +65,11 @@ def translate_timeouts(using: str) -> Iterator[None]:
     in_outer_transaction = in_transaction(using)
     require_time_left(using)
     if connection.vendor != "postgresql":
-        yield
+        with _closing_after_error(using):
+            yield
         return
     try:
-        with statement_deadline(using):
+        with _closing_after_error(using), statement_deadline(using):
             if not connection.in_atomic_block:  # inside atomic(), Django cannot reconnect
                 connection.close_if_health_check_failed()
                 connection.ensure_connection()
@@ -119,14 +120,21 @@ def atomic_with_deadline(using: str, *setup: str) -> Iterator[None]:
     `setup`, and is ended as lost if it goes `lost_sessions.SILENCE_MS` without a statement.
     """
     in_outer_transaction = in_transaction(using)
+    with translate_timeouts(using), transaction.atomic(using=using):
+        if not in_outer_transaction:
+            transaction.on_commit(partial(lift_deadline, using), using=using)
+            _claim_transaction(connections[using], setup)
+        yield
+
+
+@contextmanager
+def _closing_after_error(using: str) -> Iterator[None]:
+    """Close a transaction that stays open because a signal handler raised inside `atomic()`."""
+    in_outer_transaction = in_transaction(using)
     try:
-        with translate_timeouts(using), transaction.atomic(using=using):
-            if not in_outer_transaction:
-                transaction.on_commit(partial(lift_deadline, using), using=using)
-                _claim_transaction(connections[using], setup)
-            yield
+        yield
     except BaseException:
-        if not in_outer_transaction:  # a signal handler may have raised inside `atomic()` itself
+        if not in_outer_transaction:
             close_if_in_transaction(using)
         raise
 
@@ -161,8 +169,8 @@ def _claim_transaction(connection: BaseDatabaseWrapper, setup: tuple[str, ...]) 
 @contextmanager
 def atomic_with_commit_deadline(using: str) -> Iterator[None]:
     """Like `atomic()`, with a deadline for BEGIN and COMMIT but not for the block's queries."""
-    block, in_outer_transaction = transaction.atomic(using=using), in_transaction(using)
-    try:
+    block = transaction.atomic(using=using)
+    with _closing_after_error(using):
         with statement_deadline(using):
             block.__enter__()
         try:
@@ -173,10 +181,6 @@ def atomic_with_commit_deadline(using: str) -> Iterator[None]:
             raise
         with statement_deadline(using):
             block.__exit__(None, None, None)
-    except BaseException:
-        if not in_outer_transaction:
-            close_if_in_transaction(using)
-        raise
 
 
 def statement_deadline(using: str) -> AbstractContextManager[None]:

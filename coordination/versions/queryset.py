@@ -110,6 +110,13 @@ class VersionedQuerySet(models.QuerySet[M]):
         with atomic_with_deadline(self.db):
             return super().update_or_create(*args, **kwargs)
 
+    def delete(self) -> tuple[int, dict[str, int]]:
+        """Delete the rows. A lost connection raises the same errors as in `save()`."""
+        self._for_write = True
+        with claim_inner_atomic(self.db):
+            return super().delete()
+
+    delete.alters_data = delete.queryset_only = True  # type: ignore[attr-defined]
     update.alters_data = bulk_update.alters_data = True  # type: ignore[attr-defined]
     bulk_create.alters_data = True  # type: ignore[attr-defined]
 

@@ -52,10 +52,11 @@ translations: setup ## Update the message catalogs from the source, and compile 
 bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues)
 	@exec $(PYTHON) -m bench $(ONLY)
 
-soak: setup servers ## Run the full simulations, model checks, crash grids, partitions and system soak (MINUTES=60)
+soak: setup servers ## Run the full simulations, model checks, crash grids, interruptions, partitions and system soak (MINUTES=60)
 	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$$(date +%s) \
 		$(BIN)/pytest tests/simulator/unit/test_invariants.py --timeout 0 -s
-	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest --soak --timeout 0
+	$(BIN)/pytest --soak tests/interruptions -n auto --dist worksteal -p no:randomly
+	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest --soak --timeout 0 --ignore tests/interruptions
 
 services: $(VENV)/.runtime servers ## Start the servers in the background; prints shell exports
 	@$(PYTHON) -m config.servers start

@@ -1,0 +1,233 @@
+"""Distributed transactions. The state is what has changed once recovery has finished them."""
+
+from celery import signature
+
+import coordination as concord
+from coordination.connections.django_db import database
+from coordination.transactions.api import DistributedTransaction
+from coordination.transactions.execution import worker
+from coordination.transactions.recovery import orphans, sweeper
+from coordination.transactions.stores.tables import Transaction
+from tests.support.interruptions.table import Scene, rows
+from tests.support.transactions import ledger, recovery
+
+
+@concord.participant("interrupted.notify", using="bank_a")
+def notify(ctx, name):
+    ctx.after_commit(signature("interrupted.task", (name,)))
+
+
+@concord.participant("bank.interrupted.a", using="bank_a")
+def add_a_in_worker(ctx, cents):
+    ledger.add(ctx, using="bank_a", cents=cents)
+
+
+@concord.participant("bank.interrupted.b", using="bank_b")
+def add_b_in_worker(ctx, cents):
+    ledger.add(ctx, using="bank_b", cents=cents)
+
+
+@concord.participant("interrupted.last", using="bank_b", mode="last")
+def add_last(ctx, cents):
+    ledger.add(ctx, using="bank_b", cents=cents)
+
+
+def make_due():
+    database.run(
+        "default",
+        database.Statement(f"{recovery.PAST} WHERE ended_at IS NULL"),
+        database.Statement("UPDATE concord_branch SET next_at = NULL"),
+    )
+
+
+class Transfer(Scene):
+    label, subject_class = "distributed_transaction", DistributedTransaction
+    stores, before, has_own_deadline = ("postgresql",), "", True
+
+    def set_up(self):
+        for using in ledger.ALIASES:
+            ledger.execute(using, "DELETE FROM ledger; INSERT INTO ledger VALUES (1, 100)")
+        self.tasks = set()
+        self.subject = self.transaction()
+
+    def transaction(self, *participants, **options):
+        tx = concord.distributed_transaction(self.name, deadline=self.deadline_s, **options)
+        for name in participants:
+            tx.enlist(name, cents=1)
+        return tx
+
+    def state(self):
+        changed = [using[-1] for using in ledger.ALIASES if ledger.amount(using) != 100]
+        assert all(abs(ledger.amount(using) - 100) <= 1 for using in ledger.ALIASES)
+        self.tasks |= {repr(args) for args, _ in self.world.take_tasks("celery")}
+        return " ".join(changed + ["task"] * any(self.name in each for each in self.tasks))
+
+    def recover(self):
+        unfinished = Transaction.objects.filter(ended_at=None)
+        if unfinished.exists():
+            make_due()
+            sweeper.sweep_once()
+        for phase, task in (("prepare", worker.prepare), ("finish", worker.finish)):
+            for _, kwargs in self.world.take_tasks(f"bank.{phase}"):
+                task(**kwargs)
+        if is_prepared := any(map(ledger.prepared, ledger.ALIASES)):
+            orphans.sweep(min_age_s=0)
+        return not (is_prepared or unfinished.exists())
+
+    def is_undecided(self):
+        return Transaction.objects.filter(name=self.name, outcome=None).exists()
+
+    def go_on(self):
+        with concord.distributed_transaction("second", deadline=2) as tx:
+            tx.enlist("test.a.add", cents=0)
+            tx.enlist("test.b.add", cents=0)
+
+    def two_databases(self):
+        with self.transaction("test.a.add", "test.b.add"):
+            pass
+
+    async def atwo_databases(self):
+        async with self.transaction("test.a.add", "test.b.add"):
+            pass
+
+    def one_database(self):
+        with self.transaction("test.home.add"):
+            pass
+
+    def last_resource(self):
+        with self.transaction("test.a.add", "interrupted.last"):
+            pass
+
+    def tcc(self):
+        with self.transaction("test.b.hold", "test.a.add"):
+            pass
+
+    def saga(self):
+        with self.transaction("test.b.pay", "test.a.add", protocol="saga"):
+            pass
+
+    def paxos(self):
+        with self.transaction("test.a.add", "test.b.add", protocol="paxos"):
+            pass
+
+    def no_vote(self):
+        try:
+            with self.transaction("test.a.add") as tx:
+                tx.enlist("test.b.add", cents=-101)
+        except concord.TransactionAborted:
+            return
+
+    def after_commit(self):
+        with self.transaction() as tx:
+            tx.enlist("interrupted.notify", name=self.name)
+
+
+class Effects(Transfer):
+    stores = ("postgresql", "redis", "sqlite", "zookeeper", "rabbitmq")
+
+    def set_up(self):
+        super().set_up()
+        if self.using != "rabbitmq":
+            self.counter = concord.counter(self.name, maximum=2, using=self.using)
+        if self.using != "zookeeper":
+            self.queue = concord.queue(self.name, using=self.using)
+            self.queue.stats()
+
+    def state(self):
+        added = self.using != "rabbitmq" and self.counter.get()
+        published = self.using != "zookeeper" and self.queue.stats().held
+        if self.using == "rabbitmq" and published > 1:
+            # It also counts the copies of a message, of which a consumer gets only one.
+            self.ids = getattr(self, "ids", set()) | {each.id for each in self.queue.reserve(10)}
+        published = len(getattr(self, "ids", ())) or published
+        return super().state() + " added" * added + " published" * published
+
+    def go_on(self):
+        if self.using != "rabbitmq":
+            self.counter.set(2)
+
+    def close(self):
+        self.world.delete_queues(self.name)
+
+    def add(self):
+        with self.transaction("test.a.add") as tx:
+            tx.add(self.counter, 1)
+
+    def publish(self):
+        with self.transaction("test.a.add") as tx:
+            tx.publish(self.queue, "new")
+
+
+class Submitted(Transfer):
+    """A transaction whose branches wait for a worker."""
+
+    def set_up(self):
+        super().set_up()
+        self.subject = self.transaction("bank.interrupted.a", "bank.interrupted.b", wait=False)
+
+    def state(self):
+        """Return "" for either outcome, because the deadline may pass before a worker starts."""
+        return super().state().replace("a b", "")
+
+    def is_undecided(self):
+        return False  # its caller does not wait for the outcome
+
+
+class Pending(Submitted):
+    before, has_own_deadline = "a b", False
+
+    def set_up(self):
+        super().set_up()
+        self.subject = concord.distributed_transaction(self.name, deadline=300, wait=False)
+        self.subject.enlist("bank.interrupted.a", cents=1)
+        self.subject.enlist("bank.interrupted.b", cents=1)
+        self.subject.submit()
+
+    state = Transfer.state
+
+
+class Committed(Transfer):
+    before, has_own_deadline = "a b", False
+
+    def set_up(self):
+        super().set_up()
+        with concord.distributed_transaction(self.name, key=self.name, deadline=60) as tx:
+            tx.enlist("test.a.add", cents=1)
+            tx.enlist("test.b.add", cents=1)
+        self.subject = concord.distributed_transaction(self.name, key=self.name)
+
+    def read_fence(self):
+        concord.read_fence("bank_a", wait=self.deadline_s)
+
+    async def aread_fence(self):
+        await concord.aread_fence("bank_a", wait=self.deadline_s)
+
+
+def wait(scene):
+    return scene.deadline_s
+
+
+TX = "distributed_transaction"
+ROWS = [
+    *rows(Transfer, "two_databases", after="a b", covers=f"{TX}.__enter__ {TX}.__exit__"),
+    *rows(Transfer, "atwo_databases", after="a b", covers=f"{TX}.__aenter__ {TX}.__aexit__"),
+    *rows(Transfer, "one_database", after="t"),
+    *rows(Transfer, "last_resource tcc saga", after="a b"),
+    *rows(Transfer, "paxos", after="a b", only=("paxos",)),
+    *rows(Transfer, "no_vote"),
+    *rows(
+        Transfer,
+        "after_commit",
+        after="task",
+        only=("redis", "rabbitmq"),
+        covers="Context.after_commit",
+    ),
+    *rows(Effects, "add", after="a added", only=("postgresql", "redis", "sqlite", "zookeeper")),
+    *rows(
+        Effects, "publish", after="a published", only=("postgresql", "redis", "sqlite", "rabbitmq")
+    ),
+    *rows(Submitted, "submit asubmit"),
+    *rows(Pending, "cancel", after=""),
+    *rows(Committed, "result aresult", "applied", wait, returns="committed"),
+    *rows(Committed, "read_fence aread_fence", covers="read_fence aread_fence"),
+]

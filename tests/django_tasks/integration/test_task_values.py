@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 import time_machine
 from django.db import transaction
+from django.db.models import F
 from django.utils import timezone
 
 from coordination.django_tasks import results
@@ -82,16 +83,16 @@ def test_run_after_without_use_tz(anywhere, name, settings, aware):
     assert echo.get_result(result.id).status == "READY"
 
 
-def test_lost_worker_is_reported_on_time_when_the_clocks_go_back(database, name, settings):
+def test_lost_worker_is_judged_by_the_databases_clock(database, name, settings):
     settings.USE_TZ, settings.TIME_ZONE = False, "America/New_York"
     result = echo.using(queue_name=name).enqueue(1)
     call = TaskRow.objects.get().call
 
     with time_machine.travel(datetime(2025, 11, 2, 5, 59, 50, tzinfo=UTC).timestamp()) as clock:
         results.start_attempt(result.id, call, receipt="1.a", is_last=True, using=database.database)
-        clock.shift(20)
+        clock.shift(7_200)
         assert echo.get_result(result.id).status == "RUNNING"
-        clock.shift(60)
+        TaskRow.objects.update(heard_until=F("heard_until") - results.HEARTBEAT_TIMEOUT)
         assert echo.get_result(result.id).status == "FAILED"
 
 

@@ -103,13 +103,13 @@ def on_postgresql(app: None, transactional_db: None) -> Iterator[None]:
 
 @contextmanager
 def tables(alias: str) -> Iterator[None]:
-    connection = connections[alias]
-    with connection.schema_editor() as editor:
+    with connections[alias].schema_editor() as editor:
         for model in models.TABLES:
             editor.create_model(model)
     try:
         yield
     finally:
-        with connection.cursor() as cursor:
+        # Looked up again, because Concord replaces a connection that a signal left in `atomic()`.
+        with connections[alias].cursor() as cursor:
             for model in reversed(models.TABLES):
                 cursor.execute(f"DROP TABLE {model._meta.db_table}")

@@ -69,12 +69,14 @@ def run_project_code(call: Callable[[], T]) -> T:
 
 def is_over() -> bool:
     """Return whether the current call has no time left."""
-    return cap_ms(1) == 0
+    at = _current.get().at
+    return at != math.inf and at - clock.monotonic() < 0.001
 
 
 def cap(until: float) -> float:
     """Return the monotonic time `until`, or the current call's deadline if that is earlier."""
-    return min(until, _current.get().at)
+    at = _current.get().at
+    return at if at < until else until  # noqa: FURB136 - min() is slower, and every request comes here
 
 
 def cap_ms(limit_ms: int) -> int:

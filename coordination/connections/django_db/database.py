@@ -156,7 +156,7 @@ def _no_postgresql(connection: BaseDatabaseWrapper) -> NotSupportedByStore:
 
 def require_time_left(using: str) -> None:
     """Raise StoreUnavailable if the current call's deadline has passed."""
-    if not deadlines.cap_ms(1):
+    if deadlines.is_over():
         raise StoreUnavailable(
             f"nothing was sent to database {using!r}: {NO_TIME_LEFT}",
             store=using,

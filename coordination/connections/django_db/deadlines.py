@@ -342,7 +342,7 @@ def _wait(
     if limit is None or connection.connection is not raw:  # `raw` has gone back to its pool
         return type(raw).wait(raw, generator, *args, **kwargs)
     try:
-        if not deadlines.cap_ms(1):
+        if deadlines.is_over():
             raw.pgconn.finish()  # which rolls back an open transaction
             raise StatementTimeout(NO_TIME_LEFT)
         if limit.custom_s is None:

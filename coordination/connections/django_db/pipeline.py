@@ -115,6 +115,13 @@ class StatementBatch:
         return self.results
 
 
+_LIMIT_LOCK_WAITS: PreparedKey = (
+    lost_sessions.marked(b"SELECT set_config('lock_timeout', $1, true)"),
+    (psycopg.postgres.types["text"].oid,),
+)
+"""`lost_sessions.limit_lock_waits` with a parameter, so that it can be prepared."""
+
+
 class _AdaptContext:
     """Converts values as Django does, except that datetimes are aware even without USE_TZ."""
 
@@ -258,8 +265,10 @@ class Pipeline:
         if is_default is None:
             batch.expected.append(None)
             self._pgconn.send_query_params(isolation.SHOW_DEFAULT.encode(), None)
-        left_ms = deadlines.cap_ms(max(0, int((batch.deadline - clock.monotonic()) * 1000)))
-        for sql in (lost_sessions.limit_lock_waits(left_ms), *lost_sessions.end_if_due(using)):
+        left_ms = max(0, int((deadlines.cap(batch.deadline) - clock.monotonic()) * 1000))
+        limit = b"%d" % lost_sessions.lock_timeout_ms(left_ms)
+        self._send(batch, _LIMIT_LOCK_WAITS, (limit,), keeps_result=False)
+        for sql in lost_sessions.end_if_due(using):
             batch.expected.append(False)
             self._pgconn.send_query_params(lost_sessions.marked(sql.encode()), None)
 
@@ -288,7 +297,12 @@ class Pipeline:
         return (text, self._transformer.types or ()), values
 
     def _send(
-        self, batch: StatementBatch, query: PreparedKey, values: Sequence[Any] | None
+        self,
+        batch: StatementBatch,
+        query: PreparedKey,
+        values: Sequence[Any] | None,
+        *,
+        keeps_result: bool = True,
     ) -> None:
         if values is None or self.raw.prepare_threshold is None:
             self._pgconn.send_query_params(query[0], values, query[1])
@@ -302,7 +316,7 @@ class Pipeline:
             self._pgconn.send_query_prepared(name, values)
         else:
             self._pgconn.send_query_params(query[0], values, query[1])
-        batch.expected.append(True)
+        batch.expected.append(keeps_result)
 
     def _handle_result(self, result: PGresult) -> None:
         batch, status = self._pending[0], result.status
@@ -374,8 +388,11 @@ def wait(*batches: StatementBatch) -> None:
             waiting[pipeline.socket] = batch
             poll.register(pipeline.socket, _events(pipeline))
     while waiting:
-        deadline = min(each.pipeline.deadline for each in waiting.values() if each.pipeline)
-        ready = dict(poll_until(poll, deadlines.cap(deadline)))
+        deadline = deadlines.cap(math.inf)
+        for batch in waiting.values():
+            if batch.pipeline is not None and batch.pipeline.deadline < deadline:
+                deadline = batch.pipeline.deadline
+        ready = dict(poll_until(poll, deadline))
         for socket in ready:
             batch = waiting[socket]
             assert batch.pipeline is not None
@@ -385,7 +402,7 @@ def wait(*batches: StatementBatch) -> None:
                 del waiting[socket]
             else:
                 poll.modify(socket, _events(batch.pipeline))
-        if waiting:
+        if waiting and clock.monotonic() >= deadline:
             _expire(waiting, ready, poll)
 
 

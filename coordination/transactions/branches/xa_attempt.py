@@ -156,6 +156,7 @@ class XaAttempt:
         self._checks_witness_first = False
         self._session_state: Sequence[str] = ()
         self._stack = ExitStack()
+        self._is_closed = False
         self._pending_begin = pending_begin
         self._span: tracing.RecordedSpan | None = None
 
@@ -168,7 +169,7 @@ class XaAttempt:
 
     def open(self) -> bool:
         """Enter `atomic()` for the participant. On failure, store the reason and return False."""
-        using = self.work.using
+        using, self._is_closed = self.work.using, False
         if database.in_transaction(using):
             self.refusal = NoVoteReason(
                 f"database {using!r} is inside atomic() or has autocommit off, so the branch "
@@ -311,6 +312,8 @@ class XaAttempt:
 
     def close(self) -> None:
         """Exit this attempt's `atomic()`, rolling back work that was not prepared or committed."""
+        if self._is_closed:
+            return
         if self.persisted:
             # Django reconnects here if the connection was lost; the work is durable either way.
             with suppress(DatabaseError, InterfaceError), _limit_if_connecting(self.work.using):
@@ -319,6 +322,7 @@ class XaAttempt:
             self.roll_back()
         if self._span is not None:
             self._end_span(self._span)
+        self._is_closed = True
 
     def roll_back(self) -> None:
         """Roll back this attempt's database transaction if it is open. Safe to call at any time."""

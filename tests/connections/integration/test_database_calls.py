@@ -265,7 +265,8 @@ def threshold(value: int | None) -> Iterator[None]:
 
 
 def prepared_statements() -> int:
-    count: int = ledger.execute("bank_a", "SELECT count(*) FROM pg_prepared_statements")[0][0]
+    sql = "SELECT count(*) FROM pg_prepared_statements WHERE strpos(statement, '+ 1') > 0"
+    count: int = ledger.execute("bank_a", sql)[0][0]
     return count
 
 

@@ -4,10 +4,16 @@ Public names are loaded on first use (PEP 562), because models are not ready whe
 apps in `INSTALLED_APPS`.
 """
 
+import os
 from typing import TYPE_CHECKING
 
 from coordination import exceptions
 from coordination.kernel.exports import lazy_exports
+
+if os.getpid() == 1:  # at once, because the kernel drops stop signals until then
+    from coordination.supervisor import container_init
+
+    container_init.restart_under_init()
 
 if TYPE_CHECKING:
     from coordination.counters.api import counter

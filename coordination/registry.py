@@ -9,7 +9,6 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.module_loading import import_string
 
 from coordination import conf
-from coordination.connections.sqlite.sidecar import is_in_memory
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
@@ -160,6 +159,8 @@ def sidecar_path(store: StoreSettings) -> Path:
     Raises:
         NotSupportedByStore: the database is in memory, so other processes could not share it.
     """
+    from coordination.connections.sqlite.sidecar import is_in_memory
+
     name = str(connections.settings[store.using]["NAME"])
     if _has_temporary_sidecar(store, name):
         return testmode.private_directory() / f"{quote(store.using, safe='')}-locks"
@@ -187,6 +188,8 @@ def legacy_sidecar_path(store: StoreSettings) -> Path | None:
 
 
 def _has_temporary_sidecar(store: StoreSettings, name: str) -> bool:
+    from coordination.connections.sqlite.sidecar import is_in_memory
+
     if not testmode.active() or store.using not in testmode.development_names:
         return False
     # Without a test that needs the database, the runner does not switch to a test database.

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from coordination import conf
@@ -35,7 +37,7 @@ QUEUES = frozenset(
     }
 )
 """The queue models. They exist wherever the lock models do, and in each SQLite store."""
-OF_STORES = frozenset({"optimisticvalue", "counterrow", "counteranswer"})
+OF_STORES = frozenset({"optimisticvalue", "counterrow", "counteranswer", "storemark"})
 """The models that exist in every database that COORDINATION["STORES"] names.
 
 They also exist in the coordinator's database.
@@ -76,19 +78,14 @@ class CoordinationRouter:
             # which tables exist, and those tables are useless without it. A later router might
             # reject it.
             return True
-        if model_name in LOCKS | CONSENSUS:
-            return has_locks(db)
-        if model_name in QUEUES:
-            # The coordinator's database holds the results of tasks whose queue is in no database.
-            has_results = model_name == "taskrow" and db == conf.current().transactions.using
-            return has_results or has_locks(db) or _is_sqlite_store(db)
-        if model_name in OF_SQLITE:
-            return _is_sqlite_store(db)
-        if model_name in EVENTS and has_locks(db):
-            return True
-        if model_name in EVERYWHERE or db == conf.current().transactions.using:
-            return True
-        return model_name in OF_STORES and db in _store_databases()
+        try:
+            return _belongs_in(db, model_name)
+        except ImproperlyConfigured:
+            # Django's model checks ask too, and must finish so that E001 is reported. A migration
+            # passes a historical model, and must not continue with a guess.
+            if "model" in hints and hints["model"]._meta.apps is apps:
+                return None
+            raise
 
     def db_for_read(self, model: Any, **hints: Any) -> str | None:
         """Return the database alias for a Concord model, or None for other apps' models.
@@ -101,6 +98,22 @@ class CoordinationRouter:
         return conf.current().transactions.using
 
     db_for_write = db_for_read
+
+
+def _belongs_in(db: str, model_name: str) -> bool:
+    if model_name in LOCKS | CONSENSUS:
+        return has_locks(db)
+    if model_name in QUEUES:
+        # The coordinator's database holds the results of tasks whose queue is in no database.
+        has_results = model_name == "taskrow" and db == conf.current().transactions.using
+        return has_results or has_locks(db) or _is_sqlite_store(db)
+    if model_name in OF_SQLITE:
+        return _is_sqlite_store(db)
+    if model_name in EVENTS and has_locks(db):
+        return True
+    if model_name in EVERYWHERE or db == conf.current().transactions.using:
+        return True
+    return model_name in OF_STORES and db in _store_databases()
 
 
 def vendor_supports(db: str, model_name: str) -> bool:

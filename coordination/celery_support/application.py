@@ -13,6 +13,7 @@ from django.apps import apps
 from django.conf import settings
 
 from coordination.celery_support import default_routes
+from coordination.connections import celery_compat
 from coordination.kernel.urls import is_well_formed
 
 NO_BROKER: Final = "no Celery broker is configured (CELERY_BROKER_URL)"
@@ -107,7 +108,7 @@ def has_malformed_broker_url(app: Any) -> bool:
 
 def set_defaults(app: Any, defaults: dict[str, Any]) -> None:
     """Apply each of these Celery settings that the project has not set."""
-    app.conf.update({key: it for key, it in defaults.items() if not app.conf.value_set_for(key)})
+    app.conf.update({key: it for key, it in defaults.items() if not celery_compat.is_set(app, key)})
 
 
 def _is_projects(app: Any) -> bool:
@@ -135,6 +136,6 @@ def _add_defaults(sender: Any, **_: Any) -> None:
     remote control of workers. The project's own settings take precedence.
     """
     set_defaults(sender, _DEFAULTS)
-    if str(sender.conf.broker_write_url).startswith(("redis://", "rediss://", "sentinel://")):
+    if str(sender.conf.broker_write_url).startswith(("redis", "sentinel://")):
         options = _REDIS_TRANSPORT | dict(sender.conf.broker_transport_options or {})
-        sender.conf.broker_transport_options = options
+        celery_compat.override(sender, "broker_transport_options", options)

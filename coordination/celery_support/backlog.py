@@ -25,20 +25,23 @@ def backlog(names: Iterable[str]) -> dict[str, int] | None:
         return None
     try:
         broker = broker_of(current_app, reading=True)
-        return broker.read(partial(_count_messages, names=list(names)), timeout_s=TIMEOUT_S)
+        return broker.read(partial(count_messages, names=list(names)), timeout_s=TIMEOUT_S)
     except Exception as error:  # noqa: BLE001 - also a broker URL that kombu cannot parse
         logger.info("Could not read queue lengths from the Celery broker: %r", error)
         return None
 
 
-def _count_messages(connection: Any, names: Iterable[str]) -> dict[str, int]:
+def count_messages(connection: Any, names: Iterable[str], if_missing: int = 0) -> dict[str, int]:
+    """Return the length of each queue on a kombu connection."""
     counts = {}
     channel = connection.default_channel
+    # On Redis, declaring writes nothing, and kombu's passive form ignores `global_keyprefix`.
+    passive = connection.transport.driver_type != "redis"
     for name in names:
         try:
-            counts[name] = channel.queue_declare(queue=name, passive=True).message_count
+            counts[name] = channel.queue_declare(queue=name, passive=passive).message_count
         except connection.channel_errors as error:
             if str(error.reply_code) != "404":
                 raise  # a locked or forbidden queue must not be reported as empty
-            counts[name] = 0  # the queue does not exist
+            counts[name] = if_missing
     return counts

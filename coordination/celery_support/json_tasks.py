@@ -17,6 +17,7 @@ from coordination.celery_support import (
     callers,
     refusals,
     replays,
+    senders,
     task_messages,
     task_results,
 )
@@ -41,6 +42,8 @@ DURABLE_TASK_OPTIONS: dict[str, Any] = {
     "max_retries": 0,
     "serializer": "json",
 }
+SIGNED_ID: Final = "concord_signed_id"
+"""The field of an internal task's request that identifies its message. Empty if it is unsigned."""
 _HIDDEN_ARGUMENTS: Final = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
 """What Celery's logs and events show in place of the arguments, which may hold secrets."""
 _RESULT_CHARS_MAX: Final = 45
@@ -169,16 +172,20 @@ def internal_task(name: str) -> Callable[[Callable[..., Any]], Any]:
         signature = inspect.signature(function)
 
         def run(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+            envelope = None
             try:
                 if "sealed" in signature.parameters and kwargs.get("sealed") is not None:
                     call = TaskCall(args=(), kwargs={"sealed": kwargs["sealed"]})
                 else:
-                    call, _ = authentication.authenticate(task, args, kwargs, own_keys_only=True)
+                    call, envelope = authentication.authenticate(
+                        task, args, kwargs, own_keys_only=True
+                    )
             except (BadSignature, DecryptionFailed) as error:
                 _reject(task, error)
                 return "refused"
             if conf.current().signing is not None:
                 authentication.drop_follow_ups(task.request)
+            task.request.update({SIGNED_ID: replays.message_id(envelope) if envelope else ""})
             return function(*call.args, **call.kwargs)
 
         def bind(args: Sequence[Any], kwargs: Mapping[str, Any]) -> object:
@@ -204,6 +211,7 @@ def _declare(
 
     def task(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         self.request.update(_HIDDEN_ARGUMENTS)
+        senders.check_sender(self)
         return run(self, args, kwargs)
 
     def check_arguments(*args: Any, **kwargs: Any) -> None:
@@ -236,7 +244,9 @@ def _task_signature(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def _apply_async(task: Any, /, *args: Any, **options: Any) -> Any:
-    return super(type(task), task).apply_async(*args, **_HIDDEN_ARGUMENTS | options)
+    return super(type(task), task).apply_async(
+        *args, **_HIDDEN_ARGUMENTS | senders.with_sender(options)
+    )
 
 
 def _before_start(task: Any, task_id: str, args: Any, kwargs: Any) -> None:

@@ -12,9 +12,10 @@ from celery.app.routes import Router
 from celery.exceptions import QueueNotFound
 
 from coordination import conf
-from coordination.celery_support import application, sending, task_messages
+from coordination.celery_support import application, senders, sending, task_messages
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.celery_support.task_messages import TaskCall
+from coordination.connections import celery_compat
 from coordination.exceptions import InvalidArgument, StoreUnavailable
 
 _DESTINATION = ("queue", "exchange", "exchange_type", "routing_key")
@@ -36,7 +37,7 @@ def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any
     if (consume := local_consumers.get(queue)) is not None:
         consume(name, kwargs)
         return
-    options |= {"kwargs": kwargs, **direct_to(queue)}
+    options = senders.with_sender(options) | {"kwargs": kwargs, **direct_to(queue)}
     if conf.current().signing is not None and "sealed" not in kwargs:
         call = TaskCall(args=(), kwargs=kwargs)
         options = task_messages.protect_message(name, call, options, encrypt=False)
@@ -52,7 +53,8 @@ def direct_to(name: str) -> dict[str, Any]:
     if not can_reach_workers():
         raise StoreUnavailable(application.NO_BROKER)
     queues: Any = current_app.amqp.queues
-    if not is_known(name):
+    is_missing = name not in queues and name not in queues.aliases
+    if is_missing and (celery_compat.CONSUMES_CREATED_QUEUES or not queues.create_missing):
         # Use a separate registry, so that the project's workers do not start consuming the queue.
         queues = current_app.amqp.Queues([], create_missing=True)
     return {

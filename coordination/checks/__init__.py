@@ -27,6 +27,11 @@ from coordination.checks.databases import (
     vendor_of,
 )
 from coordination.checks.encryption import check_cipher, check_encryption_is_on
+from coordination.checks.libraries import (
+    check_beat_versions,
+    check_broker_client,
+    check_sentinel_results,
+)
 from coordination.checks.login import check_login_throttle
 from coordination.checks.registration import TAG, Check
 from coordination.checks.servers import check_servers
@@ -49,6 +54,8 @@ __all__ = [
     "check_alert_mail_backend",
     "check_alerts",
     "check_ambiguous_values",
+    "check_beat_versions",
+    "check_broker_client",
     "check_caches",
     "check_celery",
     "check_cipher",
@@ -65,6 +72,7 @@ __all__ = [
     "check_redis_urls",
     "check_result_backend",
     "check_result_backend_on_deploy",
+    "check_sentinel_results",
     "check_server_settings",
     "check_servers",
     "check_settings",

@@ -1,8 +1,10 @@
 """Django system checks that the webhook and e-mail alerts in COORDINATION["ALERTS"] can be sent."""
 
 import ssl
+import warnings
 from collections.abc import Iterator
 
+import django
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
 
@@ -58,9 +60,11 @@ def check_alert_mail_backend(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _mail_backend() -> str | None:
-    if django_settings.is_overridden("MAILERS"):  # replaces EMAIL_BACKEND since Django 6.1
+    if django.VERSION >= (6, 1) and django_settings.is_overridden("MAILERS"):
         backend: str | None = (
             getattr(django_settings, "MAILERS", {}).get("default", {}).get("BACKEND")
         )
         return backend
-    return django_settings.EMAIL_BACKEND
+    # Django 6.1 deprecates the setting, and has already warned a project that sets it.
+    with warnings.catch_warnings(action="ignore"):
+        return django_settings.EMAIL_BACKEND

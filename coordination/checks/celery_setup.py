@@ -8,6 +8,7 @@ from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A
 
 from coordination.celery_support import application
 from coordination.checks.registration import TAG, with_settings
+from coordination.connections import celery_compat
 from coordination.doctor import broker
 from coordination.kernel.settings.values import (
     Settings,
@@ -36,7 +37,7 @@ def check_celery(settings: Settings) -> Iterator[CheckMessage]:
     app = broker.celery_app()
     if app is None:
         return
-    if app.conf.value_set_for("CELERY_DB_REUSE_MAX") and not app.conf.get("CELERY_DB_REUSE_MAX"):
+    if celery_compat.is_set(app, "CELERY_DB_REUSE_MAX") and not app.conf.get("CELERY_DB_REUSE_MAX"):
         yield Warning(
             "CELERY_DB_REUSE_MAX is off, so Celery reconnects to every database for each task.",
             hint="Remove the setting: Concord then reuses connections for its own tasks.",

@@ -1,6 +1,7 @@
 """Checks of the aliases in DATABASES that the coordinator, participants and stores use."""
 
 from collections.abc import Iterable, Iterator
+from importlib.util import find_spec
 from typing import Any
 
 from django.apps import apps
@@ -10,7 +11,6 @@ from django.db import connections
 
 from coordination import registry
 from coordination.checks.registration import TAG, with_settings
-from coordination.connections.sqlite.sidecar import require_supported_version
 from coordination.doctor import database as database_probe
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import (
@@ -129,6 +129,8 @@ def check_database_stores(settings: Settings) -> Iterator[CheckMessage]:
                 id="concord.E016",
             )
         elif vendor == _SQLITE:
+            from coordination.connections.sqlite.sidecar import require_supported_version
+
             try:
                 registry.sidecar_path(store)
             except NotSupportedByStore as error:
@@ -138,6 +140,24 @@ def check_database_stores(settings: Settings) -> Iterator[CheckMessage]:
             except NotSupportedByStore as error:
                 # Not an error: a project that uses only caches or guarded models still works.
                 yield Warning(str(error), id="concord.W161")
+
+
+@register(TAG)
+def check_postgresql_driver(**_: Any) -> list[CheckMessage]:
+    """Warn (W250) that Django no longer uses psycopg2, now that psycopg 3 is installed."""
+    if find_spec("psycopg2") is None or _POSTGRESQL not in map(vendor_of, connections):
+        return []
+    return [
+        Warning(
+            "psycopg2 is installed, but Django uses psycopg 3, which Concord requires. On Django's "
+            "connections, `IN %s` with a tuple, psycopg2.extras and copy_expert() fail, and "
+            "`except psycopg2.Error` no longer matches.",
+            hint="Port such code as in 'Switching from psycopg2' in Concord's manual, then "
+            "uninstall psycopg2. If another package needs it for its own connections, silence "
+            "this check.",
+            id="concord.W250",
+        )
+    ]
 
 
 def _check_autocommit(alias: str, what: str) -> Iterator[CheckMessage]:

@@ -30,7 +30,8 @@ They are kept here so that garbage collection does not run their finalizers in t
 """
 
 
-def _note_connection(*, connection: Any, **_: Any) -> None:
+def note_connection(*, connection: Any, **_: Any) -> None:
+    """Record that this process owns the session of Django's `connection`."""
     if connection.vendor == "postgresql":
         _opened_by[connection] = os.getpid()
         if (pool := getattr(connection, "pool", None)) is not None:
@@ -51,13 +52,13 @@ def _drop_inherited_connections() -> None:
             pool._closed = True  # `close()` would end the parent's sessions
             _inherited.append(pool)
         if wrapper.connection is not None and wrapper.autocommit and not wrapper.in_atomic_block:
-            _close_socket(wrapper.connection)
+            close_socket(wrapper.connection)
             wrapper.connection = None
             if hasattr(wrapper, "search_path_set_schemas"):  # as django-tenants does in `close()`
                 wrapper.search_path_set_schemas = None
 
 
-def _close_socket(connection: Any) -> None:
+def close_socket(connection: Any) -> None:
     """Close a forked child's copy of a PostgreSQL socket, without ending the parent's session.
 
     If the child kept the socket open, the session would outlive the parent.
@@ -103,7 +104,7 @@ runtime.register(reset=_drop_broker_connections)
 runtime.register(before_patch=patches.resolve_uninstalled_admin_site)
 runtime.register(after_patch=patches.make_connections_greenlet_local)
 runtime.register(after_patch=_make_psycopg_cooperative)
-connection_created.connect(_note_connection, dispatch_uid=__name__)
+connection_created.connect(note_connection, dispatch_uid=__name__)
 # A uWSGI worker closes the master's sockets on its first request, even one that does not use
 # Concord.
 request_started.connect(_check_fork, dispatch_uid=__name__)

@@ -213,13 +213,13 @@ def _round_trip(
         # Python applies the timeout to the whole `sendall`, not to each write.
         connection.socket.settimeout(_seconds_left(until))
         connection.socket.sendall(request)
-        response = HTTPResponse(cast("socket.socket", stream), method="POST")
-        response.begin()
-        reply = HttpReply(
-            status=response.status,
-            headers={name.lower(): value for name, value in response.getheaders()},
-            body=_read(response),
-        )
+        with HTTPResponse(cast("socket.socket", stream), method="POST") as response:
+            response.begin()
+            reply = HttpReply(
+                status=response.status,
+                headers={name.lower(): value for name, value in response.getheaders()},
+                body=_read(response),
+            )
     except BaseException as error:
         connection.close()
         if reused and not stream.has_data and isinstance(error, _CLOSED):

@@ -11,7 +11,6 @@ around the call therefore stays held for as long as the call can still commit.
 """
 
 import asyncio
-import logging
 import math
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -36,8 +35,6 @@ from coordination.connections.django_db.lifecycle import (
 )
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines, timeouts
-
-logger = logging.getLogger(__name__)
 
 GRACE_S = 0.25
 """Seconds by which an outer time limit exceeds a call's own, so that the call can time out."""
@@ -129,14 +126,11 @@ class StoreThreadPools:
         *,
         store: StoreWithDeadline,
         calls: int = 1,
-        undo: Callable[[T], object] | None = None,
         is_cleanup: bool = False,
     ) -> T:
         """Like `run_until`, with time for `calls` requests to the store."""
         until = clock.monotonic() + calls * store.deadline_ms / 1000 + GRACE_S
-        return await self.run_until(
-            call, alias=store.alias, until=until, undo=undo, is_cleanup=is_cleanup
-        )
+        return await self.run_until(call, alias=store.alias, until=until, is_cleanup=is_cleanup)
 
     async def run_until(
         self,
@@ -145,7 +139,6 @@ class StoreThreadPools:
         alias: str,
         until: float,
         stop: Callable[[], object] | None = None,
-        undo: Callable[[T], object] | None = None,
         is_cleanup: bool = False,
         overrun_s: float = _OVERRUN_S,
     ) -> T:
@@ -156,7 +149,6 @@ class StoreThreadPools:
             alias: selects the thread pool.
             until: the call's deadline in monotonic seconds, which includes the wait for a thread.
             stop: tells the running call that its caller is leaving. It must not block.
-            undo: releases what the call returned, if the caller is cancelled or has left by then.
             is_cleanup: whether the call releases something. It then runs even if the task is
                 cancelled first, or if a thread becomes free only after `until`.
             overrun_s: how long after `until` to wait for a call that has started.
@@ -187,30 +179,10 @@ class StoreThreadPools:
             if is_cleanup or not future.cancel():
                 if stop is not None:
                     stop()
-                last = future if undo is None else self._undo_when_done(future, undo, alias)
                 if not isinstance(error, GeneratorExit):  # a closed coroutine cannot wait
-                    await _FutureWaiter(last).outlast(until + overrun_s)
+                    await _FutureWaiter(future).outlast(until + overrun_s)
             raise
         return future.result()
-
-    def _undo_when_done(
-        self, future: "Future[T]", undo: Callable[[T], object], alias: str
-    ) -> "Future[None]":
-        """Pass the future's result to `undo` in a thread. Return a future for the end of that."""
-        undone: Future[None] = Future()
-
-        def run_undo() -> None:
-            try:
-                if future.exception() is None:
-                    deadlines.run_cleanup(partial(undo, future.result()))
-            except Exception:
-                logger.exception("Could not undo a call to store %r after its caller left.", alias)
-            finally:
-                undone.set_result(None)
-
-        bound = bind(run_undo)
-        future.add_done_callback(lambda _: self.executor(alias).submit(bound))
-        return undone
 
     def submit(self, call: Callable[[], T], *, store: StoreWithDeadline) -> "Future[T]":
         """Run `call` in a thread, without waiting for it."""

@@ -67,6 +67,11 @@ class GuardedModel(models.Model):
         values can be copied to the instance being refreshed.
         """
         instance = super().from_db(*args, **kwargs)
+        mode = kwargs.get("fetch_mode")
+        if mode is not None and mode.track_peers and instance.get_deferred_fields():
+            # Django 6.1's FETCH_PEERS loads deferred fields without `refresh_from_db`, so a save
+            # would miss a conflict. The default mode applies instead.
+            vars(instance._state).pop("fetch_mode", None)
         if (loaded := _loaded.get()) is not None:
             loaded.append(instance)
         return instance

@@ -1,9 +1,9 @@
-"""Validates server URLs, and formats them for messages without their passwords."""
+"""Parses and validates server URLs, and formats them for messages without their passwords."""
 
 import re
 from collections.abc import Sequence
 from itertools import islice
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from coordination.kernel.reprs import short_repr
 
@@ -16,6 +16,7 @@ MALFORMED = (
 It does not quote the URL, because any part of a malformed URL may be a piece of the password.
 """
 
+_URL = re.compile(r"(?:([^:/?#]+):)?(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?(?:#(.*))?", re.DOTALL)
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]{0,30}://")
 _HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::\d{1,5})?"
 _ADDRESS = re.compile(rf"(?:{_HOST}(?:, ?{_HOST})*)?(?:/[\w./%-]*)?")
@@ -30,6 +31,26 @@ _SCHEME_SYNONYMS = {
     "pyamqps": "amqps",
     "librabbitmq": "amqp",
 }
+
+
+def split_url(url: str) -> SplitResult:
+    """Split a URL into its parts, by the grammar of RFC 3986, appendix B. Never raises.
+
+    Unlike `urlsplit`, this accepts a list of hosts that contains an IPv6 address.
+    """
+    return SplitResult(*_URL.findall(url)[0])
+
+
+def join_url(parts: SplitResult) -> str:
+    """Return the URL with these parts. Unlike `geturl`, this keeps the // of ``unix:///path``."""
+    query = f"?{parts.query}" if parts.query else ""
+    fragment = f"#{parts.fragment}" if parts.fragment else ""
+    return f"{parts.scheme}://{parts.netloc}{parts.path}{query}{fragment}"
+
+
+def hosts_of(parts: SplitResult) -> str:
+    """Return a URL's host and port, or its comma-separated list of them, without the login."""
+    return parts.netloc.rpartition("@")[2]
 
 
 def canonical(url: str) -> str:

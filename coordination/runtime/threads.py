@@ -110,7 +110,11 @@ def start_thread(
             "configuration."
         )
     thread = threading.Thread(target=_run, args=(target,), name=name, daemon=True)
-    thread.start()
+    try:
+        thread.start()
+    except KeyError as error:
+        # If a signal handler raises once the thread runs, Python's own clean-up fails.
+        raise error.__context__ or error from None
     if joined:
         _threads.joined.add(thread)
     return thread

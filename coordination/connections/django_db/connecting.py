@@ -6,6 +6,7 @@ the statements that set the session up. Django's pool has a fixed timeout, and n
 
 import select
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from contextvars import ContextVar
 from functools import partial
 from types import MethodType
@@ -33,6 +34,8 @@ from coordination.runtime import clock, deadlines
 ADDRESS_KEYS = ("host", "hostaddr", "port")
 _TLS_FILE_KEYS = ("sslrootcert", "sslcert", "sslkey")
 _NOT_FILES = (None, "", "system")
+# Does nothing behind a pooler, whose process ids are not those of the server.
+_CANCEL = "SELECT pg_cancel_backend(%s) WHERE pg_backend_pid() = %s"
 
 Host = tuple[str, ...]
 """The `(host, hostaddr, port)` of one server. The database's HOST setting may list several."""
@@ -90,6 +93,19 @@ def _check_pooled(check: Callable[[Any], None], raw: psycopg.Connection[Any]) ->
         check(driver.limit(raw))
     finally:
         driver.lift_deadline()
+
+
+def cancel_within(raw: psycopg.Connection[Any], seconds: float) -> None:
+    """Ask the server, over a second connection, to cancel a statement. Raises psycopg.Error."""
+    if pq.__impl__ != "binary" or pq.version() >= 170_000:
+        raw.cancel_safe(timeout=seconds)
+        return
+    # The wheels with libpq 16 would cancel without a timeout.
+    params = {each.keyword.decode(): each.val.decode() for each in raw.pgconn.info if each.val}
+    params |= {key: str(getattr(raw.info, key)) for key in ADDRESS_KEYS}
+    with closing(DeadlineDriver(clock.monotonic() + seconds).connect(**params)) as other:
+        other.autocommit = True
+        other.execute(_CANCEL, (raw.pgconn.backend_pid, other.pgconn.backend_pid))
 
 
 def one_line(error: Exception) -> str:

@@ -19,10 +19,10 @@ from django.db import InterfaceError, InternalError, OperationalError, connectio
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.generators import fetch_many
 from psycopg.pq import TransactionStatus
-from psycopg.waiting import Ready, Wait
+from psycopg.waiting import Ready, Wait, wait_poll
 
 from coordination.connections.django_db import lost_sessions, patches
-from coordination.connections.django_db.connecting import connect_by
+from coordination.connections.django_db.connecting import cancel_within, connect_by
 from coordination.connections.django_db.database import (
     close_if_in_transaction,
     in_transaction,
@@ -301,15 +301,23 @@ def close_if_streaming(connection: BaseDatabaseWrapper) -> bool:
     rollback, would wait for the unfinished operation without any timeout.
     """
     raw: psycopg.Connection[Any] | None = connection.connection
-    if connection.vendor != "postgresql" or raw is None or not raw.lock.locked():
+    if connection.vendor != "postgresql" or raw is None:
+        return False
+    # psycopg 3.2.1 does not hold its lock during a COPY.
+    if not (raw.lock.locked() or _has_running_statement(raw)):
         return False
     connection.close()
     return True
 
 
+def _has_running_statement(raw: psycopg.Connection[Any]) -> bool:
+    pgconn = raw.pgconn
+    return pgconn.transaction_status == TransactionStatus.ACTIVE and not pgconn.pipeline_status
+
+
 def _cancel_statement(raw: psycopg.Connection[Any]) -> None:
     pgconn = raw.pgconn
-    if pgconn.transaction_status == TransactionStatus.ACTIVE and not pgconn.pipeline_status:
+    if _has_running_statement(raw):
         limit_s = deadlines.run_cleanup(partial(deadlines.cap_ms, STATEMENT_MS)) / 1000
         until = clock.monotonic() + limit_s
         try:
@@ -350,7 +358,11 @@ def _wait(
         # A cancelled COMMIT would report success without waiting for the synchronous standby.
         until = limit.until if connection.in_atomic_block else math.inf
         try:
-            return type(raw).wait(raw, _with_limit(raw, generator, limit, until), *args, **kwargs)
+            limited = _with_limit(raw, generator, limit, until)
+            if psycopg.__version__.startswith("3.2."):
+                # The C wait of early releases resumes a generator only once its socket is ready.
+                return wait_poll(limited, raw.pgconn.socket, interval=0.1)
+            return type(raw).wait(raw, limited, *args, **kwargs)
         except BaseException:
             _cancel_statement(raw)  # or Django could not roll the transaction back
             raise
@@ -386,7 +398,7 @@ def _with_limit(
                 elif now >= max(until, started + CANCEL_S):
                     until, deadline = math.inf, min(deadline, now + 2 * CANCEL_S)
                     with suppress(psycopg.Error):
-                        raw.cancel_safe(timeout=CANCEL_S)
+                        cancel_within(raw, CANCEL_S)
                 elif limit.on_slow is not None and now - started >= slow_after_s:
                     limit.on_slow()
                     slow_after_s *= 2

@@ -63,6 +63,12 @@ def ends_session(error: BaseException | None) -> bool:
     )
 
 
+def is_read_only(raw: psycopg.Connection[object]) -> bool:
+    """Return whether the server has reported that it is read-only. Sends no query."""
+    reported = (b"in_hot_standby", b"default_transaction_read_only")
+    return any(raw.pgconn.parameter_status(each) == b"on" for each in reported)
+
+
 def close_if_standby(connection: BaseDatabaseWrapper) -> bool:
     """Close the connection if its server is read-only, such as the old primary after a failover.
 
@@ -70,9 +76,7 @@ def close_if_standby(connection: BaseDatabaseWrapper) -> bool:
     whenever `in_hot_standby` or `default_transaction_read_only` changes. A read-only transaction of
     the caller's changes neither setting, so it is not mistaken for a standby.
     """
-    raw = connection.connection
-    reported = (b"in_hot_standby", b"default_transaction_read_only")
-    if all(raw.pgconn.parameter_status(each) != b"on" for each in reported):
+    if not is_read_only(connection.connection):
         return False
     discard(connection)
     return True

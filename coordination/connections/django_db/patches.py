@@ -169,6 +169,29 @@ def unset_connection(alias: str) -> None:
     del connections[alias]
 
 
+def detach_session(connection: Any) -> dict[str, Any]:
+    """Make a connection object forget its open session. Return the state for `attach_session`."""
+    state = {
+        "autocommit": connection.autocommit,
+        "isolation_level": getattr(connection, "isolation_level", None),
+        "pg_version": connection.connection.info.server_version,
+        "concord_pipeline": vars(connection).pop("concord_pipeline", None),
+    }
+    vars(connection.connection).pop("wait", None)  # this thread's deadline
+    connection.connection = None
+    if hasattr(connection, "search_path_set_schemas"):  # as django-tenants does in `close()`
+        connection.search_path_set_schemas = None
+    return state
+
+
+def attach_session(connection: Any, raw: object, state: Mapping[str, Any]) -> None:
+    """Do what Django's `connect()` does, but with a session that is already open and set up."""
+    vars(connection).update(state, connection=raw, close_at=None, health_check_done=True)
+    connection.in_atomic_block = connection.needs_rollback = False
+    connection.closed_in_transaction = connection.errors_occurred = False
+    connection.savepoint_ids, connection.atomic_blocks, connection.run_on_commit = [], [], []
+
+
 def set_backend_class(connection: BaseDatabaseWrapper, backend: type[BaseDatabaseWrapper]) -> None:
     """Change the class of a connection object that Concord created, to bypass a backend's pool."""
     connection.__class__ = backend

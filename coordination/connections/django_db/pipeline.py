@@ -267,7 +267,7 @@ class Pipeline:
             self._pgconn.send_query_params(isolation.SHOW_DEFAULT.encode(), None)
         left_ms = max(0, int((deadlines.cap(batch.deadline) - clock.monotonic()) * 1000))
         limit = b"%d" % lost_sessions.lock_timeout_ms(left_ms)
-        self._send(batch, _LIMIT_LOCK_WAITS, (limit,), keeps_result=False)
+        self._send(batch, _LIMIT_LOCK_WAITS, [limit], keeps_result=False)
         for sql in lost_sessions.end_if_due(using):
             batch.expected.append(False)
             self._pgconn.send_query_params(lost_sessions.marked(sql.encode()), None)
@@ -304,6 +304,7 @@ class Pipeline:
         *,
         keeps_result: bool = True,
     ) -> None:
+        """Queue one statement. `values` must be a list, as psycopg 3.2.1 rejects a tuple."""
         if values is None or self.raw.prepare_threshold is None:
             self._pgconn.send_query_params(query[0], values, query[1])
         elif query in self._prepared:

@@ -61,10 +61,12 @@ def reach_public_schema(connection: Any) -> None:
     """Make django-tenants set the connection's `search_path`, so that Concord's tables are found.
 
     django-tenants sets the path only when a cursor is created, and Concord's raw SQL bypasses
-    Django's cursors. This matters only if PUBLIC_SCHEMA_NAME is not "public".
+    Django's cursors. This matters only if PUBLIC_SCHEMA_NAME is not "public", or if the session is
+    shared and may still have another thread's path.
     """
     # django-tenants sets the path for each cursor. Until then only "public" is on it.
-    if not connection.search_path_set_schemas and public_schema() != "public":
+    is_shared = getattr(connection, "concord_loan", None) is not None
+    if not connection.search_path_set_schemas and (is_shared or public_schema() != "public"):
         connection.cursor().close()
 
 

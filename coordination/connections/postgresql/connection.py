@@ -7,6 +7,7 @@ server. Every statement runs at READ COMMITTED, and is guarded against the loss 
 """
 
 import itertools
+import math
 import os
 import select
 from collections.abc import Iterator, Sequence
@@ -75,19 +76,27 @@ class PostgreSQLConnection:
         idle = self._pgconn.transaction_status == TransactionStatus.IDLE
         return idle and not self._poll.poll(0)
 
-    def run(self, sql: bytes, params: Sequence[bytes | None], until: float) -> list[Row]:
+    def run(
+        self,
+        sql: bytes,
+        params: Sequence[bytes | None],
+        until: float,
+        lock_wait_ms: float = math.inf,
+    ) -> list[Row]:
         """Run one statement as its own transaction, and return its rows.
+
+        `lock_wait_ms` ends waits for locks before `until`.
 
         Raises StatementError (not applied) or PostgreSQLConnectionLost (outcome unknown).
         """
         try:
-            return self._run(sql, params, until)
+            return self._run(sql, params, until, lock_wait_ms)
         except StatementError as error:
             if error.sqlstate not in STALE_PREPARED_STATES or sql not in self._prepared:
                 raise
         # After DISCARD or a schema change, the statement did not run and must be prepared again.
         self._prepared.clear()
-        return self._run(sql, params, until)
+        return self._run(sql, params, until, lock_wait_ms)
 
     def begin(self, sql: bytes, params: Sequence[bytes | None]) -> bool:
         """Send one statement without waiting, and return True. Call `advance` to read its rows.
@@ -154,10 +163,13 @@ class PostgreSQLConnection:
         if self._pgconn.status == ConnStatus.OK:
             os.close(self._pgconn.socket)  # psycopg compares pids, and sends no Terminate here
 
-    def _run(self, sql: bytes, params: Sequence[bytes | None], until: float) -> list[Row]:
+    def _run(
+        self, sql: bytes, params: Sequence[bytes | None], until: float, lock_wait_ms: float
+    ) -> list[Row]:
         try:
             name = self._prepare(sql, until) if self._prepares else None
-            self._send(sql, name, params, max(0, int((until - clock.monotonic()) * 1000)))
+            left_ms = min(lock_wait_ms, (until - clock.monotonic()) * 1000)
+            self._send(sql, name, params, max(0, int(left_ms)))
             return _rows(self._wait_for_result(until))
         except psycopg.Error as error:
             self.close()
@@ -177,9 +189,9 @@ class PostgreSQLConnection:
             for each in setup:
                 pgconn.send_query_params(lost_sessions.marked(each.encode()), None)
         if name is None:
-            pgconn.send_query_params(lost_sessions.marked(sql), params)
+            pgconn.send_query_params(lost_sessions.marked(sql), list(params))
         else:
-            pgconn.send_query_prepared(name, params)
+            pgconn.send_query_prepared(name, list(params))  # psycopg 3.2.1 rejects a tuple
         if setup:
             pgconn.pipeline_sync()
 

@@ -1,8 +1,10 @@
 """A small pool of Concord's own PostgreSQL connections, separate from Django's."""
 
+import math
 import os
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from django.db import connections
@@ -22,14 +24,18 @@ from coordination.connections.postgresql.connection import (
 from coordination.connections.postgresql.session import DEADLINE_MS
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines
+from coordination.runtime.finalizers import quiet_at_exit
 from coordination.runtime.semaphore import SignalSafeSemaphore
 
 OPEN_MAX = 16
 """The most connections that one pool uses for calls. Further callers wait for a free one."""
 IDLE_S = 60.0
 """How long an unused connection stays open."""
+SHARED_IDLE_S = 20.0
+"""The same during `sharing_idle_connections`, whose loops all start at the same moment."""
 CONNECT_MS = 5_000
 TRIES = 3
+LOCK_TIMEOUT = "55P03"
 RETRYABLE = ("40001", "40P01")
 """The SQLSTATEs of a serialization failure and a deadlock.
 
@@ -45,6 +51,7 @@ __all__ = [
     "Row",
     "Value",
     "drop_all",
+    "sharing_idle_connections",
 ]
 
 
@@ -53,8 +60,14 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
 
     abandoned_max = 4
 
-    def __init__(self, alias: str, *, store: str, connect_ms: int = CONNECT_MS) -> None:
-        """Create an empty pool. `store` is the store's alias, for error messages."""
+    def __init__(
+        self, alias: str, *, store: str, connect_ms: int = CONNECT_MS, rarely_blocks: bool = False
+    ) -> None:
+        """Create an empty pool. `store` is the store's alias, for error messages.
+
+        A deadline above `DEADLINE_MS` costs a further statement, which raises the session's
+        `lock_timeout`. With `rarely_blocks`, only the retry after a lock timeout sends it.
+        """
         if alias not in connections.settings:
             raise InvalidArgument(
                 f"DATABASES has no alias {alias!r}. Add it, or correct the setting or argument "
@@ -63,6 +76,7 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
             )
         self._alias = alias
         self._store = store
+        self._first_lock_wait_ms = DEADLINE_MS if rarely_blocks else math.inf
         self._connect_s = connect_ms / 1000
         self._hosts: tuple[Host, ...] = ()
         self._target: tuple[Any, ...] = ()
@@ -80,14 +94,17 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
         """
         until = deadlines.cap(clock.monotonic() + deadline_ms / 1000)
         query, values = sql.encode(), [_encode(value) for value in params]
+        lock_wait_ms = self._first_lock_wait_ms
         for _ in range(TRIES):
             try:
-                return self._run(query, values, until)
+                return self._run(query, values, until, lock_wait_ms)
             except StatementError as rejection:
                 if rejection.sqlstate.startswith("CL"):
                     raise
                 error = rejection
-                if rejection.sqlstate not in (READ_ONLY, *RETRYABLE):
+                if rejection.sqlstate == LOCK_TIMEOUT and lock_wait_ms < deadline_ms:
+                    lock_wait_ms = math.inf
+                elif rejection.sqlstate not in (READ_ONLY, *RETRYABLE):
                     break
         raise self._rejected(error) from error
 
@@ -123,7 +140,9 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
         slots.release()
         return None
 
-    def _run(self, query: bytes, values: Sequence[bytes | None], until: float) -> list[Row]:
+    def _run(
+        self, query: bytes, values: Sequence[bytes | None], until: float, lock_wait_ms: float
+    ) -> list[Row]:
         runtime.check_fork()
         if not deadlines.cap_ms(1):
             raise self._not_sent(NO_TIME_LEFT)
@@ -134,7 +153,7 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
             connection = self._acquire(until)
             sent_at = clock.monotonic()
             try:
-                rows = connection.run(query, values, until)
+                rows = connection.run(query, values, until, lock_wait_ms)
             except StatementError as rejection:
                 if rejection.sqlstate == READ_ONLY:
                     self._drop_standby(connection)
@@ -188,15 +207,27 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
     def take_idle(self) -> PostgreSQLConnection | None:
         """Return a usable idle connection to the currently configured database, or None."""
         self._follow_settings()
-        return super().take_idle()
+        connection = super().take_idle()
+        if connection is None and (shared := _shared.get(self._alias, self)) is not self:
+            return shared.take_idle()
+        return connection
+
+    def drop(self) -> None:
+        """Close the idle connections, also the shared ones, and those of abandoned calls."""
+        super().drop()
+        if (shared := _shared.get(self._alias, self)) is not self:
+            shared.drop()
 
     def _release(self, connection: PostgreSQLConnection) -> None:
+        if (shared := _shared.get(self._alias, self)) is not self:
+            shared._release(connection)
+            return
         now = connection.used_at = clock.monotonic()
         self._idle.append(connection)
         # Checked after the append, so that either this thread or `drop_all` closes the connection.
         if _no_db_connection is not None and _no_db_connection.connection is not None:
             self.drop()
-        while self._idle and self._idle[0].used_at < now - IDLE_S:
+        while self._idle and self._idle[0].used_at < now - (SHARED_IDLE_S if _shared else IDLE_S):
             try:
                 self._idle.popleft().close()
             except IndexError:
@@ -216,7 +247,7 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
         target = tuple(settings[key] for key in ("NAME", "HOST", "PORT", "USER"))
         target += (settings["OPTIONS"].get("prepare_threshold"),)
         if target != self._target:
-            self.drop()
+            super().drop()
             self._target, self._hosts = target, ()
 
     def _where(self) -> str:
@@ -307,6 +338,7 @@ class PendingStatement:
         self.connection.close()
         self._slots.release()
 
+    @quiet_at_exit
     def __del__(self) -> None:
         """Free the connection's slot in the pool if an interrupted caller never read the rows."""
         if not self._is_done and self._pid == os.getpid():
@@ -321,6 +353,23 @@ def _encode(value: Value) -> bytes | None:
 
 
 _pools: "weakref.WeakSet[PostgreSQLPool]" = weakref.WeakSet()
+_shared: dict[str, PostgreSQLPool] = {}
+"""During `sharing_idle_connections`: the pool that holds the idle connections of each alias."""
+
+
+@contextmanager
+def sharing_idle_connections() -> Iterator[None]:
+    """Let all pools of a database reuse each other's idle connections, during the block.
+
+    A background process uses many pools now and then, and each would keep a connection open. Each
+    pool keeps its own limit, so none can starve another.
+    """
+    _shared.update({alias: PostgreSQLPool(alias, store=alias) for alias in connections})
+    try:
+        yield
+    finally:
+        while _shared:
+            _shared.popitem()[1].drop()
 
 
 _no_db_connection: Any = None

@@ -79,8 +79,10 @@ class _ConfirmBatch:
 class Channel:
     """An AMQP channel. Only the I/O thread of its `RabbitMQStore` may use it."""
 
-    def __init__(self, connection: ChannelTransport, number: int) -> None:
+    def __init__(self, connection: ChannelTransport, number: int, prefix: str) -> None:
+        """Create a channel that puts `prefix` before each queue and exchange that it names."""
         self.number = number
+        self._prefix = prefix
         self.open = True
         self.on_delivery: Callable[[AmqpDelivery], None] = lambda _: None
         self.on_closed: Callable[[], None] = lambda: None
@@ -143,17 +145,26 @@ class Channel:
         self.retired = True
         self._close_if_retired()
 
-    def declare_exchange(self, name: str, kind: str) -> AmqpReply:
-        durable = (False, True, False, False, False)
-        return self.request(spec.Exchange.Declare, "BssbbbbbF", 0, name, kind, *durable, {})
+    def declare_exchange(self, name: str, kind: str, *, passive: bool = False) -> AmqpReply:
+        durable = (passive, True, False, False, False)
+        return self.request(
+            spec.Exchange.Declare, "BssbbbbbF", 0, self._prefix + name, kind, *durable, {}
+        )
+
+    def delete_exchange(self, name: str) -> AmqpReply:
+        return self.request(spec.Exchange.Delete, "Bsbb", 0, self._prefix + name, False, False)
 
     def declare(self, queue: str, arguments: Mapping[str, Any]) -> AmqpReply:
         """Declare a durable queue.
 
         The reply holds the queue's name, its number of ready messages and its number of consumers.
         """
+        if exchange := arguments.get("x-dead-letter-exchange"):
+            arguments = {**arguments, "x-dead-letter-exchange": self._prefix + exchange}
         durable = (False, True, False, False, False)
-        return self.request(spec.Queue.Declare, "BsbbbbbF", 0, queue, *durable, arguments)
+        return self.request(
+            spec.Queue.Declare, "BsbbbbbF", 0, self._prefix + queue, *durable, arguments
+        )
 
     def declare_passive(self, queue: str) -> AmqpReply:
         """Query an existing queue without creating or changing it.
@@ -161,13 +172,28 @@ class Channel:
         The reply holds the queue's name, its number of ready messages and its number of consumers.
         """
         passive = (True, False, False, False, False)
-        return self.request(spec.Queue.Declare, "BsbbbbbF", 0, queue, *passive, {})
+        return self.request(spec.Queue.Declare, "BsbbbbbF", 0, self._prefix + queue, *passive, {})
+
+    def delete(self, queue: str) -> AmqpReply:
+        flags = (False, False, False)
+        return self.request(spec.Queue.Delete, "Bsbbb", 0, self._prefix + queue, *flags)
 
     def bind(self, queue: str, exchange: str, key: str) -> AmqpReply:
-        return self.request(spec.Queue.Bind, "BsssbF", 0, queue, exchange, key, False, {})
+        return self.request(
+            spec.Queue.Bind,
+            "BsssbF",
+            0,
+            self._prefix + queue,
+            self._prefix + exchange,
+            key,
+            False,
+            {},
+        )
 
     def unbind(self, queue: str, exchange: str, key: str) -> AmqpReply:
-        return self.request(spec.Queue.Unbind, "BsssF", 0, queue, exchange, key, {})
+        return self.request(
+            spec.Queue.Unbind, "BsssF", 0, self._prefix + queue, self._prefix + exchange, key, {}
+        )
 
     def set_prefetch(self, count: int) -> AmqpReply:
         """Limit the unacked messages of the next consumer that is started on this channel."""
@@ -176,14 +202,16 @@ class Channel:
     def consume(self, queue: str, tag: str) -> AmqpReply:
         self._consuming = True
         flags = (False, False, False, False)
-        return self.request(spec.Basic.Consume, "BssbbbbF", 0, queue, tag, *flags, {})
+        return self.request(
+            spec.Basic.Consume, "BssbbbbF", 0, self._prefix + queue, tag, *flags, {}
+        )
 
     def cancel(self, tag: str) -> AmqpReply:
         return self.request(spec.Basic.Cancel, "sb", tag, False)
 
     def get(self, queue: str) -> AmqpReply:
         """Request one message. Return a future for its `AmqpDelivery`, or None if there is none."""
-        return self.request(spec.Basic.Get, "Bsb", 0, queue, False)
+        return self.request(spec.Basic.Get, "Bsb", 0, self._prefix + queue, False)
 
     def ack(self, tag: int, *, multiple: bool = False) -> None:
         self.send(spec.Basic.Ack, "Lb", tag, multiple)
@@ -206,7 +234,7 @@ class Channel:
         args_by_key: dict[str, bytes] = {}
         for index, each in enumerate(messages):
             if (args := args_by_key.get(each.key)) is None:
-                args = dumps("Bssbb", (0, exchange, each.key, True, False))
+                args = dumps("Bssbb", (0, self._prefix + exchange, each.key, True, False))
                 args_by_key[each.key] = args
             body = each.body.encode() if isinstance(each.body, str) else each.body
             content = Message(

@@ -11,7 +11,7 @@ import contextlib
 import os
 import socket
 import ssl
-from struct import unpack_from
+import struct
 from typing import Any
 
 import amqp
@@ -20,7 +20,7 @@ from amqp.method_framing import frame_writer
 from coordination.connections import tls
 from coordination.connections.rabbitmq.address import RabbitMQAddress
 from coordination.connections.rabbitmq.channel import Channel
-from coordination.connections.rabbitmq.errors import RabbitMQLost
+from coordination.connections.rabbitmq.errors import NOT_FOUND, RabbitMQLost, RabbitMQRefused
 from coordination.connections.rabbitmq.pending_calls import Steps
 from coordination.runtime import clock
 
@@ -30,17 +30,19 @@ _FRAME_END = 0xCE
 _CONTENT_HEADER = 2
 """The AMQP frame type of a content header, which holds a message's body size and properties."""
 _PROPERTIES_AT, _NO_PROPERTIES = 12, b"\0\0"
-_UNREADABLE = (ValueError, OverflowError, OSError, amqp.AMQPError)
+# Before 5.4, py-amqp reads a short integer as a string, and so runs past the end of the headers.
+_UNREADABLE = (ValueError, OverflowError, OSError, IndexError, struct.error, amqp.AMQPError)
 _CONNECTION_ERRORS = (OSError, amqp.AMQPError, ssl.SSLError, UnicodeError)
 
 
 class RabbitMQConnection:
     """A connection to RabbitMQ. Only the I/O thread of its `RabbitMQStore` may use it."""
 
-    def __init__(self, address: RabbitMQAddress, *, connect_s: float) -> None:
+    def __init__(self, address: RabbitMQAddress, *, connect_s: float, prefix: str) -> None:
         """Connect, or raise RabbitMQLost."""
         if problem := tls.file_problem(address.files):
             raise RabbitMQLost(problem)
+        self._prefix = prefix
         self._channel_max = address.channel_max
         self.blocked = False
         """Whether the server is blocking publishers because it is short of memory or disk."""
@@ -99,7 +101,7 @@ class RabbitMQConnection:
                 f"all {channel_max} channels are in use. Raise channel_max: each queue that this "
                 "process consumes from needs one channel"
             )
-        channel = Channel(self, number)
+        channel = Channel(self, number, self._prefix)
         self._channels[number] = self._connection.channels[number] = channel
         yield channel.send_open()
         return channel
@@ -132,6 +134,18 @@ class RabbitMQConnection:
         if self._browse_channel is None or not self._browse_channel.open:
             self._browse_channel = yield from self.channel()
         return self._browse_channel
+
+    def has_exchange(self, name: str) -> Steps[bool]:
+        """Return whether an exchange exists."""
+        channel = yield from self._borrow_channel()
+        try:
+            yield channel.declare_exchange(name, "", passive=True)
+        except RabbitMQRefused as error:
+            if error.status != NOT_FOUND:
+                raise
+            return False
+        self._spare.append(channel)
+        return True
 
     def count(self, queue: str) -> Steps[int]:
         """Return the number of ready messages in a queue.
@@ -251,7 +265,7 @@ class RabbitMQConnection:
     def _parse_frames(self) -> None:
         data, offset = self._incoming, 0
         while len(data) - offset >= 8:
-            kind, channel, size = unpack_from(">BHI", data, offset)
+            kind, channel, size = struct.unpack_from(">BHI", data, offset)
             end = offset + 7 + size
             if len(data) <= end:
                 break

@@ -2,8 +2,6 @@
 
 from collections.abc import Iterable
 
-from amqp import spec
-
 from coordination.connections.rabbitmq.store import (
     ConnectionRole,
     RabbitMQConnection,
@@ -21,9 +19,9 @@ def delete(store: RabbitMQStore, *, queues: Iterable[str], exchanges: Iterable[s
     def steps(connection: RabbitMQConnection) -> Steps[None]:
         channel = yield from connection.channel()
         for queue in queues:
-            yield channel.request(spec.Queue.Delete, "Bsbbb", 0, queue, False, False, False)
+            yield channel.delete(queue)
         for exchange in exchanges:
-            yield channel.request(spec.Exchange.Delete, "Bsbb", 0, exchange, False, False)
+            yield channel.delete_exchange(exchange)
         yield channel.send_close()
 
     # Each quorum queue is a Raft cluster that has to be stopped.

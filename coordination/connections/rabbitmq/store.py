@@ -102,10 +102,12 @@ class RabbitMQStore:
         Args:
             alias: the store's name in COORDINATION, for error messages.
             location: an ``amqp://`` or ``amqps://`` URL, whose path is the virtual host.
-            options: ``connect_ms`` and ``deadline_ms``, the default timeouts.
+            options: ``connect_ms`` and ``deadline_ms``, the default timeouts, and ``store_prefix``,
+                which precedes the name of each queue and exchange.
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
+        self._prefix = f"{limits['store_prefix']}." if "store_prefix" in limits else ""
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         try:
             self._address = address_of(location)
@@ -375,7 +377,9 @@ class RabbitMQStore:
 
     def _connection(self, key: ConnectionKey) -> RabbitMQConnection:
         if key not in self._connections:
-            self._connections[key] = RabbitMQConnection(self._address, connect_s=self._connect_s)
+            self._connections[key] = RabbitMQConnection(
+                self._address, connect_s=self._connect_s, prefix=self._prefix
+            )
         return self._connections[key]
 
     def _each_connection(self, action: Callable[[RabbitMQConnection], None]) -> None:

@@ -3,29 +3,24 @@
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
-from urllib.parse import SplitResult, parse_qsl, quote, urlencode
+from urllib.parse import parse_qsl, quote, urlencode
 
+from coordination.connections.redis.options import TLS_FILE_OPTIONS, parse_url, to_bool
 from coordination.kernel.settings.values import REDIS_SCHEMES
-from coordination.kernel.urls import MALFORMED, canonical
+from coordination.kernel.urls import MALFORMED, canonical, hosts_of, split_url
 
 SENTINEL_PORT = 26_379
 _SENTINEL_PREFIX = "sentinel_"
 _SEPARATOR = re.compile(r"\s*[;,]\s*(?=[a-z+]+://)", re.IGNORECASE)
 _PORT = re.compile(r":\d+$")
-_URL = re.compile(r"(?:([^:/?#]+):)?(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?(?:#(.*))?", re.DOTALL)
-"""The regex that splits a URL into its parts, from RFC 3986, appendix B.
-
-urllib cannot be used, because it rejects a list of hosts that contains an IPv6 address.
-"""
 _SENTINEL_SCHEMES = {"redis+sentinel": "redis", "rediss+sentinel": "rediss"}
 """Maps the scheme of a Sentinel URL to the scheme of the servers behind it."""
 
 
 def address_of(location: str) -> str:
     """Return the URL without user, password and query, for messages."""
-    parts = _split(location)
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+    parts = split_url(location)
+    return f"{parts.scheme}://{hosts_of(parts)}{parts.path}"
 
 
 def moved_to(location: str, host: str, port: int) -> str:
@@ -33,7 +28,7 @@ def moved_to(location: str, host: str, port: int) -> str:
 
     The user, password and options stay the same.
     """
-    parts = _split(location)
+    parts = split_url(location)
     login, at, _ = parts.netloc.rpartition("@")
     bracketed = f"[{host}]" if ":" in host else host
     return parts._replace(netloc=f"{login}{at}{bracketed}:{port}").geturl()
@@ -45,11 +40,9 @@ def identity_of(location: str) -> tuple[str, int]:
     Two URLs of the same database give the same pair. A URL that cannot be parsed is returned as
     `(location, 0)`, so it matches only itself.
     """
-    from redis import connection
-
     try:
         sentinel = parse_sentinel_url(location)
-        options: dict[str, Any] = connection.parse_url(sentinel.location if sentinel else location)  # type: ignore[no-untyped-call]
+        options = parse_url(sentinel.location if sentinel else location)
     except ValueError:
         return location, 0
     if sentinel is not None:
@@ -75,7 +68,7 @@ class SentinelLocation:
 
 def parse_sentinel_url(location: str) -> SentinelLocation | None:
     """Parse a Sentinel URL. Return None for any other URL. Raises ValueError."""
-    parts = _split(location)
+    parts = split_url(location)
     if parts.scheme not in _SENTINEL_SCHEMES:
         return None
     if "@" in parts.path + parts.fragment:
@@ -102,8 +95,6 @@ def _sentinel_urls(scheme: str, hosts: str, params: Mapping[str, str]) -> tuple[
     `sentinel_` overrides an option. If `sentinel_ssl` is given, it turns TLS on or off for the
     Sentinels, and they inherit none of the primary's TLS options.
     """
-    from redis import connection
-
     overrides = {
         name.removeprefix(_SENTINEL_PREFIX): value
         for name, value in params.items()
@@ -111,7 +102,7 @@ def _sentinel_urls(scheme: str, hosts: str, params: Mapping[str, str]) -> tuple[
     }
     skipped: tuple[str, ...] = (_SENTINEL_PREFIX, "db", "credential_provider")
     if "ssl" in overrides:
-        scheme = "rediss" if connection.to_bool(overrides.pop("ssl")) else "redis"  # type: ignore[no-untyped-call]
+        scheme = "rediss" if to_bool(overrides.pop("ssl")) else "redis"
         skipped += ("ssl_",)
     user, password = (quote(overrides.pop(name, ""), safe="") for name in ("username", "password"))
     login = f"{user}:{password}@" if user or password else ""
@@ -125,9 +116,7 @@ def _sentinel_urls(scheme: str, hosts: str, params: Mapping[str, str]) -> tuple[
 
 def tls_files_of(location: str) -> list[str]:
     """Return the certificate and key files that a URL names, for its server or its Sentinels."""
-    from coordination.connections.redis.options import TLS_FILE_OPTIONS
-
-    query = parse_qsl(_split(location).query)
+    query = parse_qsl(split_url(location).query)
     return sorted(
         {path for name, path in query if name.removeprefix(_SENTINEL_PREFIX) in TLS_FILE_OPTIONS}
     )
@@ -151,7 +140,3 @@ def split_locations(text: str) -> list[str]:
     A comma inside a password, or between the hosts of one Sentinel URL, is not a separator.
     """
     return [url for url in _SEPARATOR.split(canonical(text)) if url]
-
-
-def _split(location: str) -> SplitResult:
-    return SplitResult(*_URL.findall(location)[0])

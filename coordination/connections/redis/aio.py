@@ -2,64 +2,60 @@
 
 import asyncio
 import contextlib
+import ssl
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from redis import RedisError, ResponseError
-from redis.asyncio.connection import (
-    AbstractConnection,
-    Connection,
-    SSLConnection,
-    UnixDomainSocketConnection,
-)
+import hiredis
 
 from coordination.connections import tls
 from coordination.connections.redis.address import address_of
-from coordination.connections.redis.cluster import is_redirect
-from coordination.connections.redis.connection import NO_TIME_LEFT
+from coordination.connections.redis.commands import Command, encode_commands
+from coordination.connections.redis.connection import NO_TIME_LEFT, RedisConnectionLost
 from coordination.connections.redis.errors import RedisReplyError, translate_reply
 from coordination.connections.redis.options import ConnectionOptions, parse_options
+from coordination.connections.redis.pool import check_handshake_reply, handshake_commands
 from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
-from coordination.connections.redis.slots import key_of
-from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS, Argument
+from coordination.connections.redis.slots import key_of, with_prefix
+from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS, Argument, wire_prefix_of
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.runtime import deadlines, timeouts
 
-
-class _AbortingSSLConnection(SSLConnection):
-    """A TLS connection that closes its socket without waiting for the server.
-
-    asyncio otherwise keeps the socket open until the server confirms the TLS shutdown, and leaks it
-    if the event loop ends first.
-    """
-
-    async def disconnect(self, *args: Any, **kwargs: Any) -> None:
-        # redis-py has no public name for the stream.
-        if self._writer is not None and not self._writer.is_closing():
-            self._writer.transport.abort()
-        await super().disconnect(*args, **kwargs)
+_READ_BYTES = 65_536
 
 
-_CLASSES: Mapping[str, type[AbstractConnection]] = {
-    "redis": Connection,
-    "rediss": _AbortingSSLConnection,
-    "unix": UnixDomainSocketConnection,
-}
+class _RedisStreams:
+    """The streams of one open connection, which speaks RESP2. Implements `Cuttable`."""
 
-
-class _Cutter:
-    """Lets another thread cut an asyncio connection. Implements `Cuttable`."""
-
-    def __init__(self, connection: AbstractConnection) -> None:
-        self.is_cut = False
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader, self._writer = reader, writer
+        self._parser = hiredis.Reader(protocolError=RedisConnectionLost, replyError=RedisReplyError)
         self._loop = asyncio.get_running_loop()
-        self._writer = connection._writer  # redis-py has no public name for the stream
+        self._is_cut = False
+
+    def usable(self) -> bool:
+        return not (self._is_cut or self._writer.is_closing() or self._reader.at_eof())
+
+    def send(self, *commands: Command) -> None:
+        self._writer.write(encode_commands(commands))
+
+    async def read(self) -> Any:
+        while (reply := self._parser.gets()) is False:
+            if not (data := await self._reader.read(_READ_BYTES)):
+                raise RedisConnectionLost("the server closed the connection")
+            self._parser.feed(data)
+        return reply
+
+    def close(self) -> None:
+        # The writer's `close` would wait for the server to confirm the TLS shutdown, and leak the
+        # socket if the event loop ends first.
+        if not self._writer.is_closing():
+            self._writer.transport.abort()
 
     def shutdown(self) -> None:
-        self.is_cut = True
-        if self._writer is not None:
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._writer.transport.abort)
+        self._is_cut = True
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self.close)
 
 
 class AsyncRedisConnection:
@@ -87,14 +83,14 @@ class AsyncRedisConnection:
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
+        self._prefix = wire_prefix_of(limits)
         self.address = address_of(location)
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self._connect_s = limits.get("connect_ms", CONNECT_MS) / 1000
         self._objects = limits.get("objects")
         self._location_of = location_of or (lambda _key: location)
-        self._connection: AbstractConnection | None = None
+        self._connection: _RedisStreams | None = None
         self._watcher = watcher
-        self._cutter: _Cutter | None = None
         self._call_lock = asyncio.Lock()
 
     async def call(self, *command: Argument, deadline_ms: int | None = None) -> Any:
@@ -107,15 +103,17 @@ class AsyncRedisConnection:
             try:
                 async with timeouts.timeout(limit_ms / 1000):
                     connection = await self._connect(command)
-                    await connection.send_command(*command)
+                    connection.send(with_prefix(self._prefix, command))
                     sent = True
-                    return await connection.read_response()
-            except ResponseError as error:
-                reply = RedisReplyError(_reply_text(error))
-                if not sent or is_redirect(reply):
-                    await self.aclose()  # the next connection goes to the key's new server
-                raise translate_reply(reply, self.alias) from error
-            except (RedisError, OSError, ValueError) as error:  # ValueError: a host such as a..b
+                    if isinstance(reply := await connection.read(), RedisReplyError):
+                        raise reply
+                    return reply
+            except RedisReplyError as error:
+                translated = translate_reply(error, self.alias)
+                if not sent or isinstance(translated, StoreUnavailable):
+                    await self.aclose()  # the next connection may go to the key's new server
+                raise translated from error
+            except (RedisConnectionLost, OSError, ValueError) as error:  # ValueError: the host a..b
                 await self.aclose()
                 raise self._connection_error(error, command, sent=sent) from error
             except BaseException:
@@ -132,53 +130,32 @@ class AsyncRedisConnection:
 
     async def aclose(self) -> None:
         """Close the connection. The next call opens a new one."""
-        connection, self._connection, self._cutter = self._connection, None, None
+        connection, self._connection = self._connection, None
         if connection is not None:
-            await connection.disconnect(nowait=True)
+            connection.close()
 
-    async def _connect(self, command: tuple[Argument, ...]) -> AbstractConnection:
-        if self._cutter is not None and self._cutter.is_cut:
-            await self.aclose()
-        if self._connection is not None:
+    async def _connect(self, command: tuple[Argument, ...]) -> _RedisStreams:
+        if self._connection is not None and self._connection.usable():
             return self._connection
-        options, credentials = await asyncio.to_thread(self._resolve, key_of(command) or "")
-        *username, password = credentials or (None,)
-        self._connection = connection = _CLASSES[options.scheme](
-            **options.socket,
-            db=options.database,
-            username=username[0] if username else None,
-            password=password,
-            socket_timeout=None,
-            socket_connect_timeout=self._connect_s,
-            retry=None,
-            protocol=2,
-            driver_info=None,
-        )
-        await connection.connect()  # type: ignore[no-untyped-call]
+        await self.aclose()
+        options, context, handshake = await asyncio.to_thread(self._resolve, key_of(command) or "")
+        async with timeouts.timeout(self._connect_s):
+            self._connection = connection = _RedisStreams(*await _open_streams(options, context))
         if self._watcher is not None:
-            self._cutter = _Cutter(connection)
-            self._watcher.add(self._cutter, options.socket["host"], options.socket["port"])
-        if options.client_name or options.scheme == "rediss":
-            # In TLS 1.3, only a reply shows that the server has accepted the client certificate.
-            name = options.client_name
-            await connection.send_command(*(("CLIENT", "SETNAME", name) if name else ("PING",)))
-            # An account that may not run these commands can still work.
-            with contextlib.suppress(ResponseError):
-                await connection.read_response()
+            self._watcher.add(connection, *options.address)
+        connection.send(*handshake)
+        for step in handshake:
+            check_handshake_reply(step, await connection.read())
         return connection
 
-    def _resolve(self, key: Argument) -> tuple[ConnectionOptions, tuple[str, ...]]:
-        """Return the connection options and credentials for the server that holds `key`.
-
-        This may block.
-        """
+    def _resolve(
+        self, key: Argument
+    ) -> tuple[ConnectionOptions, ssl.SSLContext | None, list[Command]]:
+        """Return how to connect and log in to the server that holds `key`. This may block."""
         options = parse_options(self._location_of(key), self._objects)
         if problem := options.tls_file_problem():
-            raise RedisError(problem)
-        try:
-            return options, options.credentials()
-        except Exception as error:
-            raise RedisError(f"the credential provider raised {type(error).__name__}") from error
+            raise RedisConnectionLost(problem)
+        return options, options.tls_context(), handshake_commands(options, protocol=2)
 
     def _connection_error(
         self, error: Exception, command: tuple[Argument, ...], *, sent: bool
@@ -196,18 +173,16 @@ class AsyncRedisConnection:
         return StoreUnavailable(f"{where} was not sent: {reason}", store=self.alias, reason=reason)
 
 
-def _reply_text(error: ResponseError) -> str:
-    """Rebuild Redis's error reply. redis-py strips the error code if it has a class for it."""
-    text = str(error)
-    error_code = text.partition(" ")[0]
-    if error_code.isupper():
-        return text
-    names = {
-        "AuthenticationError": "WRONGPASS",
-        "NoPermissionError": "NOPERM",
-        "ReadOnlyError": "READONLY",
-        "OutOfMemoryError": "OOM",
-        "MovedError": "MOVED",
-        "AskError": "ASK",
-    }
-    return f"{names.get(type(error).__name__, 'ERR')} {text}"
+async def _open_streams(
+    options: ConnectionOptions, context: ssl.SSLContext | None
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    if path := options.socket.get("path"):
+        return await asyncio.open_unix_connection(path)
+    reader, writer = await asyncio.open_connection(*options.address, ssl=context)
+    try:
+        if sock := writer.get_extra_info("socket"):  # None if the server has closed it already
+            options.configure_tcp(sock)
+    except BaseException:
+        writer.transport.abort()
+        raise
+    return reader, writer

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
-from urllib.parse import parse_qsl, quote, urlencode, urlsplit
+from urllib.parse import parse_qsl, quote, urlencode
 
 from redis import Connection, SSLConnection, UnixDomainSocketConnection
 from redis.sentinel import SentinelManagedConnection, SentinelManagedSSLConnection
@@ -26,7 +26,14 @@ from coordination.kernel.settings.validators import (
     fold_keys,
 )
 from coordination.kernel.settings.values import REDIS_SCHEMES
-from coordination.kernel.urls import MALFORMED, canonical, is_well_formed, wrong_scheme
+from coordination.kernel.urls import (
+    MALFORMED,
+    canonical,
+    hosts_of,
+    is_well_formed,
+    split_url,
+    wrong_scheme,
+)
 
 _CLASS_OPTIONS = (
     *("CONNECTION_FACTORY", "CONNECTION_POOL_CLASS", "REDIS_CLIENT_CLASS", "PARSER_CLASS"),
@@ -198,33 +205,29 @@ def _merged(
     location: str, arguments: dict[str, Any], options: Mapping[str, Any], database: int | None
 ) -> str:
     """Merge a cache's LOCATION, connection pool arguments and SENTINELS into one Redis URL."""
-    scheme, _, rest = location.partition("://")
     if parse_sentinel_url(location) is None and not is_well_formed(location):
         raise ValueError(MALFORMED)
-    address, _, query = rest.partition("?")
-    netloc, slash, path = address.partition("/")
+    parts = split_url(location)
+    scheme, hosts, path = parts.scheme, hosts_of(parts), parts.path
     if _uses_tls(arguments) and scheme.partition("+")[0] == "redis":
         scheme = scheme.replace("redis", "rediss", 1)
     merged = _as_query(arguments)
     if scheme != "unix" and path.strip("/").rpartition("/")[2].isdecimal():
         merged.pop("db", None)  # in redis-py, the URL's path overrides an argument
-    merged |= parse_qsl(query)
+    merged |= parse_qsl(parts.query)
     merged.pop("is_master", None)
     if database is not None:
         merged["db"] = str(database)
-    login, _, hosts = netloc.rpartition("@")
-    user, _, password = login.partition(":")
     # Put the credentials before the host, because Sentinels inherit the query's options.
-    user = user or quote(merged.get("username", ""), safe="")
-    password = password or quote(merged.get("password", ""), safe="")
+    user = parts.username or quote(merged.get("username", ""), safe="")
+    password = parts.password or quote(merged.get("password", ""), safe="")
     merged = {name: merged[name] for name in merged if name not in ("username", "password")}
     if "SENTINELS" in options and "+" not in scheme:
-        service = urlsplit(location).hostname
-        scheme, slash, path = f"{scheme}+sentinel", "/", f"{service}/{path}"
+        scheme, path = f"{scheme}+sentinel", f"/{parts.hostname}{path or '/'}"
         hosts = _sentinel_hosts(options["SENTINELS"])
         merged |= _sentinel_query(_mapping(options, "SENTINEL_KWARGS", "OPTIONS"))
     login = f"{user}:{password}@" if user or password else ""
-    return f"{scheme}://{login}{hosts}{slash}{path}{'?' if merged else ''}{urlencode(merged)}"
+    return f"{scheme}://{login}{hosts}{path}{'?' if merged else ''}{urlencode(merged)}"
 
 
 def _uses_tls(arguments: Mapping[str, Any]) -> bool:

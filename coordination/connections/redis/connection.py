@@ -1,9 +1,10 @@
 """A single connection to Redis, and a Pub/Sub subscription that uses such a connection.
 
-redis-py opens the socket. This module then reads and writes it directly, always with a deadline.
+This module reads and writes the socket directly, always with a deadline.
 """
 
 import contextlib
+import os
 import select
 import socket
 import ssl
@@ -12,12 +13,12 @@ from itertools import chain
 from typing import Any
 
 import hiredis
-from redis import TimeoutError as RedisTimeoutError
-from redis.connection import AbstractConnection, Connection
 
 from coordination.connections.redis.commands import encode_commands
 from coordination.connections.redis.errors import RedisReplyError
+from coordination.connections.redis.options import ConnectionOptions
 from coordination.runtime import clock
+from coordination.runtime.finalizers import quiet_at_exit
 
 NO_TIME_LEFT = "the call's deadline has passed"
 _READ_BYTES = 65_536
@@ -34,10 +35,14 @@ class RedisConnectionLost(Exception):
 class RedisConnection:
     """A connection that serves one call at a time."""
 
-    def __init__(self, connection: AbstractConnection) -> None:
-        sock = connection._get_socket()  # redis-py has no public name for the connected socket
-        if sock is None:
-            raise RedisConnectionLost("not connected")
+    def __init__(
+        self, options: ConnectionOptions, address: tuple[str, int], *, timeout_s: float
+    ) -> None:
+        """Connect, without logging in. Raises OSError or ValueError."""
+        self.address = address
+        """The host and port that this TCP connection was opened to."""
+        self._pid = os.getpid()
+        self._socket = sock = _open_socket(options, address, timeout_s=timeout_s)
         # Python's socket timeouts cost three more system calls in each direction. A kernel timeout
         # also saves a poll, but works only on plain sockets, not on those of TLS or gevent.
         self._is_blocking = type(sock).__module__ == "socket"
@@ -46,8 +51,6 @@ class RedisConnection:
         if self._is_blocking:
             limit = struct.pack("ll", 0, int(_RECV_TIMEOUT_S * 1e6))
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, limit)
-        self._connection = connection
-        self._socket = sock
         self._encrypted = isinstance(sock, ssl.SSLSocket)
         self._reader = hiredis.Reader(
             protocolError=RedisConnectionLost, replyError=RedisReplyError, notEnoughData=_PENDING
@@ -56,11 +59,11 @@ class RedisConnection:
         self._poll.register(sock, select.POLLIN)
         self._unsent = b""
 
-    @property
-    def address(self) -> tuple[str, int]:
-        """The host and port that this TCP connection was opened to."""
-        assert isinstance(self._connection, Connection)
-        return self._connection.host, self._connection.port
+    @quiet_at_exit
+    def __del__(self) -> None:
+        # This uses no global name, because those are gone while the interpreter exits.
+        if (sock := self.__dict__.get("_socket")) is not None:
+            sock.close()
 
     def usable(self) -> bool:
         """Return whether this idle connection can be reused: it has no unread data and no EOF."""
@@ -224,7 +227,30 @@ class RedisConnection:
 
     def close(self) -> None:
         """Close the socket. Does nothing if it is already closed."""
-        self._connection.disconnect()  # type: ignore[no-untyped-call]
+        # A shutdown also ends the copies that a fork made, so only the parent may send it.
+        if self._pid == os.getpid():
+            with contextlib.suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
+        with contextlib.suppress(OSError):
+            self._socket.close()
+
+
+def _open_socket(
+    options: ConnectionOptions, address: tuple[str, int], *, timeout_s: float
+) -> socket.socket:
+    """Connect to `address`, or to the Unix socket in `options`. Raises OSError or ValueError."""
+    context, path = options.tls_context(), options.socket.get("path")
+    sock = socket.socket(socket.AF_UNIX) if path else socket.create_connection(address, timeout_s)
+    try:
+        if path:
+            sock.settimeout(timeout_s)
+            sock.connect(path)
+        else:
+            options.configure_tcp(sock)
+        return context.wrap_socket(sock, server_hostname=address[0]) if context else sock
+    except BaseException:
+        sock.close()
+        raise
 
 
 def _wait_ready(poll: select.poll, until: float) -> None:
@@ -243,7 +269,7 @@ def seconds_left(until: float) -> float:
 
 def describe_failure(error: Exception, activity: str) -> str:
     """Describe why a connection failed, for an error message."""
-    if isinstance(error, TimeoutError | RedisTimeoutError):
+    if isinstance(error, TimeoutError):
         return f"no answer in time while {activity}"
     return f"{str(error).rstrip('.')} while {activity}"
 

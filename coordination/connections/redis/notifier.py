@@ -89,10 +89,10 @@ class RedisNotifier:
     def channel(self) -> str:
         """The Pub/Sub channel on which Lua scripts notify this process's waiters.
 
-        Unlike a key, a channel need not be declared in a script's KEYS.
+        Unlike a key, a channel need not be declared in a script's KEYS, so this is its full name.
         """
         runtime.check_fork()
-        return self._channel
+        return self._store.wire_prefix + self._channel
 
     @contextmanager
     def register(self, id_: str) -> Iterator[Wakeup]:
@@ -216,7 +216,7 @@ class RedisNotifier:
         if not subscriptions or subscriptions[0].is_disconnected or now - self._read_at > IDLE_S:
             _close(subscriptions)
             deadline_ms = max(1, int(min(connect_s * 1000, self._store.deadline_ms)))
-            subscriptions.append(self._store.subscribe(self.channel, deadline_ms=deadline_ms))
+            subscriptions.append(self._store.subscribe(self._channel, deadline_ms=deadline_ms))
             self._read_at = now
             self._wakeups.notify_all()
             # A waiter that reads would be slow to notice what its `on_missed` callback finds.

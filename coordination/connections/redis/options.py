@@ -1,18 +1,25 @@
-"""Parses the options of a Redis URL, for both blocking and asyncio connections."""
+"""Parses the options of a Redis URL, for both blocking and asyncio connections.
+
+The options have redis-py's names and the defaults of its version 8. Its connection classes are not
+used, because they keep the socket private, and older ones skip the check of the host name, send no
+keepalives and lack some TLS options.
+"""
 
 import pkgutil
+import socket
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
-from urllib.parse import urlsplit
-
-from redis import CredentialProvider
-from redis.connection import parse_url
+from typing import TYPE_CHECKING, Any
+from urllib.parse import parse_qs, unquote, urlsplit
 
 from coordination.connections import tls
 from coordination.kernel.suggestions import unknown_message
 from coordination.kernel.urls import MALFORMED, is_well_formed, validate_host
+
+if TYPE_CHECKING:
+    from redis import CredentialProvider
 
 TLS_OPTIONS = (
     *("ssl_ca_certs", "ssl_ca_data", "ssl_ca_path", "ssl_cert_reqs", "ssl_certfile"),
@@ -38,6 +45,11 @@ _OPTIONS_BY_SCHEME = {
     "rediss": (*_COMMON_OPTIONS, *_TCP_OPTIONS, *TLS_OPTIONS),
     "unix": (*_COMMON_OPTIONS, "path"),
 }
+_KEEPALIVE = {
+    getattr(socket, name): value
+    for name, value in {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}.items()
+    if hasattr(socket, name)
+}
 _CERT_REQS = {
     spelling: mode
     for mode in ssl.VerifyMode
@@ -52,13 +64,18 @@ class ConnectionOptions:
     scheme: str
     """The URL's scheme: ``redis``, ``rediss`` or ``unix``."""
     socket: Mapping[str, Any]
-    """Arguments for redis-py's connection class: the address and TLS."""
+    """The address, and the options for TCP and TLS, under redis-py's names."""
     database: int
     username: str
     password: str
-    credential_provider: CredentialProvider | None
+    credential_provider: "CredentialProvider | None"
     client_name: str
     max_connections: int | None
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """The host and port of a TCP server."""
+        return self.socket.get("host", "localhost"), self.socket.get("port", 6379)
 
     def credentials(self) -> tuple[str, ...]:
         """Return the arguments for Redis's AUTH command, or an empty tuple if there is no login.
@@ -76,6 +93,37 @@ class ConnectionOptions:
         paths = [self.socket[name] for name in TLS_FILE_OPTIONS if self.socket.get(name)]
         return tls.file_problem(paths, has_password="ssl_password" in self.socket)
 
+    def tls_context(self) -> ssl.SSLContext | None:
+        """Reload the TLS files, so that renewed certificates apply. Return None without TLS."""
+        if self.scheme != "rediss":
+            return None
+        option = self.socket.get
+        context = ssl.create_default_context()
+        mode = option("ssl_cert_reqs", ssl.CERT_REQUIRED)
+        context.check_hostname = mode != ssl.CERT_NONE and option("ssl_check_hostname", True)
+        context.verify_mode = mode
+        for flag in option("ssl_include_verify_flags", ()):
+            context.verify_flags |= flag
+        for flag in option("ssl_exclude_verify_flags", ()):
+            context.verify_flags &= ~flag
+        if certificate := option("ssl_certfile"):
+            context.load_cert_chain(certificate, option("ssl_keyfile"), option("ssl_password"))
+        if any(trusted := (option("ssl_ca_certs"), option("ssl_ca_path"), option("ssl_ca_data"))):
+            context.load_verify_locations(*trusted)
+        if version := option("ssl_min_version"):
+            context.minimum_version = version
+        if ciphers := option("ssl_ciphers"):
+            context.set_ciphers(ciphers)
+        return context
+
+    def configure_tcp(self, sock: Any) -> None:
+        """Turn off Nagle's algorithm on a connected socket, and turn on keepalives."""
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self.socket.get("socket_keepalive", True):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for name, value in self.socket.get("socket_keepalive_options", _KEEPALIVE).items():
+                sock.setsockopt(socket.IPPROTO_TCP, name, value)
+
 
 def parse_options(location: str, objects: Mapping[str, Any] | None = None) -> ConnectionOptions:
     """Parse a Redis URL into connection options, as redis-py and Celery do.
@@ -90,7 +138,7 @@ def parse_options(location: str, objects: Mapping[str, Any] | None = None) -> Co
     if not is_well_formed(location):
         raise ValueError(MALFORMED)
     parts = urlsplit(location)
-    options: dict[str, Any] = parse_url(location)  # type: ignore[no-untyped-call]
+    options = parse_url(location)
     if not {"db", "path"} & options.keys() and parts.path.strip("/"):
         # redis-py would silently use database 0, even if the location is a list of URLs.
         raise ValueError("The path of the URL must be the number of a database.")
@@ -128,6 +176,53 @@ def parse_options(location: str, objects: Mapping[str, Any] | None = None) -> Co
     )
 
 
+def parse_url(location: str) -> dict[str, Any]:
+    """Return the parts and the typed options of a Redis URL. Raises ValueError.
+
+    This follows redis-py 8. Older versions decode the query twice, and leave TLS options as text.
+    """
+    parts = urlsplit(location)
+    if parts.scheme not in _OPTIONS_BY_SCHEME or not location.startswith(f"{parts.scheme}://"):
+        raise ValueError("The URL must begin with redis://, rediss:// or unix://.")
+    options: dict[str, Any] = {}
+    for name, (text, *_) in parse_qs(parts.query).items():
+        convert, rule = _TYPES.get(name, (str, "text"))
+        try:
+            options[name] = convert(text)
+        except (KeyError, ValueError):
+            raise ValueError(f"The option {name!r} must be {rule}.") from None
+    quoted = {"username": parts.username, "password": parts.password}
+    if parts.scheme == "unix":
+        quoted["path"] = parts.path
+    else:
+        quoted["host"] = parts.hostname
+        if parts.port:
+            options["port"] = parts.port
+        with suppress(ValueError):
+            options.setdefault("db", int(unquote(parts.path).replace("/", "")))
+    return options | {name: unquote(text) for name, text in quoted.items() if text}
+
+
+def to_bool(text: str) -> bool:
+    """Read a flag in a URL as redis-py does."""
+    return text.lower() not in ("0", "f", "false", "n", "no")
+
+
+def _verify_flags(text: str) -> list[ssl.VerifyFlags]:
+    return [ssl.VerifyFlags[name.strip("[] ")] for name in text.split(",")]
+
+
+_TYPES: Mapping[str, tuple[Callable[[str], object], str]] = {
+    **dict.fromkeys(("db", "port", "max_connections", "ssl_min_version"), (int, "an integer")),
+    **dict.fromkeys(("socket_timeout", "socket_connect_timeout", "timeout"), (float, "a number")),
+    **dict.fromkeys(("socket_keepalive", "ssl_check_hostname"), (to_bool, "true or false")),
+    **dict.fromkeys(
+        ("ssl_include_verify_flags", "ssl_exclude_verify_flags"),
+        (_verify_flags, "names of ssl.VerifyFlags, separated by commas"),
+    ),
+}
+
+
 def _unsupported(name: str, scheme: str) -> str:
     if scheme != "rediss" and (name == "ssl" or name in TLS_OPTIONS):
         return f"The option {name!r} is for TLS: begin the URL with rediss://, or remove it."
@@ -149,19 +244,23 @@ def _verify_mode(value: str) -> ssl.VerifyMode:
     return mode
 
 
-def _credential_provider(value: object) -> CredentialProvider | None:
+def _credential_provider(value: object) -> "CredentialProvider | None":
     """Convert the `credential_provider` option to a CredentialProvider, or None if it is unset.
 
     The option may be an instance, as in redis-py, or the dotted path of a class, as in Celery.
     Raises ValueError if it is invalid.
     """
+    if value is None:
+        return None
+    from redis import CredentialProvider
+
     if isinstance(value, str):
         try:
             value = pkgutil.resolve_name(value)()
         except (ImportError, AttributeError, TypeError) as error:
             raise ValueError(f"The 'credential_provider' cannot be loaded: {error}.") from None
-    if value is not None and not isinstance(value, CredentialProvider):
-        raise ValueError(
+    if not isinstance(value, CredentialProvider):
+        raise ValueError(  # noqa: TRY004 - like every other invalid option
             "The option 'credential_provider' must be a redis.CredentialProvider, not a "
             f"{type(value).__name__}."
         )

@@ -9,6 +9,7 @@ from coordination.connections.redis.errors import RedisReplyError, translate_rep
 from coordination.connections.redis.pool import RedisPool
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
+from coordination.runtime.finalizers import quiet_at_exit
 
 
 class PendingCommands:
@@ -95,6 +96,7 @@ class PendingCommands:
         self._is_done = True
         self._connection.close()
 
+    @quiet_at_exit
     def __del__(self) -> None:
         """Close the connection if the caller was interrupted before reading the replies."""
         if not self._is_done:

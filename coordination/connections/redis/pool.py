@@ -4,14 +4,6 @@ import weakref
 from collections.abc import Mapping
 from typing import Any
 
-from redis import RedisError
-from redis.connection import (
-    AbstractConnection,
-    Connection,
-    SSLConnection,
-    UnixDomainSocketConnection,
-)
-
 from coordination.connections import tls
 from coordination.connections.idle_pool import AbandonedCall, IdlePool, drop_abandoned
 from coordination.connections.redis.address import address_of, moved_to
@@ -26,11 +18,6 @@ from coordination.connections.redis.errors import RedisReplyError
 from coordination.connections.redis.options import ConnectionOptions, parse_options
 
 IDLE_MAX = 32
-_CLASSES: Mapping[str, Any] = {
-    "redis": Connection,
-    "rediss": SSLConnection,
-    "unix": UnixDomainSocketConnection,
-}
 
 
 class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
@@ -59,10 +46,6 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
         """The URL, including the password."""
         self._connect_ms, self._protocol, self._objects = connect_ms, protocol, objects
         self._idle_max = min(IDLE_MAX, self._options.max_connections or IDLE_MAX)
-        try:
-            self._make_raw_connection(timeout_s=1)
-        except TypeError as error:
-            raise ValueError(f"The URL has an option unknown to redis-py: {error}") from None
         super().__init__()
         # Abandoned calls do not refer to the pool. The garbage collector might finalize their
         # sockets first.
@@ -76,8 +59,7 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
     @property
     def host(self) -> str:
         """The server's host name or IP address."""
-        host: str = self._options.socket.get("host", "localhost")
-        return host
+        return self._options.address[0]
 
     def for_server(self, host: str, port: int) -> "RedisPool":
         """Return a pool for another server, with the same credentials and options."""
@@ -104,28 +86,23 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
 
     def reset_after_fork(self) -> None:
         """Drop the parent's sockets in a forked child, without sending anything to the server."""
-        # redis-py compares pids, so in a child it closes the descriptor without a shutdown.
         self.drop()
 
     def _open(self, until: float) -> RedisConnection:
         if problem := self._options.tls_file_problem():
             raise RedisConnectionLost(problem)
-        handshake = _handshake_commands(self._options, protocol=self._protocol)
+        handshake = handshake_commands(self._options, protocol=self._protocol)
+        address = self._resolve_address(until)
         try:
-            address = self._resolve_address(until)
             timeout_s = min(seconds_left(until), self._connect_ms / 1000)
-            raw = self._make_raw_connection(timeout_s=timeout_s, **address)
-            raw.connect()  # type: ignore[no-untyped-call]
-        except (RedisError, OSError, ValueError) as error:  # ValueError: a host such as a..b
-            raise self._setup_error(describe_failure(error, "connecting")) from error
-        connection = RedisConnection(raw)
+            connection = RedisConnection(self._options, address, timeout_s=timeout_s)
+        except (OSError, ValueError) as error:  # ValueError: a host such as a..b
+            where = "" if address == self._options.address else f" to {address[0]}:{address[1]}"
+            raise self._setup_error(describe_failure(error, f"connecting{where}")) from error
         try:
             connection.send(encode_commands(handshake), until)
             for command in handshake:
-                reply = connection.read(until)
-                # The name is only a label: an account that may not set it can still work.
-                if isinstance(reply, RedisReplyError) and command[0] != "CLIENT":
-                    raise reply
+                check_handshake_reply(command, connection.read(until))
         except RedisConnectionLost as lost:
             connection.close()
             raise self._setup_error(str(lost)) from lost
@@ -138,33 +115,16 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
         uses_tls = self._options.scheme == "rediss"
         return RedisConnectionLost(tls.with_advice(reason) if uses_tls else reason)
 
-    def _resolve_address(self, until: float) -> Mapping[str, object]:
-        """Return redis-py options that replace the URL's host and port for a new connection.
+    def _resolve_address(self, until: float) -> tuple[str, int]:
+        """Return the host and port for a new connection.
 
-        This base class replaces nothing. The Sentinel subclass looks up the current primary, and
-        raises RedisConnectionLost if that fails.
+        The Sentinel subclass looks up the current primary, and raises RedisConnectionLost if that
+        fails.
         """
-        return {}
-
-    def _make_raw_connection(self, *, timeout_s: float, **address: object) -> AbstractConnection:
-        connection_class: type[AbstractConnection] = _CLASSES[self._options.scheme]
-        return connection_class(
-            **{
-                **self._options.socket,
-                **address,
-                "socket_timeout": timeout_s,
-                "socket_connect_timeout": timeout_s,
-                "retry": None,
-                "retry_on_timeout": False,
-                # Skip redis-py's handshake, which allows each of its steps the whole timeout.
-                "redis_connect_func": _skip_handshake,
-                # Otherwise redis-py reads its own version from disk for each connection.
-                "driver_info": None,
-            }
-        )
+        return self._options.address
 
 
-def _handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[Command]:
+def handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[Command]:
     """Return the commands that set up a new connection. Raises RedisConnectionLost."""
     try:
         credentials = options.credentials()
@@ -188,5 +148,8 @@ def _handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[Co
     return commands
 
 
-def _skip_handshake(_: object) -> None:
-    return None
+def check_handshake_reply(command: Command, reply: object) -> None:
+    """Raise the reply to one of the `handshake_commands` if it makes the connection unusable."""
+    # The name is only a label: an account that may not set it can still work.
+    if isinstance(reply, RedisReplyError) and command[0] != "CLIENT":
+        raise reply

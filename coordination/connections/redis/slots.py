@@ -1,13 +1,12 @@
-"""Maps keys and commands to the 16384 hash slots of a Redis Cluster, and slots to servers.
+"""Finds the keys in a command, and maps them to a Redis Cluster's hash slots and servers.
 
 See https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/
 """
 
+from binascii import crc_hqx
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
-
-from redis import crc
 
 SLOTS = 16_384
 _SCRIPTS = frozenset({"EVAL", "EVALSHA"})
@@ -18,6 +17,12 @@ _KEYLESS = frozenset(
         "WAIT",
     }
 )
+_KEY_POSITIONS = {
+    **dict.fromkeys(("DEL", "EXISTS", "MGET", "SUBSCRIBE", "UNLINK"), slice(1, None)),
+    "BLPOP": slice(1, -1),
+    "XINFO": slice(2, 3),
+}
+"""The commands whose keys are not just their first argument."""
 
 
 class NodeAddress(NamedTuple):
@@ -74,22 +79,41 @@ def key_of(command: Sequence[Any]) -> Any | None:
     A Pub/Sub channel counts as a key, so that its publishers and subscribers are routed to the same
     cluster server.
     """
-    name = command[0]
-    if name in _KEYLESS:
-        return None
-    if name in _SCRIPTS:
-        index = 3 if int(command[2]) else None
-    elif name == "XREAD":
-        index = command.index("STREAMS") + 1
+    keys = command[_key_positions(command)]
+    return keys[0] if keys else None
+
+
+def with_prefix(prefix: str, command: Sequence[Any]) -> tuple[Any, ...]:
+    """Return the command with `prefix` before each key, channel or SCAN pattern.
+
+    Keys are found by position, so a value is never changed. A hash tag keeps its slot.
+    """
+    parts = list(command)
+    if parts[0] == "SCAN":
+        pattern = parts.index("MATCH") + 1
+        keys = slice(pattern, pattern + 1)
     else:
-        index = 1
-    return None if index is None or len(command) <= index else command[index]
+        keys = _key_positions(parts)
+    raw = prefix.encode()
+    parts[keys] = [raw + key if isinstance(key, bytes) else f"{prefix}{key}" for key in parts[keys]]
+    return tuple(parts)
+
+
+def _key_positions(command: Sequence[Any]) -> slice:
+    name = command[0]
+    if name in _SCRIPTS:
+        return slice(3, 3 + int(command[2]))
+    if name == "XREAD":
+        first = command.index("STREAMS") + 1
+        return slice(first, (first + len(command)) // 2)
+    return slice(0) if name in _KEYLESS else _KEY_POSITIONS.get(name, slice(1, 2))
 
 
 def slot_of_key(key: Any) -> int:
     """Return the slot of a key, or of its hash tag if it has one."""
-    slot: int = crc.key_slot(key if isinstance(key, bytes) else str(key).encode())
-    return slot
+    data = key if isinstance(key, bytes) else str(key).encode()
+    tag, closed, _ = data.partition(b"{")[2].partition(b"}")
+    return crc_hqx(tag if tag and closed else data, 0) % SLOTS
 
 
 def leaders_of(slots: Sequence[int | None]) -> list[int]:

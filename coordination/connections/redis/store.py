@@ -32,7 +32,7 @@ from coordination.connections.redis.script_guard import guarded
 from coordination.connections.redis.sentinel.pool import SentinelPool, make_pool
 from coordination.connections.redis.sentinel.watcher import PrimaryWatcher
 from coordination.connections.redis.single_server_client import RedisServer
-from coordination.connections.redis.slots import slot_of, slot_of_key
+from coordination.connections.redis.slots import slot_of, slot_of_key, with_prefix
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
 from coordination.runtime import clock, deadlines
 
@@ -40,6 +40,8 @@ __all__ = ["Argument", "Command", "RedisStore", "Script"]
 
 CONNECT_MS = 1_000
 DEADLINE_MS = 2_000
+_TAGS_FOR_ALL_SLOTS = 110_000
+"""Every hash slot has a number below this that hashes to it."""
 SCAN_COUNT = 1_000
 """The number of keys that one SCAN command examines."""
 
@@ -57,10 +59,17 @@ class RedisStore:
             location: a ``redis://``, ``rediss://`` or ``unix://`` URL, or
                 ``redis+sentinel://HOST,HOST/SERVICE/DATABASE``.
             options: ``connect_ms`` and ``deadline_ms``, the default timeouts; ``protocol``, 3 for
-                RESP3; and ``objects``, the redis-py options that a URL cannot hold.
+                RESP3; ``objects``, the redis-py options that a URL cannot hold; and
+                ``store_prefix``, the store's PREFIX.
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
+        self.wire_prefix = wire_prefix_of(limits)
+        """What this client puts before each key and channel that it sends.
+
+        Callers name keys without it. A script must derive further keys from its KEYS, and needs
+        the full name of a channel.
+        """
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         try:
             pool = make_pool(
@@ -85,6 +94,11 @@ class RedisStore:
     def address(self) -> str:
         """The URL without credentials."""
         return self._server.pool.address
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether the server is known to be no cluster, so that a command may have any keys."""
+        return not self._may_be_cluster and self._cluster is None
 
     @property
     def database(self) -> int:
@@ -143,12 +157,25 @@ class RedisStore:
             for server in self._servers(until)
         }
 
+    def hash_tag_per_primary(self) -> list[str]:
+        """Return one hash tag for each primary, which puts a key there. Raises like `call`."""
+        primaries = self._servers(self._until(None))
+        if self._cluster is None:
+            return ["0"]
+        tags: dict[RedisServer, str] = {}
+        for tag in map(str, range(_TAGS_FOR_ALL_SLOTS)):
+            tags.setdefault(self._cluster.server_of(slot_of_key(tag)), tag)
+            if len(tags) >= len(primaries):
+                break
+        return list(tags.values())
+
     def location_of(self, key: Argument) -> str:
         """Return the URL of the server that holds a key. Raises like `call`."""
         until = self._until(None)
         self._exchange((("EXISTS", key),), until)
         cluster = self._cluster
-        server = self._server if cluster is None else cluster.server_of(slot_of_key(key))
+        slot = slot_of(with_prefix(self.wire_prefix, ("EXISTS", key)))
+        server = self._server if cluster is None else cluster.server_of(slot)
         return server.pool.location
 
     def keys(
@@ -172,13 +199,16 @@ class RedisStore:
                     SCAN_COUNT,
                     *type_filter,
                 )
-                if per_test_namespace.current is not None:
-                    (command,) = per_test_namespace.current.redis_commands(self, (command,))
-                cursor, page = self._single_reply(server.exchange((command,), self._until(None)))
+                replies = server.exchange(self._renamed((command,)), self._until(None))
+                cursor, page = self._single_reply(replies)
                 if page or empty_pages:
-                    yield page
+                    yield self.unprefixed(page)
                 if cursor == b"0":
                     break
+
+    def unprefixed(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return the keys in a SCAN reply as callers name them."""
+        return [key[len(self.wire_prefix) :] for key in keys]
 
     def begin(self, commands: Sequence[Command]) -> PendingCommands | None:
         """Send the commands without waiting, and return an object from which to read the replies.
@@ -188,8 +218,7 @@ class RedisStore:
         """
         if not deadlines.cap_ms(1):
             return None
-        if per_test_namespace.current is not None:
-            commands = per_test_namespace.current.redis_commands(self, commands)
+        commands = self._renamed(commands)
         cluster = self._cluster
         server = self._server if cluster is None else cluster.server_of(slot_of(commands[0]))
         return server.begin(commands)
@@ -258,9 +287,16 @@ class RedisStore:
             self._server.pool.drop()  # the address may lead to the new primary next time
         return translate_reply(reply, self.alias)
 
-    def _exchange(self, commands: Sequence[Command], until: float) -> list[Any]:
+    def _renamed(self, commands: Sequence[Command]) -> Sequence[Command]:
+        """Return the commands with a test's namespace and the store's prefix in their keys."""
         if per_test_namespace.current is not None:
             commands = per_test_namespace.current.redis_commands(self, commands)
+        prefix = self.wire_prefix
+        return [with_prefix(prefix, command) for command in commands] if prefix else commands
+
+    def _exchange(self, commands: Sequence[Command], until: float) -> list[Any]:
+        if self.wire_prefix or per_test_namespace.current is not None:  # saves a call
+            commands = self._renamed(commands)
         if self._cluster is not None:
             return self._cluster.exchange(commands, until)
         replies = self._server.exchange(commands, until)
@@ -296,8 +332,7 @@ class RedisStore:
 
         In a cluster, all commands go to the server that holds the first command's key.
         """
-        if per_test_namespace.current is not None:
-            commands = per_test_namespace.current.redis_commands(self, commands)
+        commands = self._renamed(commands)
         if self._cluster is not None:
             return self._cluster.send(slot_of(commands[0]), commands, until)
         return self._server, self._server.send(commands, until)
@@ -392,6 +427,11 @@ class Script:
             store._translate_error(reply) if isinstance(reply, RedisReplyError) else reply
             for reply in replies
         ]
+
+
+def wire_prefix_of(options: Mapping[str, object]) -> str:
+    """Return what precedes the keys and channels of a store with these options."""
+    return f"{options['store_prefix']}:" if "store_prefix" in options else ""
 
 
 def _is_noscript(reply: Any) -> bool:

@@ -11,7 +11,9 @@ import threading
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from pathlib import Path
 from typing import Any
+from urllib.parse import unquote, urlsplit
 
 import django.db
 from django.db import connections
@@ -19,6 +21,7 @@ from django.db import connections
 from coordination import runtime
 from coordination.connections.django_db import database
 from coordination.connections.sqlite.sidecar import (
+    file_identity,
     is_in_memory,
     require_supported_version,
     retry_while_busy,
@@ -188,6 +191,21 @@ class DjangoFile:
             store=self._store,
             reason=reason,
         )
+
+
+def close_replaced_files() -> None:
+    """Close this thread's connections to SQLite files that were replaced since the last call.
+
+    Such a connection would go on reading the old file.
+    """
+    for connection in connections.all(initialized_only=True):
+        if connection.vendor == "sqlite" and not connection.in_atomic_block:
+            name = str(connection.settings_dict["NAME"])
+            path = unquote(urlsplit(name).path) if name.startswith("file:") else name
+            identity = file_identity(Path(path))
+            if connection.__dict__.get("concord_file") != identity:
+                connection.close()
+            connection.__dict__["concord_file"] = identity
 
 
 def _execute_waiting(raw: sqlite3.Connection, statement: str, wait_ms: int) -> None:

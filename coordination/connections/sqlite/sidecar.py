@@ -19,6 +19,7 @@ from coordination import runtime
 from coordination.connections.sqlite.network_mounts import network_filesystem
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines
+from coordination.runtime.finalizers import quiet_at_exit
 
 DEADLINE_MS = 2_000
 FORK_TIMEOUT_S = 2.0
@@ -96,6 +97,7 @@ class Sidecar:
             after_patch=self._replace_mutex,
         )
 
+    @quiet_at_exit
     def __del__(self) -> None:
         """Close the file when the store is discarded, as after a change of settings."""
         if self._connection is not None:
@@ -165,7 +167,7 @@ class Sidecar:
 
     def _open(self, until: float) -> sqlite3.Connection:
         path = self._get_path()
-        if self._connection is not None and self._opened == _identity(path):
+        if self._connection is not None and self._opened == file_identity(path):
             return self._connection
         # The file was moved or replaced, so new processes would not see writes to the old one.
         self._close()
@@ -185,7 +187,7 @@ class Sidecar:
         self._migrate(connection, until)
         if self._on_open is not None:
             self._on_open(connection, until)
-        self._opened = _identity(path)
+        self._opened = file_identity(path)
         return connection
 
     def _migrate(self, connection: sqlite3.Connection, until: float) -> None:
@@ -299,7 +301,8 @@ def retry_while_busy(attempt: Callable[[], object], until: float) -> None:
         pause_s = min(PAUSE_S_MAX, pause_s * 2)
 
 
-def _identity(path: Path) -> tuple[Path, int, int] | None:
+def file_identity(path: Path) -> tuple[Path, int, int] | None:
+    """Return what changes when a file is replaced, or None if the file does not exist."""
     try:
         stat = path.stat()
     except FileNotFoundError:

@@ -312,3 +312,13 @@ def with_ancestors(path: str) -> list[str]:
     """Return the paths from the topmost ancestor down to `path` itself."""
     parts = path.split("/")[1:]
     return ["/" + "/".join(parts[: depth + 1]) for depth in range(len(parts))]
+
+
+NO_VERSION = -2
+"""A version that no node has."""
+
+
+def trial_create(parent: str) -> Multi:
+    """Return a transaction that tries to create and delete a child node, and always rolls back."""
+    path = f"{parent}/concord-doctor"
+    return Multi((Create(path=path), Delete(path), CheckVersion(path, NO_VERSION)))

@@ -9,16 +9,12 @@ from collections.abc import Callable
 from typing import Any
 
 from kazoo.client import KazooClient
-from kazoo.exceptions import (
-    AuthFailedError,
-    ConnectionDropped,
-    SASLException,
-    SessionClosedRequireSaslError,
-)
+from kazoo.exceptions import AuthFailedError, ConnectionDropped, SASLException
 from kazoo.protocol import serialization as wire
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, make_acl, make_digest_acl_credential
 
 from coordination.connections import tls
+from coordination.connections.zookeeper.errors import SessionClosedRequireSaslError
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.zookeeper import SASL, ZooKeeperSecurity
 

@@ -115,7 +115,8 @@ class ZooKeeperStore:
             location: a comma-separated list of ``host:port``, optionally followed by the path of
                 the store's root node: ``a:2181,b:2181/shop``.
             options: ``connect_ms`` and ``deadline_ms``, the default timeouts; ``session_ms``, the
-                session timeout to request; and ``security``, a `ZooKeeperSecurity`.
+                session timeout to request; ``security``, a `ZooKeeperSecurity`; and
+                ``store_prefix``, which extends the root's path.
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
@@ -129,6 +130,8 @@ class ZooKeeperStore:
         self.hosts, _, path = location.partition("/")
         self.root = f"/{path.strip('/')}" if path.strip("/") else ""
         """The path of the store's root node, or "" for ZooKeeper's own root."""
+        if "store_prefix" in limits:
+            self.root += f"/{limits['store_prefix']}"
         try:
             _validate_hosts(self.hosts, self.root)
         except ValueError:

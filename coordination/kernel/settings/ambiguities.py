@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from urllib.parse import parse_qsl, unquote
 
 from coordination.kernel.settings.values import REDIS_SCHEMES, ZOOKEEPER, Settings, StoreSettings
-from coordination.kernel.urls import safe_repr
+from coordination.kernel.urls import safe_repr, split_url
 
 HINT = (
     "Correcting the value changes its effect, so deploy the change to all processes at once. If "
@@ -61,9 +61,8 @@ def in_url(url: str) -> Iterator[str]:
 
     The warnings never include the password.
     """
-    address, _, query = url.partition("://")[2].partition("?")
-    netloc, _, path = address.partition("/")
-    password = netloc.rpartition("@")[0].partition(":")[2]
+    parts = split_url(url)
+    password = parts.password or ""
     # No encoder escapes a letter or a digit, or produces invalid UTF-8.
     escaped = [unquote(escape, encoding="latin-1") for escape in _ESCAPE.findall(password)]
     if any(char.isascii() and char.isalnum() for char in escaped) or "\ufffd" in unquote(password):
@@ -71,10 +70,10 @@ def in_url(url: str) -> Iterator[str]:
             "the password has a % before two hex digits, which is decoded to one character. If "
             "the % belongs to the password, write it as %25, or use OPTIONS['PASSWORD']."
         )
-    if url.startswith(REDIS_SCHEMES) and not url.startswith("unix:"):
-        segments = [segment for segment in path.split("/") if segment]
-        is_sentinel = "+" in url.partition("://")[0]
-        yield from _in_database(segments[1:] if is_sentinel else segments, query)
+    if url.startswith(REDIS_SCHEMES) and parts.scheme != "unix":
+        segments = [segment for segment in parts.path.split("/") if segment]
+        is_sentinel = "+" in parts.scheme
+        yield from _in_database(segments[1:] if is_sentinel else segments, parts.query)
 
 
 def _in_database(segments: list[str], query: str) -> Iterator[str]:

@@ -6,6 +6,7 @@ from types import MappingProxyType
 from coordination.kernel.settings import validators
 from coordination.kernel.settings.alerts import parse_alerts
 from coordination.kernel.settings.http import http_callers, http_participants
+from coordination.kernel.settings.proxies import parse_trusted_proxies
 from coordination.kernel.settings.security import parse_audit_keys, parse_encryption, parse_redact
 from coordination.kernel.settings.signing import check_signing, parse_signing
 from coordination.kernel.settings.stores import BACKENDS, CacheServer, parse_stores
@@ -30,6 +31,7 @@ from coordination.kernel.settings.values import (
     StoreSettings,
     TransactionSettings,
 )
+from coordination.kernel.urls import hosts_of, split_url
 
 __all__ = ["SettingsError", "parse_settings"]
 
@@ -44,7 +46,7 @@ KEYS = (
     *("NODE", "STORES", "ROUTES", "DEFAULT", "TRANSACTIONS", "PARTICIPANTS", "LOCKS", "QUEUES"),
     *("CONSENSUS", "OP_ID_TTL", "PEERS", "ENVELOPE_TTL", "CONTINUATIONS", "FAILPOINTS"),
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
-    *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS"),
+    *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS", "TRUSTED_PROXIES"),
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -110,6 +112,7 @@ def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> S
         redact=parse_redact(top, _ROOT),
         read_only=validators.flag(top, "READ_ONLY", default=False, where=_ROOT),
         audit_keys=parse_audit_keys(top, _ROOT),
+        trusted_proxies=parse_trusted_proxies(top, _ROOT),
         given=frozenset(top),
     )
     check_signing(settings, _ROOT)
@@ -345,7 +348,7 @@ def _servers(store: StoreSettings) -> set[str]:
     """
     if store.backend == DATABASE:
         return {f"database {store.using}"}
-    servers = store.location.rpartition("@")[2].partition("://")[2] or store.location
-    if store.location.startswith("unix:"):
-        return {servers.partition("?")[0]}
-    return {host.strip() for host in servers.partition("/")[0].split(",")}
+    parts = split_url(f"//{store.location}" if store.backend == ZOOKEEPER else store.location)
+    if parts.scheme == "unix":
+        return {parts.path}
+    return {host.strip().lower() for host in hosts_of(parts).split(",")}

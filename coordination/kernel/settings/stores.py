@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from types import MappingProxyType
 from urllib.parse import quote
 
@@ -17,10 +18,19 @@ from coordination.kernel.settings.values import (
     StoreSettings,
 )
 from coordination.kernel.settings.zookeeper import SECURITY_OPTIONS, parse_security
-from coordination.kernel.urls import canonical, redact, safe_repr, wrong_scheme
+from coordination.kernel.urls import (
+    canonical,
+    hosts_of,
+    join_url,
+    redact,
+    safe_repr,
+    split_url,
+    wrong_scheme,
+)
 
 BACKENDS = (REDIS, DATABASE, ZOOKEEPER, RABBITMQ)
-STORE_KEYS = ("BACKEND", "LOCATION", "USING", "OPTIONS")
+_SERVER_KEYS = ("BACKEND", "LOCATION", "USING", "OPTIONS")
+STORE_KEYS = (*_SERVER_KEYS, "PREFIX")
 _TIMEOUTS = ("CONNECT", "DEADLINE")
 STORE_OPTIONS: Mapping[str, tuple[str, ...]] = {
     REDIS: (*_TIMEOUTS, "USERNAME", "PASSWORD"),
@@ -35,6 +45,8 @@ _SYNONYMS = {"valkey": REDIS, "amqp": RABBITMQ, "pyamqp": RABBITMQ}
 _DATABASE_BACKEND = re.compile(r"postgres(ql)?|sqlite3?|db|django\.db\.backends\..*", re.IGNORECASE)
 _CACHE_BACKENDS = ("django.core.cache.", "django_redis.", "django_valkey.", "coordination.caches.")
 _INVALID_ZNODE = re.compile(r"[\x00-\x1f\x7f]|(?:^|/)\.\.?(?:/|$)")
+# Without separators, no prefix contains another. RabbitMQ's 255 bytes for a name limit the length.
+_PREFIX = re.compile(r"/?([A-Za-z0-9][A-Za-z0-9_-]{0,31})[:./]?")
 
 CacheServer = Callable[[str, int | None], tuple[str, Mapping[str, object]]]
 """A function that returns the Redis URL and the store options for an alias in CACHES.
@@ -53,7 +65,7 @@ def parse_stores(
             f"{where} must be a dict with at least one store, not {validators.shape(raw)}."
         )
     if any(
-        validators.match(key, STORE_KEYS) and not isinstance(value, Mapping)
+        validators.match(key, _SERVER_KEYS) and not isinstance(value, Mapping)
         for key, value in entries.items()
     ):
         raise SettingsError(
@@ -85,6 +97,34 @@ def _store(
         )
     is_url = isinstance(raw, str) and "://" in raw
     table = validators.table({"LOCATION": raw} if is_url else raw, where, STORE_KEYS)
+    store = _server(alias, table, where, cache_server)
+    if (typed_prefix := validators.single(table.get("PREFIX"))) is None:
+        return store
+    prefix = _prefix(typed_prefix, store.backend, f"{where}['PREFIX']")
+    return replace(store, options=MappingProxyType({**store.options, "store_prefix": prefix}))
+
+
+def _prefix(typed: object, backend: str, where: str) -> str:
+    """Validate a store's PREFIX, and return it without a separator."""
+    if backend == DATABASE:
+        raise SettingsError(
+            f"{where} is only for Redis, ZooKeeper and RabbitMQ. Remove it, and give each project "
+            "its own database."
+        )
+    match = _PREFIX.fullmatch(typed.strip()) if isinstance(typed, str) else None
+    if match is None or match[1] == "concord":
+        raise SettingsError(
+            f"{where} is {safe_repr(typed)}, but a prefix has 1 to 32 characters from A-Z, a-z, "
+            "0-9, '_' and '-', starts with a letter or a digit, and is not 'concord'. Write a name "
+            "such as 'shop-staging', or None for no prefix."
+        )
+    return match[1]
+
+
+def _server(
+    alias: str, table: Mapping[str, object], where: str, cache_server: CacheServer | None
+) -> StoreSettings:
+    """Parse the keys that choose a store's server and say how to connect to it."""
     backend = _backend(table, where)
     if backend == REDIS and "USING" in table and cache_server is not None:
         return _store_on_cache_server(alias, table, where, cache_server)
@@ -228,13 +268,10 @@ def _url(table: Mapping[str, object], backend: str, where: str) -> str:
 
 def _with_login(url: str, options: Mapping[str, object], where: str) -> str:
     """Return `url` with the USERNAME and PASSWORD from `options` inserted, percent-encoded."""
-    scheme, separator, rest = url.partition("://")
-    netloc = re.split("[/?#]", rest, maxsplit=1)[0]
-    login, _, hosts = netloc.rpartition("@")
-    user, _, password = login.partition(":")
-    parts = {"USERNAME": user, "PASSWORD": password}
+    parsed = split_url(url)
+    parts = {"USERNAME": parsed.username or "", "PASSWORD": parsed.password or ""}
     given = {key: options[key] for key in parts if options.get(key) not in (None, "")}
-    if not given or not separator:
+    if not given or "://" not in url:
         return url
     for key in given:
         value = login_part(given, key, f"{where}['OPTIONS']")
@@ -243,7 +280,8 @@ def _with_login(url: str, options: Mapping[str, object], where: str) -> str:
                 f"{where} has a {key.lower()} in both 'LOCATION' and 'OPTIONS'. Remove one."
             )
         parts[key] = quote(value, safe="")
-    return f"{scheme}://{parts['USERNAME']}:{parts['PASSWORD']}@{hosts}{rest.removeprefix(netloc)}"
+    netloc = f"{parts['USERNAME']}:{parts['PASSWORD']}@{hosts_of(parsed)}"
+    return join_url(parsed._replace(netloc=netloc))
 
 
 def _zookeeper_location(table: Mapping[str, object], where: str) -> str:

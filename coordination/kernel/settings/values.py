@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from types import MappingProxyType
 
+from coordination.kernel.settings.proxies import TrustedProxies
+
 REDIS, DATABASE, ZOOKEEPER, RABBITMQ = "redis", "database", "zookeeper", "rabbitmq"
 REDIS_SCHEMES = ("redis://", "rediss://", "unix://", "redis+sentinel://", "rediss+sentinel://")
 
@@ -27,6 +29,11 @@ class StoreSettings:
     cache: str = ""
     """The alias in CACHES from which a ``redis`` store takes its server and credentials."""
     options: Mapping[str, object] = field(default_factory=lambda: MappingProxyType({}))
+
+    @property
+    def prefix(self) -> str:
+        """The store's PREFIX, or "". The clients read it from `options`."""
+        return str(self.options.get("store_prefix", ""))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -270,6 +277,7 @@ class Settings:
     encryption: EncryptionSettings
     redact: re.Pattern[str] | None
     """Values under keys that match this pattern are masked for display. None masks nothing."""
+    trusted_proxies: TrustedProxies
     read_only: bool
     """Whether this process refuses all interventions of operators."""
     audit_keys: Mapping[str, str] = field(repr=False)

@@ -59,8 +59,9 @@ def waiting():
         {"task_routes": CATCH_ALL},
         {"task_routes": [lambda *_, **__: {"exchange": "all", "routing_key": "all"}]},
         {"task_routes": {"*": {"queue": "all", "serializer": "pickle"}}},
-        ONLY_ALL,
-        ONLY_ALL | {"task_routes": {"*": "missing"}},
+        # Celery before 5.7 sends nothing at all if its default queue is missing.
+        ONLY_ALL | {"task_default_queue": "all"},
+        ONLY_ALL | {"task_default_queue": "all", "task_routes": {"*": "missing"}},
         {
             "task_queues": [Queue("all"), Queue("shop.prepare")],
             # Not "all": kombu's pooled connections remember that exchange as a direct one.

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from pytest_django import Settings
 
 from coordination import checks, conf, failpoints, registry, tasks
 from coordination.celery_support import application
+from coordination.connections import celery_compat
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.transactions.participants import registry as transaction_registry
 from tests.support.management.concord_command import manage
@@ -58,13 +60,13 @@ def registered() -> Iterator[Callable[..., None]]:
 
 
 @pytest.fixture
-def celery_conf() -> Iterator[Any]:
-    """Yield the project's Celery configuration, and restore it afterwards."""
-    before = {
-        key: current_app.conf[key] for key in ("accept_content", "broker_url", "result_backend")
-    }
-    yield current_app.conf
-    current_app.conf.update(before)
+def set_celery() -> Iterator[Any]:
+    """Yield a function that changes a Celery setting until the end of the test."""
+    changes = current_app.conf.changes
+    before = dict(changes)
+    yield partial(celery_compat.override, current_app)
+    changes.clear()
+    changes.update(before)
 
 
 def test_the_project_itself_is_clean() -> None:
@@ -199,9 +201,9 @@ def test_e018_the_url_of_a_store_cannot_be_read(settings: Settings, url: str) ->
 
 
 def test_e009_the_broker_shares_the_stores_redis_database(
-    settings: Settings, celery_conf: Any
+    settings: Settings, set_celery: Any
 ) -> None:
-    celery_conf.broker_url = "redis://one/0;redis://two/3"
+    set_celery("broker_url", "redis://one/0;redis://two/3")
     settings.COORDINATION = _with_store("redis://two/3")
 
     assert _check_ids(checks.check_redis_is_not_shared) == ["E009"]
@@ -215,9 +217,9 @@ def test_e010_a_killed_worker_would_lose_a_task(name: str, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("url", ["redsi://:hunter2@h/0", "redis://:hunter2/x@h/0"])
-def test_e023_celery_cannot_use_the_brokers_url(settings, monkeypatch, celery_conf, url):
+def test_e023_celery_cannot_use_the_brokers_url(settings, monkeypatch, set_celery, url):
     monkeypatch.delenv("CELERY_BROKER_URL", raising=False)
-    celery_conf.broker_url = url
+    set_celery("broker_url", url)
     settings.COORDINATION = {"NODE": "orders"}
     assert _check_ids(checks.check_celery) == ["W023"]
 
@@ -226,8 +228,8 @@ def test_e023_celery_cannot_use_the_brokers_url(settings, monkeypatch, celery_co
     assert "hunter2" not in str(checks.check_celery(None))
 
 
-def test_e011_celery_accepts_pickles(celery_conf: Any) -> None:
-    celery_conf.accept_content = ["json", "pickle"]
+def test_e011_celery_accepts_pickles(set_celery: Any) -> None:
+    set_celery("accept_content", ["json", "pickle"])
 
     assert _check_ids(checks.check_celery) == ["E011"]
 
@@ -272,9 +274,9 @@ def test_w010_remote_participants_without_a_broker(
     ],
 )
 def test_w014_results_of_tasks_called_by_name_cannot_be_delivered(
-    settings, celery_conf, backend, continuations, always, on_deploy
+    settings, set_celery, backend, continuations, always, on_deploy
 ):
-    celery_conf.result_backend = backend
+    set_celery("result_backend", backend)
     settings.COORDINATION = {"NODE": "orders", "CONTINUATIONS": continuations}
 
     assert _check_ids(checks.check_result_backend) == always

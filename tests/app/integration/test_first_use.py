@@ -68,6 +68,16 @@ def test_setup_loads_no_store(run, redis):
     assert among(run("", redis=redis), [*OTHER_STORES, *OTHER_PRIMITIVES, LOCK_STORE]) == []
 
 
+def test_setup_loads_neither_sqlite_nor_the_clients_of_the_built_in_participants(run):
+    program = """
+clients = {"coordination.queues.api", "coordination.counters.api"}
+assert not {"sqlite3", *clients} & {*sys.modules}
+coordination.distributed_transaction(NAME, deadline=5)
+assert clients <= {*sys.modules}
+"""
+    run(program)
+
+
 def test_system_checks_load_no_store_that_is_not_configured(run):
     modules = run("from django.core.management import call_command; call_command('check')")
 
@@ -101,7 +111,9 @@ assert not late, late
 
 
 def test_transaction_loads_redis_before_its_deadline_starts(run):
-    assert "redis" in run("coordination.distributed_transaction(NAME, deadline=5)", redis=True)
+    modules = run("coordination.distributed_transaction(NAME, deadline=5)", redis=True)
+
+    assert "coordination.connections.redis.store" in modules
 
 
 def test_worker_loads_the_configured_stores_before_its_first_task(run):
@@ -141,18 +153,19 @@ assert results[-3:] == [registry.redis_store("redis")] * 3
 def test_child_forked_during_another_threads_import_can_use_the_store(run):
     program = """
 import signal, time
+CLIENT = "coordination.connections.redis.store"
 importing = threading.Event()
 
 class SlowDisk:
     # Unlike a finder, a trace function runs without the global import lock, which a fork takes.
     def __call__(self, frame, event, argument):
-        if frame.f_globals.get("__name__") == "redis" and not importing.is_set():
+        if frame.f_globals.get("__name__") == CLIENT and not importing.is_set():
             importing.set()
             time.sleep(0.5)
 
 threading.settrace(SlowDisk())
 threading.Thread(target=coordination.lock, args=[NAME]).start()
-importing.wait()
+assert importing.wait(60)
 if (pid := os.fork()) == 0:
     signal.alarm(60)
     coordination.lock(NAME).acquire().release()

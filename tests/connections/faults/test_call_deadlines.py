@@ -101,10 +101,13 @@ def test_a_stalled_caller_gets_the_reply_that_has_arrived(run):
 
 
 def test_a_participants_statement_is_cancelled_on_the_server():
+    pid = in_orm("SELECT pg_backend_pid()")
     limit = custom_deadline(connections[USING], 60, until=clock.monotonic())
     failure = pytest.raises(OperationalError, match=r"canceling statement|no answer")
     with failure, limit, transaction.atomic(using=USING):
         in_orm("SELECT pg_sleep(30)")
+    if in_orm("SELECT pg_backend_pid()") != pid:  # psycopg's oldest wheels only disconnect
+        in_orm(f"SELECT pg_terminate_backend({pid})")
 
 
 def test_a_reset_connection_raises_concords_error_and_djangos():

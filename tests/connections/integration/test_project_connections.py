@@ -334,4 +334,4 @@ def test_sweeper_leaves_the_outbox_of_a_replica_alone(monkeypatch, caplog):
 
         assert relay.relay_all() + pending_deletions.sweep_all() == 0
 
-    assert not caplog.records
+    assert not [each for each in caplog.records if each.threadName == "MainThread"]

@@ -4,6 +4,8 @@ import asyncio
 import gc
 import select
 import socket
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -23,7 +25,7 @@ from coordination.exceptions import (
 )
 from coordination.runtime import clock, deadlines
 from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, tls_url
-from tests.support.deadlines import within
+from tests.support.deadlines import GENEROUS_S, within
 from tests.support.runtime.forked_child import fork, succeeded
 
 __all__ = ["own_redis", "tls_url"]
@@ -300,7 +302,9 @@ def test_unix_sockets_are_reached(tmp_path: Path) -> None:
 
 
 def test_tls_is_reached(tls_url: str) -> None:
-    store = RedisStore("tls", tls_url)
+    # Each connection loads the system's certificates, which takes a busy machine seconds.
+    limits = dict.fromkeys(("deadline_ms", "connect_ms"), GENEROUS_S * 1000)
+    store = RedisStore("tls", tls_url, options=limits)
     store.call("SET", "n", "x" * 200_000)
 
     replies = [store.call("STRLEN", "n") for _ in range(3)]
@@ -309,7 +313,7 @@ def test_tls_is_reached(tls_url: str) -> None:
     assert replies == [200_000] * 3
     assert len(whole) == 200_000
     assert store.call("CLIENT", "LIST").count(b"\n") == 1, "one connection, used again"
-    untrusted = RedisStore("tls", tls_url.partition("?")[0])
+    untrusted = RedisStore("tls", tls_url.partition("?")[0], options=limits)
     with pytest.raises(StoreUnavailable, match="CERTIFICATE_VERIFY_FAILED"):
         untrusted.call("PING")
     store.close()
@@ -425,3 +429,15 @@ async def test_asyncio_connection_translates_errors(own_redis: OwnRedis) -> None
     with pytest.raises(StoreUnavailable, match="READONLY"):
         await connection.call("SET", "n", 1)
     await connection.aclose()
+
+
+def test_connection_that_outlives_its_module_closes_quietly(own_redis):
+    program = (
+        "import sys, time; from coordination.connections.redis import connection, pool\n"
+        "kept = pool.RedisPool(sys.argv[1], connect_ms=30_000).acquire(time.monotonic() + 30)\n"
+        "vars(connection).update(dict.fromkeys(vars(connection)))  # as at exit\n"
+        "del kept"
+    )
+    command = [sys.executable, "-W", "error::ResourceWarning", "-c", program, own_redis.url]
+
+    assert subprocess.run(command, capture_output=True, check=True).stderr == b""

@@ -36,12 +36,13 @@ def translate(location, **options):
 def test_server_and_credentials_match_those_of_django_redis(location, options):
     factory = ConnectionFactory(options)
     theirs = factory.get_connection_pool(factory.make_connection_params(location)).connection_kwargs
+    theirs.setdefault("username", options.get("USERNAME", ""))  # django-redis 5.4 ignores it
 
     ours = parse_options(translate(location, **options).location)
 
     assert ours.socket == {key: theirs[key] for key in ("host", "port", "path") if key in theirs}
     assert ours.database == theirs.get("db", 0)
-    assert (ours.username, ours.password) == (theirs.get("username", ""), theirs["password"] or "")
+    assert (ours.username, ours.password) == (theirs["username"], theirs["password"] or "")
 
 
 @pytest.mark.parametrize(
@@ -147,4 +148,15 @@ def test_unsupported_entry_is_rejected_by_name_without_its_password(location, op
         translate(location, **options)
 
     assert str(caught.value).startswith("CACHES['x']")
+    assert SECRET not in str(caught.value)
+
+
+def test_query_is_decoded_once():
+    assert parse_options("redis://cache?password=a%2541").password == "a%41"
+
+
+@pytest.mark.parametrize("name", ["db", "port", "ssl_min_version", "ssl_include_verify_flags"])
+def test_option_of_the_wrong_type_is_named_without_its_value(name):
+    with pytest.raises(ValueError, match=f"'{name}' must be") as caught:
+        parse_options(f"rediss://cache?{name}={SECRET}")
     assert SECRET not in str(caught.value)

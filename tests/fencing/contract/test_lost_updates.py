@@ -5,6 +5,7 @@ import pickle
 from datetime import UTC, time
 from decimal import Decimal
 
+import django
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import connections, models, transaction
@@ -113,6 +114,20 @@ def test_deferred_column_is_compared_from_when_it_is_loaded(using):
     rows, _ = create(using)
     row = rows.only("name").get()
     rows.fenced(OLD).update(balance=1)
+    row.balance += 10
+    rows.fenced(OLD).update(balance=2)
+
+    with pytest.raises(ConflictError, match="balance changed"):
+        row.save(token=NEW)
+
+
+@pytest.mark.skipif(django.VERSION < (6, 1), reason="Django has no fetch modes")
+def test_deferred_column_is_compared_also_with_fetch_peers(using):
+    rows, _ = create(using)
+    create(using)
+    row, _peer = (
+        Account.objects.using(using).fetch_mode(models.FETCH_PEERS).only("name").order_by("pk")
+    )
     row.balance += 10
     rows.fenced(OLD).update(balance=2)
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from coordination import TCC, election, locked, optimistic, participant, queue
+from coordination.caches.client.serialization import load_codec_class
 from coordination.exceptions import InvalidArgument
 from coordination.transactions.participants import registry
 
@@ -92,3 +93,15 @@ def test_annotations_may_name_what_only_type_checkers_import(
     registry.lookup("stock").check_arguments({"sku": "A"})
     with pytest.raises(InvalidArgument, match="missing a required argument: 'sku'"):
         registry.lookup("stock").check_arguments({})
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="Python evaluates them at the definition")
+def test_annotations_of_a_serializer_may_name_what_only_type_checkers_import(monkeypatch):
+    class Serializer:
+        dumps = loads = bytes
+
+        def __init__(self, options: Context) -> None: ...
+
+    monkeypatch.setitem(globals(), "Serializer", Serializer)
+
+    assert isinstance(load_codec_class(f"{__name__}.Serializer", {}, what="SERIALIZER"), Serializer)

@@ -21,7 +21,7 @@ VALID = {
         "redis": {"BACKEND": "redis", "LOCATION": "redis://a/1", "OPTIONS": {"CONNECT": 1}},
         "database": {"BACKEND": "database", "USING": "default"},
         "zookeeper": {"BACKEND": "zookeeper", "LOCATION": "b:2181", "OPTIONS": {"SESSION": 9}},
-        "rabbitmq": {"BACKEND": "rabbitmq", "LOCATION": "amqp://c/"},
+        "rabbitmq": {"BACKEND": "rabbitmq", "LOCATION": "amqp://c/", "PREFIX": "staging"},
     },
     "DEFAULT": "redis",
     "ROUTES": [["queue", "*", "rabbitmq"]],
@@ -52,6 +52,7 @@ VALID = {
     },
     "REDACT": "password",
     "READ_ONLY": False,
+    "TRUSTED_PROXIES": ["127.0.0.1/32", "unix"],
     "AUDIT_KEYS": {"1": SECRET},
 }
 TEXTS = texts(

@@ -63,3 +63,15 @@ def test_locks_of_with_statements_come_from_the_runtime_package():
         "locks/client/base_lock.py",
         "transactions/client/group_commit.py",
     }
+
+
+def test_every_finalizer_is_quiet_at_exit():
+    found = [
+        path
+        for path, node in nodes("__del__")
+        if isinstance(node, ast.FunctionDef)
+        and node.name == "__del__"
+        and "quiet_at_exit" not in map(ast.unparse, node.decorator_list)
+    ]
+
+    assert found == []

@@ -9,7 +9,7 @@ import pytest
 from coordination.connections import thread_pools
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import pass_time
 
 STORE = SimpleNamespace(alias="store", deadline_ms=30_000)
 
@@ -93,22 +93,10 @@ async def test_cleanup_of_a_cancelled_task_still_starts(pool):
     assert ran
 
 
-async def test_result_is_undone_before_the_cancellation_propagates(pool):
-    call, undone = BlockedCall(), []
-    task = await call.start(pool.run, store=STORE, undo=undone.append)
-
-    task.cancel()
-    call.may_finish.set()
-    await asyncio.wait([task])
-
-    assert undone == ["result"]
-
-
-async def test_call_that_overruns_is_undone_later_and_one_behind_it_never_starts(pool, monkeypatch):
-    monkeypatch.setattr(thread_pools, "_OVERRUN_S", 0)
-    call, undone = BlockedCall(), []
+async def test_call_that_overruns_is_left_and_one_behind_it_never_starts(pool):
+    call = BlockedCall()
     task = await call.start(
-        pool.run_until, alias="store", until=clock.monotonic() + 0.5, undo=undone.append
+        pool.run_until, alias="store", until=clock.monotonic() + 0.5, overrun_s=0
     )
 
     with pytest.raises(StoreUnavailable, match="threads are busy"):
@@ -116,8 +104,6 @@ async def test_call_that_overruns_is_undone_later_and_one_behind_it_never_starts
     with pytest.raises(OutcomeUnknown):
         await task
     call.may_finish.set()
-
-    until(lambda: undone == ["result"])
 
 
 async def test_finished_call_returns_its_result_after_the_event_loop_stalled(pool):

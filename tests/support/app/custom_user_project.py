@@ -75,7 +75,7 @@ def main(field):
 
     from coordination import counter, lock, queue
     from coordination.models import CounterRecord
-    from dashboard.feed.session_checks import unauthorized_sessions
+    from dashboard.feed.session_checks import SessionChecker
 
     urlpatterns.extend([path("admin/", admin.site.urls), path("", include("dashboard.urls"))])
     client = Client()
@@ -92,7 +92,7 @@ def main(field):
     statuses = {page: client.get(page).status_code for page in pages}
     assert set(statuses.values()) == {200}, statuses
     assert f'aria-hidden="true">{str(number)[:2]}</span>' in client.get("/").text
-    assert unauthorized_sessions([client.session.session_key]) == {}
+    assert SessionChecker().unauthorized([client.session.session_key]) == {}
 
     client.post("/counter-adjusted/database/stock", {"amount": 1, "reason": REASON})
     key = CounterRecord.objects.get().pk

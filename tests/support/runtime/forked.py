@@ -40,7 +40,8 @@ def fork_while_a_thread_holds(mutexes):
     def hold():
         with ExitStack() as stack:
             for mutex in mutexes:
-                stack.enter_context(mutex)
+                mutex.acquire()
+                stack.callback(mutex.release)
             holding.set()
             forked.wait()
 

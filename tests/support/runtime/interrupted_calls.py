@@ -6,6 +6,8 @@ import sys
 from itertools import count
 from pathlib import Path
 
+from tests.support.runtime.garbage import without_collection
+
 
 class Interrupted(BaseException):
     """Stands for an exception from a signal handler."""
@@ -28,16 +30,22 @@ def interruptions(call, *packages):
                 raise Interrupted
 
         try:
-            sys.setprofile(profile)
-            call()
+            _call_with_profiler(call, profile)
         except Interrupted as error:
             errors.append(error)
         else:
             assert point > 3
             return
-        finally:
-            sys.setprofile(None)
         yield errors[-1]
+
+
+@without_collection()
+def _call_with_profiler(call, profile):
+    try:
+        sys.setprofile(profile)
+        call()
+    finally:
+        sys.setprofile(None)
 
 
 def _is_point(frame, event):

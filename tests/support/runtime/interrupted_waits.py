@@ -18,7 +18,7 @@ import pytest
 from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 SPREAD_S = 0.008
-"""A wait is interrupted within this time of its start, so while it sends or while it reads."""
+"""The first wait is interrupted within this time of its start, so while it sends or reads."""
 
 
 class Interrupted(Exception):
@@ -34,16 +34,20 @@ def main(seconds: float) -> None:
     django.setup()
     signal.signal(signal.SIGALRM, interrupt)
     ends_at, counts = time.monotonic() + seconds, {"interrupted": 0, "granted": 0}
-    while time.monotonic() < ends_at:
+    spread_s = SPREAD_S
+    while time.monotonic() < ends_at or min(counts.values()) <= 20:
         # Use a new name each time: an interrupted grant stays held until its lease expires.
-        counts[once(f"interrupted-{random.getrandbits(64):x}")] += 1
+        outcome = once(f"interrupted-{random.getrandbits(64):x}", spread_s)
+        counts[outcome] += 1
+        # Follow the machine's speed, so that the signals cover a wait from its start to its end.
+        spread_s *= 1.05 if outcome == "interrupted" else 0.9
     from tests.support.locks.notifications import skip_regular_heartbeats
 
     skip_regular_heartbeats(pytest.MonkeyPatch())
     print(json.dumps(counts | {"woken": sum(is_woken() for _ in range(5))}))
 
 
-def once(name: str) -> str:
+def once(name: str, spread_s: float) -> str:
     """Wait for a lock that another thread releases, unless the signal comes first."""
     from coordination import lock
 
@@ -53,7 +57,7 @@ def once(name: str) -> str:
     helper.start()
     try:
         try:
-            signal.setitimer(signal.ITIMER_REAL, SPREAD_S * random.random() + 1e-5)
+            signal.setitimer(signal.ITIMER_REAL, spread_s * random.random() + 1e-5)
             lock(name, renew=False).acquire(wait=5)
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)

@@ -5,11 +5,14 @@ import sys
 from collections.abc import Callable
 from types import FrameType, ModuleType
 
+from tests.support.runtime.garbage import without_collection
+
 
 class Interrupted(BaseException):
     """The simulated exception of a signal handler."""
 
 
+@without_collection()
 def is_interrupted(act: Callable[[], object], module: ModuleType, call: int) -> bool:
     """Interrupt `act` at its n-th call into `module`. Return whether it made that many calls."""
     calls, reached = itertools.count(1), False

@@ -4,8 +4,9 @@ import copy
 import pickle
 from contextlib import contextmanager, suppress
 
+import django
 import pytest
-from django.db import DatabaseError, IntegrityError, connections, transaction
+from django.db import DatabaseError, IntegrityError, connections, models, transaction
 from django.test import TestCase
 
 from coordination.exceptions import ConflictError
@@ -39,7 +40,7 @@ def outer_block_rolled_back(using):
 @contextmanager
 def manual_savepoint(using):
     with transaction.atomic(using=using):
-        sid = transaction.savepoint(using=using)
+        sid = transaction.get_connection(using).savepoint()
         yield
         transaction.savepoint_rollback(sid, using=using)
 
@@ -285,4 +286,17 @@ def test_version_loaded_after_the_other_fields_hides_no_change(using):
     assert (alone.version, overtaken.version) == (1, 2)
     alone.save()
     with pytest.raises(ConflictError, match="version 2, but its values differ"):
+        overtaken.save()
+
+
+@pytest.mark.skipif(django.VERSION < (6, 1), reason="Django has no fetch modes")
+def test_version_loaded_with_fetch_peers_hides_no_change(using):
+    rows = [create(using), create(using)]
+    peers = Document.objects.using(using).fetch_mode(models.FETCH_PEERS)
+    alone, overtaken = peers.defer("version").order_by("pk")
+    rows[1].text = "theirs"
+    rows[1].save()
+
+    assert (alone.version, overtaken.version) == (1, 2)
+    with pytest.raises(ConflictError):
         overtaken.save()

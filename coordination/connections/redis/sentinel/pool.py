@@ -38,10 +38,10 @@ class SentinelPool(RedisPool):
         self._sentinels = Sentinels(sentinel)
         self.watcher = PrimaryWatcher(self._sentinels)
 
-    def _resolve_address(self, until: float) -> Mapping[str, object]:
+    def _resolve_address(self, until: float) -> tuple[str, int]:
         host, port = self._sentinels.primary(until)
         self.location = moved_to(self.location, host, port)
-        return {"host": host, "port": port}
+        return host, port
 
     def _open(self, until: float) -> RedisConnection:
         connection = super()._open(until)

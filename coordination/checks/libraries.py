@@ -1,0 +1,78 @@
+"""Checks that the installed libraries are recent enough for the features that the project uses."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib import metadata
+from urllib.parse import urlsplit
+
+from django.core.checks import CheckMessage, Warning, register  # noqa: A004
+
+from coordination.checks.registration import TAG, with_settings
+from coordination.kernel.settings.values import Settings
+from coordination.kernel.urls import is_well_formed
+
+DATABASE_BEAT_VERSIONS = ">=2.8.1,<2.10"
+"""The bounds of the `beat` extra, which pip does not enforce on Python 3.12 and later."""
+
+
+@register(TAG)
+@with_settings
+def check_beat_versions(_: Settings) -> Iterator[CheckMessage]:
+    """Check the versions of Celery (W270) and django-celery-beat (W271) under Concord's beat."""
+    from coordination.connections.celery_compat import daylight_saving_problem
+    from coordination.doctor.broker import celery_app
+
+    app = celery_app()
+    if app is None or "coordination." not in (scheduler := str(app.conf.beat_scheduler)):
+        return
+    if problem := daylight_saving_problem(app):
+        yield Warning(
+            problem, hint="Upgrade Celery, or set CELERY_TIMEZONE = 'UTC'.", id="concord.W270"
+        )
+    if "database_beat" in scheduler:
+        requirement = f"django-celery-beat{DATABASE_BEAT_VERSIONS}"
+        yield from _check_installed(requirement, user="SharedDatabaseScheduler", id_="concord.W271")
+
+
+@register(TAG, deploy=True)
+@with_settings
+def check_broker_client(_: Settings) -> Iterator[CheckMessage]:
+    """Warn (W272) if the broker is Redis, and kombu does not declare support for this redis-py."""
+    from coordination.doctor.broker import celery_app
+
+    app = celery_app()
+    if app is None or not str(app.conf.broker_write_url).startswith(("redis", "sentinel")):
+        return
+    user = f"The Redis transport of kombu {metadata.version('kombu')}"
+    for line in metadata.requires("kombu") or ():
+        if line.startswith("redis") and line.endswith('"redis"'):
+            yield from _check_installed(line.partition(";")[0], user=user, id_="concord.W272")
+
+
+@register(TAG)
+@with_settings
+def check_sentinel_results(_: Settings) -> Iterator[CheckMessage]:
+    """Warn (W273) if Celery would drop the user name of a result backend behind Sentinel."""
+    from coordination.doctor.broker import celery_app
+
+    app = celery_app()
+    if app is None or not (urls := str(app.conf.result_backend)).startswith("sentinel://"):
+        return
+    url = urls.partition(";")[0]
+    if is_well_formed(url) and urlsplit(url).username not in (None, "", "default"):
+        user = "A Sentinel result backend with a user name"
+        yield from _check_installed("celery>=5.6.1", user=user, id_="concord.W273")
+
+
+def _check_installed(text: str, *, user: str, id_: str) -> Iterator[CheckMessage]:
+    from packaging.requirements import Requirement
+
+    requirement, installed = Requirement(text), None
+    with suppress(metadata.PackageNotFoundError):
+        installed = metadata.version(requirement.name)
+    if installed is None or not requirement.specifier.contains(installed, prereleases=True):
+        yield Warning(
+            f"{user} supports {text}, but {installed or 'no version'} is installed.",
+            hint="Install versions that fit together; see docs/reference/checks.md.",
+            id=id_,
+        )

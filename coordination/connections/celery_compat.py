@@ -1,0 +1,122 @@
+"""The differences between Celery 5.5, 5.6 and 5.7, and between their versions of kombu.
+
+Celery 5.6 also runs on kombu 5.7, so one library's version says nothing about the other's.
+"""
+
+import logging
+import select
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+import celery
+from celery.utils.collections import ConfigurationView
+
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+_BEFORE_5_7: Final = celery.__version__.startswith(("5.5.", "5.6."))
+CONSUMES_CREATED_QUEUES: Final = _BEFORE_5_7
+"""Whether a worker without `--queues`, once it reconnects, consumes each queue that it sent to."""
+SCHEDULES_BY_WALL_CLOCK: Final = _BEFORE_5_7
+"""Whether beat miscalculates the next run across a daylight saving change."""
+
+
+def is_set(app: Any, key: str) -> bool:
+    """Return whether the project has set a Celery setting, under any of its names.
+
+    Before 5.7, `value_set_for` overlooks old names and those with a namespace such as `CELERY_`.
+    """
+    conf, unset = app.conf.finalize(), object()
+    without_defaults: Any = ConfigurationView({}, conf.maps[:-1], conf._keys, conf.prefix)
+    return without_defaults.get(key, unset) is not unset
+
+
+def override(app: Any, key: str, value: object) -> None:
+    """Replace a Celery setting, even if the project has set it.
+
+    Celery 5.5 prefers the name with a namespace such as `CELERY_` to any later change without it.
+    """
+    app.conf[key] = value
+    if app.conf[key] is not value:
+        app.conf[f"{app.namespace}_{key}".upper()] = value
+
+
+def call_repeatedly(consumer: Any, interval_s: float, function: Callable[[], object]) -> None:
+    """Call `function` now, at each interval, and when a ready worker has reconnected to its broker.
+
+    Before 5.7, a worker drops all its timers when it loses the broker, and no signal reports that.
+    """
+    on_ready = consumer.on_ready
+
+    def start() -> Any:
+        function()
+        return consumer.timer.call_repeatedly(interval_s, function)
+
+    timer = start()
+
+    def restart() -> None:
+        nonlocal timer
+        on_ready()
+        timer.cancel()
+        timer = start()
+
+    consumer.on_ready = restart
+
+
+class RedisPollWatchdog:
+    """Makes a worker reconnect if its poll of a Redis broker gets no reply, as kombu 5.7 does."""
+
+    def __init__(self, consumer: Any) -> None:
+        self._consumer = consumer
+        self._channel: Any = None
+        self._sent_at = 0.0
+
+    @classmethod
+    def start(cls, sender: Any, **_: Any) -> None:
+        """Receive the signal `worker_ready`, and watch the worker unless kombu does."""
+        if not hasattr(sender.connection.transport.cycle, "maybe_check_brpop_health"):
+            call_repeatedly(sender, 1.0, cls(sender).check)
+
+    def check(self) -> None:
+        """Shut the poll's socket down if its reply is overdue by the `health_check_interval`."""
+        if (channel := getattr(self._consumer.task_consumer, "channel", None)) is None:
+            return
+        if channel is not self._channel:
+            self._time_polls(channel)
+        sock = getattr(channel._in_poll, "_sock", None)
+        limits_s = getattr(channel, "brpop_timeout", 1), channel.health_check_interval
+        if sock is None or not all(limits_s) or clock.monotonic() - self._sent_at < sum(limits_s):
+            return
+        poll = select.poll()
+        poll.register(sock, select.POLLIN)
+        if not poll.poll(0):  # a busy worker leaves the reply unread
+            logger.warning("The Celery broker has not replied for %g s.", sum(limits_s))
+            # Celery reads an EOF and reconnects. After `disconnect()`, kombu would stop polling.
+            with suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
+
+    def _time_polls(self, channel: Any) -> None:
+        send = channel._brpop_start
+
+        def timed() -> None:
+            send()
+            self._sent_at = clock.monotonic()
+
+        self._channel, self._sent_at, channel._brpop_start = channel, clock.monotonic(), timed
+
+
+def daylight_saving_problem(app: Any) -> str | None:
+    """Describe how this Celery would miscalculate the app's periodic tasks, or return None."""
+    if not SCHEDULES_BY_WALL_CLOCK:
+        return None
+    year = (datetime.now(UTC) + timedelta(weeks=week) for week in range(53))
+    if len({moment.astimezone(app.timezone).utcoffset() for moment in year}) == 1:
+        return None
+    return (
+        f"Celery {celery.__version__} can repeat or delay periodic tasks when daylight saving "
+        f"changes in {app.timezone}. Celery 5.7 does not."
+    )

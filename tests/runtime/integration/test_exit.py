@@ -1,0 +1,27 @@
+"""A process that exits with open connections prints nothing."""
+
+import os
+import subprocess
+import sys
+
+# Python clears the globals of the modules that are still referenced, in reverse import order.
+PROGRAM = """
+from gevent import monkey
+monkey.patch_all()
+
+import os, sys
+from coordination.connections.redis.connection import RedisConnection
+from coordination.connections.redis.options import parse_options
+
+options = parse_options(sys.argv[1])
+sys.kept = list(sys.modules.values())
+os.kept = RedisConnection(options, options.address, timeout_s=30)
+"""
+
+
+def test_a_gevent_connection_may_outlive_the_modules():
+    command = [sys.executable, "-c", PROGRAM, os.environ["REDIS_URL"]]
+
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert (done.returncode, done.stderr) == (0, "")

@@ -32,7 +32,7 @@ def with_dashboard(application: ASGIApplication) -> ASGIApplication:
     """Return an ASGI application that serves the dashboard's WebSocket as well as `application`.
 
     All other requests, WebSockets and lifespan events go to `application`. With `DEBUG` on, the
-    static files of Django's admin are served too, as `runserver` does.
+    static files of Django's admin and Concord's pages in it are served, as `runserver` does.
 
     Args:
         application: The result of `get_asgi_application()`, or any ASGI application around it.
@@ -77,12 +77,13 @@ def _check_setup(application: object) -> None:
 
 
 def _is_admin_file(scope: Any) -> bool:
-    """Return whether this is a development request for a static file of Django's admin."""
+    """Return whether this is a development request for a static file of the admin's pages."""
     if not (settings.DEBUG and apps.is_installed("django.contrib.staticfiles")):
         return False
     # Django adds the script prefix to a relative STATIC_URL at the first access, and caches it.
     set_script_prefix(asgi.get_script_prefix(scope))
-    return bool(settings.STATIC_URL and scope["path"].startswith(f"{settings.STATIC_URL}admin/"))
+    folders = tuple(f"{settings.STATIC_URL}{app}/" for app in ("admin", "coordination"))
+    return bool(settings.STATIC_URL and scope["path"].startswith(folders))
 
 
 async def _run_lifespan(application: ASGIApplication, scope: Any, receive: Any, send: Any) -> None:

@@ -19,7 +19,8 @@ def throttle_logins(settings: MutableMapping[str, Any]) -> None:
 
     Call `throttle_logins(globals())` at the end of the settings module, and run `migrate`. It adds
     the app, the middleware and the authentication backend of django-axes, which apply to every
-    login of the project. `AXES_*` settings that the module defines keep their values.
+    login of the project. `AXES_*` settings that the module defines keep their values. Behind a
+    proxy, set COORDINATION["TRUSTED_PROXIES"].
 
     Raises:
         ImproperlyConfigured: django-axes is missing, or the dashboard is not in INSTALLED_APPS.
@@ -57,5 +58,7 @@ def throttle_logins(settings: MutableMapping[str, Any]) -> None:
     }
     if settings.keys().isdisjoint({"AXES_LOCKOUT_TEMPLATE", "AXES_LOCKOUT_URL"}):
         defaults["AXES_LOCKOUT_CALLABLE"] = f"{dashboard}.web.lockout.locked_out"
+    if not any(name.startswith("AXES_IPWARE_") for name in settings):
+        defaults["AXES_CLIENT_IP_CALLABLE"] = "coordination.admin_base.access.client_address"
     for name, value in defaults.items():
         settings.setdefault(name, value)

@@ -21,6 +21,7 @@ from coordination.locks.observe.records import (
     LockWatch,
 )
 from coordination.locks.stores.tables import LockAnswer, LockClaim, LockFloor, LockRow
+from coordination.observing.losses.tables import LossReport, StoreMark
 from coordination.observing.records import Intervention, Total, Verdict, Violation
 from coordination.observing.tables import Cursor, Event, EventBatchTable, EventRowTable
 from coordination.queues.bulk.tables import QueueSweep
@@ -42,6 +43,7 @@ from coordination.queues.stores.tables import (
     QueueTally,
     QueueWaiter,
 )
+from coordination.security.tables import Failure
 from coordination.transactions.observe.records import RollUp, TransactionRecord
 from coordination.transactions.stores.tables import Barrier, Branch, Transaction, Witness
 from coordination.versions.model import VersionedModel
@@ -72,6 +74,7 @@ __all__ = [
     "Event",
     "EventBatchTable",
     "EventRowTable",
+    "Failure",
     "FencedModel",
     "HistoryBucket",
     "Incident",
@@ -85,6 +88,7 @@ __all__ = [
     "LockRefusal",
     "LockRow",
     "LockWatch",
+    "LossReport",
     "MessageRecord",
     "OptimisticValue",
     "OutboxMessage",
@@ -102,6 +106,7 @@ __all__ = [
     "QueueWatch",
     "RegisterRow",
     "RollUp",
+    "StoreMark",
     "TaskRow",
     "Total",
     "Transaction",

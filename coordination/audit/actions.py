@@ -27,9 +27,11 @@ class Action(StrEnum):
     RETRY_TRANSACTION = "retry_transaction"
     RETRY_ALL_TRANSACTIONS = "retry_all_transactions"
     RESOLVE_TRANSACTION = "resolve_transaction"
+    MARK_DONE_BY_HAND = "mark_done_by_hand"
     RESOLVE_ORPHAN = "resolve_orphan"
     ACKNOWLEDGE_TRANSACTION = "acknowledge_transaction"
     ACKNOWLEDGE_VIOLATION = "acknowledge_violation"
+    ACKNOWLEDGE_LOSS = "acknowledge_loss"
 
     INVALIDATE_CACHE = "invalidate_cache"
     FLUSH_CACHE = "flush_cache"
@@ -43,6 +45,10 @@ class Action(StrEnum):
 
     VIEW_PAYLOAD = "view_payload"
     """Revealing masked values. It changes nothing, so READ_ONLY allows it."""
+
+
+FINISH_BULK = "finish_bulk"
+"""The entry with a bulk operation's final count. It is no `Action`, as no operator requests it."""
 
 
 class EntryStatus(StrEnum):

@@ -137,6 +137,13 @@ def record_refusal(
     _append_or_log(entry | {"status": EntryStatus.REFUSED, "error": _text(cause)})
 
 
+def record_result(
+    action: str, status: EntryStatus, *, after: Mapping[str, Any], **columns: Any
+) -> None:
+    """Record how an action ended in the background. `columns` are as for `new_entry`."""
+    _append_or_log(new_entry(action, **columns) | {"status": status, "after": _plain(after)})
+
+
 def system_user() -> str:
     """Return the operating system's user name, which is the actor when no other user is known."""
     try:

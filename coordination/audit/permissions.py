@@ -140,14 +140,18 @@ PERMISSIONS: Final = (
         "resolve_transaction",
         "transaction",
         "Can retry and resolve transactions in doubt",
-        actions=(Action.RESOLVE_TRANSACTION, Action.RESOLVE_ORPHAN),
+        actions=(Action.RESOLVE_TRANSACTION, Action.RESOLVE_ORPHAN, Action.MARK_DONE_BY_HAND),
     ),
     NamedPermission(
         "acknowledge_violation",
         "violation",
         "Can acknowledge violations",
         "resolve_transaction",
-        actions=(Action.ACKNOWLEDGE_TRANSACTION, Action.ACKNOWLEDGE_VIOLATION),
+        actions=(
+            Action.ACKNOWLEDGE_TRANSACTION,
+            Action.ACKNOWLEDGE_VIOLATION,
+            Action.ACKNOWLEDGE_LOSS,
+        ),
     ),
     NamedPermission(
         "administer_store",

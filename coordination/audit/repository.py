@@ -16,6 +16,7 @@ from django.db import connections
 
 from coordination import conf
 from coordination.audit import chain
+from coordination.audit.actions import EntryStatus
 from coordination.audit.chain import Entry
 from coordination.connections.django_db.errors import StatementError
 from coordination.connections.postgresql.pool import PostgreSQLPool, Row, Value
@@ -27,6 +28,12 @@ logger = logging.getLogger("coordination.audit")
 DEADLINE_MS: Final = 5_000
 """The default time limit for one append, including its retries, and for reading one page."""
 PAGE_ENTRIES: Final = 500
+REFUSALS_MAX: Final = 100
+"""The most refused requests of one actor that are recorded in 24 hours.
+
+A user needs no permission to be refused, and entries are never deleted.
+"""
+_REMOTE_ENTRY_POINTS: Final = ("dashboard", "admin", "task")
 _UNDEFINED_TABLE: Final = "42P01"
 
 # Times are cut to milliseconds, because `dumpdata` keeps no more.
@@ -36,6 +43,10 @@ SELECT (SELECT max(number) FROM concord_audit_entry), h.number, h.seal,
         AT TIME ZONE 'UTC') #>> '{}' || 'Z',
     (SELECT min(number) FROM concord_audit_entry WHERE source = $2::text)
 FROM (VALUES (1)) AS one(id) LEFT JOIN concord_audit_head h USING (id)
+"""
+_COUNT_REFUSALS: Final = """
+SELECT count(*) FROM concord_audit_entry
+WHERE at > now() - interval '24 hours' AND actor = $1 AND status = 'refused' AND intent_id IS NULL
 """
 _COLUMNS: Final = ", ".join((*chain.HASHED_COLUMNS, "digest"))
 _INSERT: Final = f"""
@@ -56,6 +67,10 @@ ORDER BY number LIMIT {PAGE_ENTRIES}
 
 class NoAuditLog(NotSupportedByStore):
     """This project has no audit log; nothing was recorded."""
+
+
+class TooManyRefusals(NoAuditLog):
+    """The actor has reached `REFUSALS_MAX`; nothing was recorded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,13 +106,30 @@ def append(fields: Entry) -> int:
         end = _log_end(row)
         number = max(end.last_number, end.head_number) + 1
         # The seal is not checked: a forged one breaks this entry's link, which `verify` reports.
-        entry = {**fields, "number": number, "at": row[3], "key_id": key_id}
+        entry = {**_limit_refusals(fields, until), "number": number, "at": row[3], "key_id": key_id}
         entry["previous"] = chain.link(end.seal)
         entry["digest"] = chain.digest(key, entry)
         if _run(_INSERT, json.dumps(entry), chain.seal(key, entry), until=until):
             logger.info("Audit log head %s (%s)", chain.anchor(entry), summary(entry))
             return number
     raise StoreUnavailable(f"Other writers kept the audit log busy for {deadline_ms:,} ms.")
+
+
+def _limit_refusals(entry: Entry, until: float) -> Entry:
+    """Return the entry, with a note if it is the actor's last refusal. Raises TooManyRefusals.
+
+    The limit is exact: if another writer appends after the count, this append starts again.
+    """
+    is_refusal = entry["status"] == EntryStatus.REFUSED and entry["intent_id"] is None
+    if not is_refusal or entry["entry_point"] not in _REMOTE_ENTRY_POINTS:
+        return entry
+    left = REFUSALS_MAX - int(_run(_COUNT_REFUSALS, entry["actor"], until=until)[0][0] or 0)
+    note = (
+        f"This actor was refused {REFUSALS_MAX} times in 24 hours; more refusals are only logged."
+    )
+    if left <= 0:
+        raise TooManyRefusals(note)
+    return entry if left > 1 else {**entry, "error": f"{entry['error']} {note}"}
 
 
 def summary(entry: Entry) -> str:

@@ -1,8 +1,6 @@
-"""Re-encrypts the JSON values in one column of a Django model, for `concord reencrypt`."""
+"""Re-encrypts the values in one column of a Django model, for `concord reencrypt`."""
 
-import json
-import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,30 +10,22 @@ from django.db.models.functions import Cast
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.orm_isolation import retry_read_committed
-from coordination.exceptions import DecryptionFailed
-from coordination.security import encryption
 from coordination.security.reencryption import ScannedBatch, ValueLocation
+from coordination.security.value_visits import ValueRewrite
 
 BATCH_ROWS = 200
-_INNER_KEY_ID = re.compile(rf'{encryption.JSON_MARKER}\\*": ?\\*"\d+:([\w.-]+):')
-"""Finds the keys of ciphertexts inside a value, as in a chain with one of Concord's own tasks.
-
-Such a ciphertext may be signed, so it is counted but not rewritten.
-"""
 
 Row = dict[str, Any]
-ValueSlot = tuple[dict[str, Any], str, str]
-"""Where one value is in a row: the dict that holds it, its key there, and its context."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EncryptedColumn:
-    """A JSON column that holds encrypted values, in the selected rows of one database."""
+    """A JSON or text column that holds encrypted values, in the selected rows of one database."""
 
     rows: "QuerySet[Any]"
     column: str
-    slots: Callable[[Row], Iterable[ValueSlot]]
-    """Finds the values in a row, which has "pk", the column and `context_fields`."""
+    convert: Callable[[ValueRewrite, Row], Any]
+    """Returns the column's new content for a row, which has "pk", it and `context_fields`."""
     context_fields: tuple[str, ...] = ()
 
     def location(self) -> ValueLocation:
@@ -63,25 +53,9 @@ class EncryptedColumn:
         return batch
 
     def _visit(self, row: Row, batch: ScannedBatch, *, rewrite: bool) -> None:
-        current_key, replaced_keys = encryption.current_key_id(), []
-        for holder, name, context in self.slots(row):
-            key_id = encryption.key_id_of(holder[name])
-            try:
-                value = encryption.decrypt_json(holder[name], context)
-            except DecryptionFailed:
-                batch.unreadable += 1
-            else:
-                batch.by_key.update(_INNER_KEY_ID.findall(json.dumps(value)))
-                if rewrite and key_id != current_key:
-                    holder[name] = encryption.encrypt_json(value, context)
-                    replaced_keys.append(key_id)
-                    continue
-            batch.by_key[key_id] += 1
-        if replaced_keys and self._save(row):
-            batch.rewritten += len(replaced_keys)
-            batch.by_key[current_key] += len(replaced_keys)
-        else:
-            batch.by_key.update(replaced_keys)
+        change = ValueRewrite(batch, will_save=rewrite)
+        row[self.column] = self.convert(change, row)
+        change.count(is_saved=rewrite and change.has_changes and self._save(row))
 
     def _save(self, row: Row) -> bool:
         # One row at a time, so that this never holds a row lock while it waits for another.

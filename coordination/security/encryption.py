@@ -15,6 +15,7 @@ The `encrypt_*` functions return their input unchanged while encryption is off, 
 functions return clear values unchanged, so that data from before encryption still opens.
 """
 
+import hmac
 import json
 import os
 from base64 import b64decode, b64encode
@@ -31,8 +32,16 @@ if TYPE_CHECKING:
 
 JSON_MARKER: Final = "__concord_encrypted__"
 BYTES_PREFIX: Final = b"\x00concord1:"
+HIDDEN: Final = "(message hidden, because encryption is on)"
+_CAUSES_MAX: Final = 20
 _VERSION: Final = "1"
 _NONCE_BYTES: Final = 12
+_TAG_BYTES: Final = 16
+_EMPTY_MARK: Final = b"\xff"
+"""Stands in for an empty value, which OpenSSL before 3.5 cannot encrypt.
+
+It is also appended to the context. UTF-8 never has this byte, so no other value has that context.
+"""
 
 
 def current_key_id() -> str | None:
@@ -133,12 +142,22 @@ def for_logging(error: BaseException) -> BaseException:
     """Return a version of an application's exception that is safe to log.
 
     Its message and its causes may quote a decrypted value. While encryption is on, the result
-    therefore has only the name of its class and its traceback.
+    therefore has only their class names and tracebacks.
     """
-    if current_key_id() is None:
-        return error
-    hidden = RuntimeError(f"{type(error).__qualname__} (message hidden, because encryption is on)")
+    return error if current_key_id() is None else _without_messages(error, set())
+
+
+def _without_messages(error: BaseException, seen: set[int]) -> Exception:
+    hidden = RuntimeError(f"{type(error).__qualname__} {HIDDEN}")
     hidden.__suppress_context__ = True
+    if id(error) not in seen and len(seen) < _CAUSES_MAX:
+        seen.add(id(error))
+        cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+        if isinstance(error, BaseExceptionGroup):
+            members = [_without_messages(each, seen) for each in error.exceptions]
+            hidden.__cause__ = ExceptionGroup("its members", members)
+        elif cause is not None:
+            hidden.__cause__ = _without_messages(cause, seen)
     return hidden.with_traceback(error.__traceback__)
 
 
@@ -148,7 +167,13 @@ def _is_encrypted_json(stored: Any) -> bool:
 
 def _encrypt(key_id: str, data: bytes, context: str) -> bytes:
     nonce = os.urandom(_NONCE_BYTES)
-    return nonce + cipher(key_id).encrypt(nonce, data, context.encode(errors="surrogatepass"))
+    aead, associated = cipher(key_id), context.encode(errors="surrogatepass")
+    try:
+        return nonce + aead.encrypt(nonce, data, associated)
+    except ValueError:
+        if data:
+            raise
+        return nonce + aead.encrypt(nonce, _EMPTY_MARK, associated + _EMPTY_MARK)
 
 
 def _decrypt(key_id: str, encrypted: bytes, context: str) -> bytes:
@@ -157,12 +182,28 @@ def _decrypt(key_id: str, encrypted: bytes, context: str) -> bytes:
             f"A value of {short_repr(context)} is encrypted with the key {short_repr(key_id, 40)}, "
             "which COORDINATION['ENCRYPTION']['KEYS'] does not list. Add that key."
         )
-    aead = cipher(key_id)
+    aead, associated = cipher(key_id), context.encode(errors="surrogatepass")
     nonce, ciphertext = encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:]
+    if len(ciphertext) <= _TAG_BYTES + 1 and _is_empty(aead, nonce, ciphertext, associated):
+        return b""
+    if len(ciphertext) <= _TAG_BYTES:
+        raise _damaged(context, key_id)
     try:
-        return aead.decrypt(nonce, ciphertext, context.encode(errors="surrogatepass"))
+        return aead.decrypt(nonce, ciphertext, associated)
     except Exception:  # noqa: BLE001  importing InvalidTag here would slow down every call
         raise _damaged(context, key_id) from None
+
+
+def _is_empty(aead: "AESGCMSIV", nonce: bytes, ciphertext: bytes, associated: bytes) -> bool:
+    """Return whether `ciphertext` holds an empty value, by encrypting one with the same nonce.
+
+    Some versions of OpenSSL cannot decrypt one: they reject its tag, and accept a tag of zeros.
+    """
+    mark = _EMPTY_MARK if len(ciphertext) > _TAG_BYTES else b""
+    try:
+        return hmac.compare_digest(ciphertext, aead.encrypt(nonce, mark, associated + mark))
+    except ValueError:
+        return False
 
 
 def _damaged(context: str, key_id: str = "") -> DecryptionFailed:

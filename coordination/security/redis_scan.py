@@ -13,10 +13,10 @@ from coordination.security.value_visits import visit_json_text
 
 SCAN_COUNT = 500
 _REPLACE_FIELD = """
-if redis.call('HGET', KEYS[1], 'value') == ARGV[1] then
-    redis.call('HSET', KEYS[1], 'value', ARGV[2])
+if redis.call('HGET', KEYS[1], ARGV[3]) == ARGV[1] then
+    redis.call('HSET', KEYS[1], ARGV[3], ARGV[2])
 end
-return redis.call('HGET', KEYS[1], 'value')
+return redis.call('HGET', KEYS[1], ARGV[3])
 """
 
 
@@ -41,6 +41,7 @@ def scan_keys(
     )
     if following == b"0":
         server += 1
+    keys = store.unprefixed(keys)
     return keys, f"{layout}:{server}:{int(following)}" if server < len(servers) else None
 
 
@@ -57,7 +58,7 @@ def hash_locations(
     store alias.
     """
     aliases = {
-        store.location: store.alias
+        (store.location, store.prefix): store.alias
         for store in reversed(list(conf.current().stores.values()))
         if store.backend == REDIS or "." in store.backend
     }
@@ -84,11 +85,12 @@ def _scan_hashes(
     for key in keys:
         kind, _, name = key.decode().partition("}:")[2].partition(":")
         if kind == "value" and (stored := store.call("HGET", key, "value")) is not None:
-            replace = partial(_replace_field, store, key, stored) if rewrite else None
+            replace = partial(replace_field, store, key, "value", stored) if rewrite else None
             visit_json_text(batch, stored.decode(errors="replace"), context_of(name), replace)
     return batch
 
 
-def _replace_field(store: RedisStore, key: bytes, old: bytes, new: str) -> str | None:
-    current = store.script(_REPLACE_FIELD)((key,), (old, new))
+def replace_field(store: RedisStore, key: bytes, field: str, old: bytes, new: str) -> str | None:
+    """Set a hash field if it still holds `old`, and return what it holds now."""
+    current = store.script(_REPLACE_FIELD)((key,), (old, new, field))
     return None if current is None else str(current.decode())

@@ -19,6 +19,8 @@ class ScannedBatch:
     """How many of the visited values each key encrypts afterwards. None counts clear values."""
     uninspected: int = 0
     """How many values exist whose key cannot be seen, such as messages waiting in a broker."""
+    reasons: int = 0
+    """How many texts stay in clear by design, such as the reasons passed to `vote_no()`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,3 +34,5 @@ class ValueLocation:
 
     A rewrite must be a compare-and-set, because the application keeps running.
     """
+    is_sampled: bool = True
+    """Whether health scans it for missing keys. False if the scan cannot see any key."""

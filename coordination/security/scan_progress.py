@@ -21,6 +21,7 @@ class ScanTotals:
     rewritten: int = 0
     unreadable: int = 0
     uninspected: int = 0
+    reasons: int = 0
     by_key: Counter[str | None] = field(default_factory=Counter)
 
     def add(self, batch: "ScannedBatch | ScanTotals") -> None:
@@ -29,6 +30,7 @@ class ScanTotals:
         self.rewritten += batch.rewritten
         self.unreadable += batch.unreadable
         self.uninspected += batch.uninspected
+        self.reasons += batch.reasons
         self.by_key += batch.by_key
 
 
@@ -58,7 +60,7 @@ class ScanProgress:
         locations = {
             name: [
                 *(totals.cursor, totals.done, totals.rewritten, totals.unreadable),
-                *(totals.uninspected, list(totals.by_key.items())),
+                *(totals.uninspected, list(totals.by_key.items()), totals.reasons),
             ]
             for name, totals in self.locations.items()
         }
@@ -74,13 +76,15 @@ class ScanProgress:
         """
         try:
             key_id, dry_run, self.verifying, locations = json.loads(path.read_text())
-            for name, (cursor, done, rewritten, unreadable, uninspected, keys) in locations.items():
+            for name, saved in locations.items():
+                cursor, done, rewritten, unreadable, uninspected, keys, *reasons = saved
                 self.locations[name] = ScanTotals(
                     cursor=cursor,
                     done=done,
                     rewritten=int(rewritten),
                     unreadable=int(unreadable),
                     uninspected=int(uninspected),
+                    reasons=sum(reasons),  # missing in the file of an earlier release
                     by_key=Counter(dict(keys)),
                 )
         except (AttributeError, TypeError, ValueError) as error:

@@ -1,6 +1,7 @@
 """Counts and rewrites single stored values, for the scans of `concord reencrypt`."""
 
 import json
+import re
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -11,6 +12,63 @@ from coordination.security.reencryption import ScannedBatch
 T = TypeVar("T", bytes, str)
 Replace = Callable[[T], T | None]
 """Stores a new value if the old one is unchanged, and returns the value that is stored now."""
+_INNER_KEY_ID = re.compile(rf'{encryption.JSON_MARKER}\\*": ?\\*"\d+:([\w.-]+):')
+"""Finds the keys of ciphertexts inside a value, as in a chain with one of Concord's own tasks.
+
+Such a ciphertext may be signed, so it is counted but not rewritten.
+"""
+
+
+class ValueRewrite:
+    """Converts the values of one stored record to the current key, and counts them in `batch`.
+
+    The caller saves all converted values together or none of them, and then calls `count`. A value
+    is returned unchanged if it needs no rewrite or cannot be decrypted.
+    """
+
+    def __init__(self, batch: ScannedBatch, *, will_save: bool = False) -> None:
+        self.batch, self.will_save = batch, will_save
+        self.key_id = encryption.current_key_id()
+        self.removed = 0
+        """How many clear values were taken out instead of being encrypted."""
+        self._old_keys: list[str | None] = []
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether the record must be saved."""
+        return bool(self._old_keys or self.removed)
+
+    def json(self, stored: Any, context: str) -> Any:
+        """Convert a result of `encrypt_json`."""
+        old_key = encryption.key_id_of(stored)
+        try:
+            value = encryption.decrypt_json(stored, context)
+        except DecryptionFailed:
+            self.count_unreadable(old_key)
+            return stored
+        self.batch.by_key.update(_INNER_KEY_ID.findall(json.dumps(value)))
+        return encryption.encrypt_json(value, context) if self.needs_rewrite(old_key) else stored
+
+    def needs_rewrite(self, old_key: str | None) -> bool:
+        """Note a value that has the key `old_key`, and return whether it must be converted."""
+        if old_key == self.key_id:
+            self.batch.by_key[old_key] += 1
+            return False
+        self._old_keys.append(old_key)
+        return True
+
+    def count_unreadable(self, key_id: str | None) -> None:
+        """Count a value that cannot be decrypted."""
+        self.batch.unreadable += 1
+        self.batch.by_key[key_id] += 1
+
+    def count(self, *, is_saved: bool) -> None:
+        """Count the converted values under the current key if saved, else under their old keys."""
+        if is_saved:
+            self.batch.rewritten += len(self._old_keys) + self.removed
+            self.batch.by_key.update(self.key_id for _ in self._old_keys)
+        else:
+            self.batch.by_key.update([*self._old_keys, *[None] * self.removed])
 
 
 def visit_bytes(

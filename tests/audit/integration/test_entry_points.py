@@ -61,8 +61,10 @@ ALLOWED = {
     "retry_transaction": {"retry_transaction", "resolve_transaction", OPERATOR, RESOLVER},
     "retry_all_transactions": {"retry_transaction", "resolve_transaction", OPERATOR, RESOLVER},
     "resolve_transaction": {"resolve_transaction", RESOLVER},
+    "mark_done_by_hand": {"resolve_transaction", RESOLVER},
     "acknowledge_transaction": {"acknowledge_violation", "resolve_transaction", RESOLVER},
     "acknowledge_violation": {"acknowledge_violation", "resolve_transaction", RESOLVER},
+    "acknowledge_loss": {"acknowledge_violation", "resolve_transaction", RESOLVER},
     "view_payload": {"view_payload"},
 }
 LEGACY = [
@@ -99,9 +101,11 @@ ROUTES = {
     "transaction-retry": "retry_transaction",
     "transactions-retry": "retry_transaction",
     "transaction-retry-all": "retry_all_transactions",
+    "transaction-done-by-hand": "mark_done_by_hand",
     "transaction-resolve": "resolve_transaction",
     "transaction-acknowledge": "acknowledge_transaction",
     "verdict-acknowledge": "acknowledge_violation",
+    "loss-acknowledge": "acknowledge_loss",
     "reveal": "view_payload",
 }
 POSTS_WITHOUT_EFFECT = {
@@ -129,6 +133,7 @@ ADMIN_ACTIONS = {
     "transaction retry_now": "retry_transaction",
     "transaction abort_in_doubt": "resolve_transaction",
     "transaction commit_in_doubt": "resolve_transaction",
+    "transaction done_by_hand": "mark_done_by_hand",
     "transaction acknowledge": "acknowledge_transaction",
 }
 
@@ -181,6 +186,7 @@ def requests(rows):
         "locks-ask": {"id": lock, "holders": f'{{"{lock}": "1"}}'},
         "transactions-retry": {"id": gid},
         "transaction-resolve": {"outcome": "aborted", "confirm": gid[-6:]},
+        "transaction-done-by-hand": {"branch": 1, "confirm": gid[-6:]},
         "reveal": {"name": lock},
     }
     patterns = {each.name: each for each in urls.urlpatterns}
@@ -192,7 +198,7 @@ def requests(rows):
         model, admin_action = name.split()
         key = rows[model].pk
         data = form | {"action": admin_action, "_selected_action": key, "confirmed": 1}
-        data |= {f"shown:{key}": "1,op", f"shown_count:{key}": 1}
+        data |= {f"shown:{key}": "1,op", f"shown_count:{key}": 1, f"branch:{key}": 1}
         yield name, "admin", action, reverse(f"admin:coordination_{model}_changelist"), data
     url = reverse("admin:coordination_lockrecord_change", args=[quote(lock)])
     yield "lockrecord reveal", "admin", "view_payload", url, form | {"_reveal": 1}
@@ -311,6 +317,7 @@ def test_commands_and_tasks_are_recorded_and_obey_read_only(
         "retry_all_transactions": ("resolve", "--retry-all"),
         "resolve_transaction": ("resolve", gid, "--abort"),
         "acknowledge_transaction": ("resolve", gid, "--acknowledge"),
+        "mark_done_by_hand": ("resolve", gid, "--done-by-hand", "1"),
         "resolve_orphan": ("resolve", "bank-lost", "--orphan", "--abort"),
         "move_locks": ("move", "lock", NAME, "--to", "redis", "--from", "redis"),
         "flush_cache": ("flush", write_back_cache, "--once"),

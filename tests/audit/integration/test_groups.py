@@ -8,7 +8,7 @@ from django.core.management.sql import emit_post_migrate_signal
 
 from coordination.audit.groups import GROUPS, create_permissions_and_groups
 from coordination.audit.permissions import PERMISSIONS
-from dashboard.feed.session_checks import unauthorized_sessions
+from dashboard.feed.session_checks import SessionChecker
 from tests.support.dashboard.users import session_of, signed_in
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a"])
@@ -80,7 +80,7 @@ def test_group_opens_the_pages_and_only_auditors_open_the_audit_log(group):
     client, is_auditor = signed_in(user), group == "concord_auditor"
 
     assert {client.get(page).status_code for page in PAGES} == {200}
-    assert unauthorized_sessions([session_of(user)]) == {}
+    assert SessionChecker().unauthorized([session_of(user)]) == {}
     assert {client.get(page).status_code for page in AUDIT_PAGES} == {200 if is_auditor else 403}
     assert ('href="/interventions/"' in client.get("/").text) == is_auditor
 

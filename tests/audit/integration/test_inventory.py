@@ -26,8 +26,8 @@ READERS = {
     "caches.operations": {"get_cache", "nodes", "find"},
     "consensus.operations": {"new_incarnation", "acceptor_statuses"},
     "locks.operations": {"read_lock"},
-    "queues.operations": {"stats", "capabilities", "find_message", "get_bulk"},
-    "queues.selection": {"preview", "export"},
+    "queues.operations": {"stats", "capabilities", "find_message", "source_queues", "get_bulk"},
+    "queues.selection": {"preview", "export", "encode_previewed"},
 }
 REF = QueueRef(store="redis", name="mail")
 ARGUMENTS = {

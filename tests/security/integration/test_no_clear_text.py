@@ -6,7 +6,7 @@ import secrets
 import subprocess
 import sys
 from collections import defaultdict
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -24,18 +24,20 @@ from coordination import (
     registry,
 )
 from coordination.locks import task_handlers
+from coordination.locks.continuations import runner
+from coordination.models import Continuation, Cursor, Failure, LossReport
 from coordination.queues import tasks as queue_tasks
 from coordination.queues.outbox.tables import OutboxMessage
 from tests.support.caches.backends import entry
 from tests.support.databases import ALIASES, WITH_LEDGERS
 from tests.support.django_tasks.task_bodies import echo
 from tests.support.django_tasks.task_queues import backend, run_all_tasks
-from tests.support.observing.observer_steps import observe_once
+from tests.support.observing.observer_steps import observe_once, run_sql
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import rabbitmq_queues, sqlite_queues
 from tests.support.security import dumps
-from tests.support.security.key_rotation import empty_stores, use_keys
-from tests.support.security.secret_participants import callback
+from tests.support.security.key_rotation import KEYS, empty_stores, reencrypt, use_keys
+from tests.support.security.secret_participants import callback, failing
 from tests.support.stack import WORKER
 from tests.support.transactions import broker
 
@@ -101,6 +103,17 @@ def use_queues(marker):
         full.publish(marker("outbox", "PostgreSQL"))
     assert OutboxMessage.objects.exists()
     queue_tasks.publish.delay("secret", marker("Celery task", "Redis"), op_id="1")
+
+
+def fail_messages(marker):
+    """End each store's event stream with an error text, where the importer's cursor will stand."""
+    for using in PLACES:
+        (q := queue(secrets.token_hex(6), using=using)).publish_many([1, 2])
+        try:
+            failing.run(marker(f"error in {using}", "PostgreSQL"))
+        except ValueError as error:
+            one(q).reject(error=error)
+            one(q).nack(delay=600, error=error)
 
 
 def use_values(marker, backend):
@@ -204,6 +217,7 @@ def test_marker_is_in_no_dump_or_log_with_encryption(
     use_values(marker, backend)
     run_inline_transactions(marker)
     run_failing_transactions(marker)
+    fail_messages(marker)
     run_worker_transactions(marker, settings, request.getfixturevalue("process_environment"), log)
     observe_once()
     with broker.queues() as client:
@@ -224,3 +238,42 @@ def test_marker_is_in_no_dump_or_log_with_encryption(
         }
     )
     assert (found if encrypted else marker.expected - found) == set()
+
+
+def test_reencrypt_leaves_no_marker_or_old_key_in_any_table_or_key(project, backend, settings):
+    marker = Markers()
+    use_queues(marker)
+    run_inline_transactions(marker)
+    run_failing_transactions(marker)
+    task_handlers.run_locked("failing", failing.s(marker("locked task")), op_id="2")
+    with suppress(ValueError):
+        runner.run(Continuation.objects.get().id, 1)
+    use_values(marker, backend)
+    fail_messages(marker)
+    observe_once()
+    fail_messages(marker)  # these events are not imported yet
+    assert caches["WriteBackCache"].flush()
+    broker.clear()
+    Failure.objects.filter(object="transaction").delete()  # as in an earlier release
+    assert run_sql("SELECT 1 FROM concord_event_batch WHERE strpos(body::text, 'marker') > 0")
+
+    def stored():
+        return {
+            "PostgreSQL": dumps.of_postgresql(*ALIASES),
+            "SQLite": dumps.of_sqlite(registry.settings_of("sqlite").using),
+            "Redis": dumps.of_redis(),
+        }
+
+    key_id, key = secrets.token_hex(6), KEYS["old"]  # other tests leave values in Redis
+    for keys in ({key_id: key}, {"new": KEYS["new"], key_id: key}):
+        settings.COORDINATION = settings.COORDINATION | {"ENCRYPTION": {"KEYS": keys}}
+        output = reencrypt()[1]
+        assert marker.found(stored()) == set(), output
+    assert [place for place, dump in stored().items() if key_id.encode() in dump] == []
+    assert "values are in clear text" not in output  # RabbitMQ's messages cannot be inspected
+    assert any(marker("error of confirm") in each.texts["error"] for each in Failure.objects.all())
+
+    observe_once()
+    cursors = Cursor.objects.filter(name__startswith="queue:").exclude(epoch="")
+    assert {each.epoch[:7] for each in cursors} == {"0:whole"}
+    assert not LossReport.objects.exists()

@@ -2,7 +2,7 @@
 
 import shutil
 import threading
-from urllib.parse import urlsplit
+from urllib.parse import urlencode, urlsplit
 
 import pytest
 from django.db import connections
@@ -14,6 +14,7 @@ from coordination.connections.postgresql.listener import PostgreSQLListener
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from tests.support.connections.certificates import MISTAKES, certificates
+from tests.support.connections.deployed_project import connect
 from tests.support.connections.postgresql_pair import pair
 from tests.support.waiting import until
 
@@ -112,3 +113,16 @@ def test_mistake_is_named_without_the_password(url, secure, options, message):
         secure(**options).run("SELECT 1", (), deadline_ms=30_000)
 
     assert options.get("password", url.password) not in str(caught.value)
+
+
+def test_deployed_project_takes_the_tls_options_from_the_url(url, certificates):
+    files = zip(("sslrootcert", "sslcert", "sslkey"), certificates.client_files(), strict=True)
+    query = urlencode({"sslmode": "verify-full", **dict(files)})
+
+    outcomes = connect(
+        "database",
+        DATABASE_URL=f"postgres://concord@127.0.0.1:{url.port}?{query}",
+        DATABASE_PASSWORD=url.password,
+    )
+
+    assert outcomes == {"database": "works"}

@@ -14,6 +14,7 @@ from config.servers.run_folder import RunFolder
 from coordination import queue, registry
 from coordination.exceptions import StoreUnavailable
 from tests.support.connections.certificates import MISTAKES, certificates
+from tests.support.connections.deployed_project import connect
 from tests.support.waiting import until
 
 __all__ = ["certificates"]
@@ -123,3 +124,16 @@ def test_mistake_is_named_without_the_password(broker, emails, options, message)
         emails(**options).publish("hello")
 
     assert options.get("password", broker[0]) not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("more", "expected"),
+    [("", "works"), ("&server_name_indication=other.test", "mismatch"), ("&verify=none", "works")],
+)
+def test_deployed_project_verifies_the_broker(broker, certificates, more, expected):
+    files = zip(("cacertfile", "certfile", "keyfile"), certificates.client_files(), strict=True)
+    url = f"amqps://concord:{broker[0]}@127.0.0.1:{broker[1]}?{urlencode(dict(files))}{more}"
+
+    outcomes = connect("broker rabbitmq_probe", BROKER="rabbitmq", RABBITMQ_URL=url)
+
+    assert all(expected in outcome for outcome in outcomes.values()), outcomes

@@ -8,6 +8,7 @@ from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlencode
 
+import celery
 import pytest
 
 from config.servers.ports import free_port
@@ -20,6 +21,7 @@ from coordination.doctor import redis as redis_probe
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.membership import Membership
 from tests.support.connections.certificates import KEY_PASSWORD, MISTAKES, certificates
+from tests.support.connections.deployed_project import connect
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.waiting import until
 
@@ -67,6 +69,7 @@ def sentinel_port(server, certificates, port):
     configuration.write_text(
         f"sentinel monitor orders 127.0.0.1 {port} 1\n"
         f"user default off\nuser discovery {' '.join(rule('discovery'))}\n"
+        f"user celery {' '.join(rule('discovery'))} +sentinel|masters\n"
     )
     command = ["redis-server", configuration, "--sentinel", "--port", "0", "--bind", "127.0.0.1"]
     command += ["--tls-replication", "yes", *tls_arguments(certificates, own_port)]
@@ -86,7 +89,7 @@ def sentinel_port(server, certificates, port):
 @pytest.fixture
 def use(server, certificates, port, settings, monkeypatch):
     """Return a function that makes the server the only store, and returns its URL."""
-    # redis-py loads the system's CAs for each connection, which is slow.
+    # The system's CAs are loaded for each connection, which is slow.
     monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
     monkeypatch.setattr(sentinel_client, "SENTINEL_TIMEOUT_S", 30)
 
@@ -261,3 +264,41 @@ def test_async_call_without_a_certificate_or_login_is_known_not_to_be_applied(us
 
     with pytest.raises(StoreUnavailable, match="client certificate"):
         async_ping()
+
+
+@pytest.mark.parametrize("client", [ping, async_ping])
+def test_tls_options_apply_whatever_the_version_of_redis_py(use, certificates, client):
+    for options in (
+        {"host": "localhost", "ssl_check_hostname": "false"},
+        {"host": "localhost", "ssl_cert_reqs": "none", "ssl_ca_certs": ""},
+        {"ssl_ca_certs": "", "ssl_ca_data": certificates.ca.read_text()},
+        {"ssl_min_version": 772, "ssl_exclude_verify_flags": "[VERIFY_X509_STRICT]"},
+    ):
+        use(**options)
+        assert client() == b"PONG"
+
+    use(ssl_include_verify_flags="VERIFY_CRL_CHECK_LEAF")
+    with pytest.raises(StoreUnavailable, match="CRL"):
+        client()
+
+
+@pytest.mark.parametrize("setup", ["standalone", "sentinel", "wrong CA", "wrong host"])
+def test_deployed_project_verifies_the_server(use, server, setup, request):
+    with server.client() as client:
+        client.execute_command("ACL", "SETUSER", "all", "on", ">p@/;#%", "~*", "&*", "+@all")
+    url = use(
+        password="p%40%2F;%23%25",
+        through=request.getfixturevalue("sentinel_port") if setup == "sentinel" else None,
+        mistake=setup if setup == "wrong CA" else None,
+        host="localhost" if setup == "wrong host" else "127.0.0.1",
+    )
+    url = url.replace("//orders:", "//all:").replace("=discovery", "=celery")
+
+    outcomes = connect(
+        "store cache broker results redis_probe", REDIS_URL=url, RESULT_BACKEND_URL=url
+    )
+
+    if setup == "sentinel" and celery.VERSION < (5, 6, 1):
+        assert "AUTH" in outcomes.pop("results")  # as W273 warns
+    expected = "certificate" if setup.startswith("wrong") else "works"
+    assert all(expected in outcome for outcome in outcomes.values()), outcomes

@@ -10,7 +10,7 @@ from celery import signature
 from django.core.management.base import CommandError
 from django.db import connections
 
-from coordination import distributed_transaction, optimistic, queue
+from coordination import TransactionAborted, distributed_transaction, optimistic, queue
 from coordination.locks import task_handlers
 from coordination.management.subcommands import reencrypt as command
 from coordination.queues import tasks as queue_tasks
@@ -21,7 +21,7 @@ from coordination.transactions.execution import action_runner
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES, WITH_LEDGERS
-from tests.support.queues.consumption import drained
+from tests.support.queues.consumption import drained, one
 from tests.support.security import dumps
 from tests.support.security.key_rotation import empty_stores, reencrypt, use_keys
 from tests.support.security.secret_participants import callback, received
@@ -231,3 +231,24 @@ def test_keys_rotate_under_load_and_nothing_is_lost(use_keys):
     for using in ("redis", "database"):
         assert sorted(message.body for message in drained(queue("orders", using=using))) == orders
     assert reencrypt("--dry-run")[0] == 0
+
+
+def test_reason_of_a_no_vote_is_named_instead_of_denied(use_keys):
+    with pytest.raises(TransactionAborted), distributed_transaction("no", deadline=60) as tx:
+        tx.enlist("test.secret.refusing", secret=SECRET)
+    use_keys("new")
+    status, output = reencrypt()
+
+    assert (status, output.splitlines()[-1]) == (0, "No other clear text was found.")
+    assert "concord_branch.reason" in output.splitlines()[-2]
+    assert Branch.objects.get().reason == "out of stock"
+
+
+def test_clear_error_of_an_encrypted_message_is_counted(use_keys):
+    use_keys("new")
+    queue("q", using="database").publish(1)
+    use_keys("new", ENCRYPT=False)
+    one(queue("q", using="database")).reject(error=SECRET)
+    use_keys("new")
+
+    assert "\n2 values are in clear text." in reencrypt("--dry-run")[1]  # the row and its event

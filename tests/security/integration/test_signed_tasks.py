@@ -16,8 +16,9 @@ from coordination.checks.signing import check_envelope_ttl, check_signing_on_dep
 from coordination.exceptions import BadSignature, InvalidArgument
 from coordination.runtime import clock
 from coordination.transactions.core.types import Phase
+from coordination.transactions.execution import worker
 from coordination.transactions.messaging import dispatch, peer_signatures
-from coordination.transactions.stores.tables import Transaction
+from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
 from tests.support.security.signed_calls import ENCRYPTION, OWN, SIGNING, sign
 from tests.support.transactions import broker
@@ -228,6 +229,30 @@ def test_transaction_of_another_caller_needs_an_operators_grant():
         (foreign, "billing", "refused"),
         (foreign, "ops", "done"),
     ]
+
+
+@commits
+def test_replayed_prepare_messages_do_not_use_up_the_attempts(monkeypatch):
+    monkeypatch.setattr(worker, "OVERTAKEN_PAUSES_MS", ())
+    monkeypatch.setitem(worker._HANDLERS, Phase.PREPARE, (lambda works: None, None))  # no vote
+    gid = call("transaction.begin", "bank", name="pay", branches=[DEPOSIT], deadline=600)["gid"]
+
+    def attempts_after_replays(*, redelivered=False):
+        sent = broker.messages("bank.prepare")[-1]
+        task = current_app.tasks[sent.task]
+        for _ in range(12):
+            delivery = {"redelivered": redelivered}
+            task.push_request(id=sent.id, headers=sent.headers, delivery_info=delivery)
+            try:
+                task.run(*sent.args, **sent.kwargs)
+            finally:
+                task.pop_request()
+        return Branch.objects.get(transaction=gid).attempts
+
+    assert attempts_after_replays() == 1
+    assert attempts_after_replays(redelivered=True) == 2
+    assert dispatch.send(Phase.PREPARE, {gid: [1]}, node="bank")  # as the sweeper does
+    assert attempts_after_replays() == 3
 
 
 def test_key_rotation_accepts_messages_in_flight(configure, name):

@@ -61,6 +61,44 @@ def test_any_changed_byte_after_the_prefix_is_detected(use_keys):
                 encryption.decrypt_bytes(damaged, "cache:a")
 
 
+class CipherOfOpenSsl34:
+    """Treats empty values as OpenSSL 3.4 does, whichever version is installed."""
+
+    def __init__(self, real):
+        self.real = real
+
+    def encrypt(self, nonce, data, associated):
+        if not data:
+            raise ValueError("data must not be zero length")
+        return self.real.encrypt(nonce, data, associated)
+
+    def decrypt(self, nonce, data, associated):
+        return b"" if data == bytes(16) else self.real.decrypt(nonce, data, associated)
+
+
+@pytest.fixture
+def old_openssl(use_keys, monkeypatch):
+    use_keys({"old": OLD})
+    cipher = CipherOfOpenSsl34(encryption.cipher("old"))
+    monkeypatch.setattr(encryption, "cipher", lambda _: cipher)
+
+
+@pytest.mark.parametrize("value", [b"", b"\xff"])
+def test_short_value_of_an_old_openssl_opens_everywhere(old_openssl, monkeypatch, value):
+    stored = encryption.encrypt_bytes(value, "cache:a")
+
+    assert encryption.decrypt_bytes(stored, "cache:a") == value
+    monkeypatch.undo()
+    assert encryption.decrypt_bytes(stored, "cache:a") == value
+    with pytest.raises(DecryptionFailed):
+        encryption.decrypt_bytes(stored, "cache:b")
+
+
+def test_zeros_do_not_pass_for_an_empty_value(old_openssl):
+    with pytest.raises(DecryptionFailed):
+        encryption.decrypt_bytes(encryption.BYTES_PREFIX + b"old:" + bytes(28), "cache:a")
+
+
 def test_keys_can_be_deployed_before_they_encrypt(use_keys):
     use_keys({"old": OLD})
     stored = encryption.encrypt_json(1, "queue:a")

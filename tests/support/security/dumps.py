@@ -42,6 +42,11 @@ def of_postgresql(*aliases: str) -> bytes:
     return repr(rows).encode()
 
 
+def of_sqlite(using: str) -> bytes:
+    connections[using].ensure_connection()
+    return "".join(connections[using].connection.iterdump()).encode()
+
+
 def of_redis() -> bytes:
     """Read every key of every database. DUMP is of no use here, because it compresses values."""
     server, values = os.environ["REDIS_URL"].rsplit("/", 1)[0], []

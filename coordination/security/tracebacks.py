@@ -1,0 +1,63 @@
+"""Formats an exception as text of a bounded size, and masks the secrets in such text."""
+
+import re
+from traceback import format_exception
+from types import TracebackType
+from typing import Final
+
+from coordination.kernel.text_sanitizer import storable
+from coordination.security.redaction import redact_text
+
+ERROR_CHARS_MAX: Final = 500
+PART_CHARS_MAX: Final = 2_000
+TRACEBACK_CHARS_MAX: Final = 8_000
+_OMISSION: Final = "  [...]\n"
+_FRAME: Final = re.compile(
+    r'^(?P<indent>[ |]*)File ".*", line \d+.*\n(?:(?P=indent)  .*\n)*', re.MULTILINE
+)
+
+
+def error_text(error: object) -> str:
+    """Return "Class: message" for an exception, and the text of any other object."""
+    try:
+        text = str(error)
+    except Exception as failure:  # noqa: BLE001 - the attempt has failed all the same
+        text = f"str() of the error raised {type(failure).__name__}"
+    if isinstance(error, BaseException):
+        text = f"{type(error).__name__}: {text}"
+    # Not every store accepts a lone surrogate.
+    return text[:ERROR_CHARS_MAX].encode(errors="replace").decode()
+
+
+def traceback_text(error: BaseException) -> str:
+    """Return the traceback of `error` and its causes. A long one loses its middle."""
+    # A message loses only its end, because a secret without its key would not be masked.
+    parts = [
+        part if len(part) <= PART_CHARS_MAX else part[:PART_CHARS_MAX] + _OMISSION
+        for part in map(storable, format_exception(type(error), error, project_frames(error)))
+    ]
+    if sum(map(len, parts)) <= TRACEBACK_CHARS_MAX:
+        return "".join(parts)
+    head = "".join(_leading(parts, TRACEBACK_CHARS_MAX // 3)) + _OMISSION
+    return head + "".join(_leading(parts[::-1], TRACEBACK_CHARS_MAX - len(head))[::-1])
+
+
+def project_frames(error: BaseException) -> TracebackType | None:
+    """Return the traceback from its first frame outside Concord, or all of it if it has none."""
+    frames = error.__traceback__
+    while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith("coordination."):
+        frames = frames.tb_next
+    return frames or error.__traceback__
+
+
+def redact_traceback(text: str) -> str:
+    """Mask each frame and message by itself, so that `token = f(` does not mask the rest."""
+    parts, position = [], 0
+    for frame in _FRAME.finditer(text):
+        parts += [text[position : frame.start()], frame[0][:-1], "\n"]
+        position = frame.end()
+    return "".join(map(redact_text, [*parts, text[position:]]))
+
+
+def _leading(parts: list[str], chars_max: int) -> list[str]:
+    return [part for part in parts if (chars_max := chars_max - len(part)) >= 0]

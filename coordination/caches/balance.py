@@ -6,14 +6,13 @@ acknowledged = in the database + in the journal + dead letters + missing
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from django.db.models import QuerySet
 
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.client.write_back.database_reads import database_reads
-from coordination.caches.stores.redis.store import SHARDS
-from coordination.caches.stores.redis.write_back.journal import ShardCounts
+from coordination.caches.core.journal_check import JournalState, ShardState, Watermark
 from coordination.exceptions import StoreUnavailable
 
 if TYPE_CHECKING:
@@ -44,7 +43,8 @@ class Balance:
     missing: int
     """The number of acknowledged writes that are not in the database, the journal or a dead letter.
 
-    This is 0 unless Redis lost data in a failure that the DURABILITY setting does not cover.
+    This is 0 unless Redis lost data in a failure that the DURABILITY setting does not cover. If
+    Redis lost its counts too, only the writes that `concord observe` had seen are included.
     """
     oldest_s: float
     """The age in seconds of the oldest write that is still waiting in the journal to be flushed."""
@@ -53,57 +53,67 @@ class Balance:
 def balance(cache: WriteBackCache) -> Balance:
     """Count how many of the cache's writes are flushed, still in the journal, rejected or lost.
 
-    The counts come from both Redis and the database, so they are read again if a flush commits in
-    between. Raises StoreUnavailable if that happens on every attempt, or if Redis or the database
-    does not respond.
+    Raises StoreUnavailable if Redis or the database does not respond.
     """
+    return add_up(*read_journal(cache))
+
+
+def read_journal(cache: WriteBackCache) -> tuple[JournalState, int]:
+    """Return the state of the cache's journal and its number of dead letters."""
+    journal, unflushed = cache.tiers.journal, Watermark()
     with database_reads(cache.tiers.source_adapter.using):
         for _ in range(ATTEMPTS):
-            before = _watermarks(cache)
-            counts = cache.tiers.journal.count_entries(
-                {shard: watermark[0] for shard, watermark in before.items()}
-            )
-            dead = dead_letters(cache).count()
-            if _watermarks(cache) == before:
-                return _add_up(before, counts, dead)
+            header = journal.header()
+            dead = _dead_letters_of(cache, header[0]).count()
+            before = read_watermarks(cache, header[0])
+            counts = journal.count_entries(before)
+            after = read_watermarks(cache, header[0])
+            shards = [
+                ShardState(each, before.get(shard, unflushed), after.get(shard, unflushed))
+                for shard, each in enumerate(counts)
+            ]
+            # A loss that a flusher found in between could be counted twice.
+            is_stable = all(each.before.lost == each.after.lost for each in shards)
+            if is_stable and journal.header() == header:
+                return JournalState(*header, shards), dead
     raise StoreUnavailable(
-        f"Cannot count the pending and flushed changes of cache {cache.tiers.name!r}: a flush to "
-        "the database committed during every attempt to count. Try again later.",
+        f"Cannot count the pending and flushed changes of cache {cache.tiers.name!r}: a flusher "
+        "found lost changes during every attempt to count. Try again later.",
         store=cache.tiers.name,
     )
 
 
 def dead_letters(cache: WriteBackCache) -> "QuerySet[CacheDeadLetter]":
     """Return the writes that the cache's backing storage (SOURCE) rejected, with the reasons."""
+    return _dead_letters_of(cache, cache.tiers.journal.name())
+
+
+def _dead_letters_of(cache: WriteBackCache, journal: str) -> "QuerySet[CacheDeadLetter]":
     from coordination.caches.stores.tables import CacheDeadLetter
 
     rows = CacheDeadLetter.objects.using(cache.tiers.source_adapter.using)
-    return rows.filter(journal=cache.tiers.journal.name())
+    return rows.filter(journal=journal)
 
 
-def _watermarks(cache: WriteBackCache) -> dict[int, Any]:
+def read_watermarks(cache: WriteBackCache, journal: str) -> dict[int, Watermark]:
+    """Return how far each shard of the journal with this id has been flushed."""
     from coordination.caches.stores.tables import CacheWatermark
 
-    rows = CacheWatermark.objects.using(cache.tiers.source_adapter.using)
-    watermarks = rows.filter(journal=cache.tiers.journal.name())
-    return {
-        shard: values
-        for shard, *values in watermarks.values_list("shard", "number", "at_us", "written", "lost")
-    }
+    rows = CacheWatermark.objects.using(cache.tiers.source_adapter.using).filter(journal=journal)
+    return {row[0]: Watermark(*row[1:]) for row in rows.values_list("shard", *Watermark._fields)}
 
 
-def _add_up(watermarks: dict[int, Any], counts: list[ShardCounts], dead: int) -> Balance:
-    flushed = lost = missing = 0
-    for shard in range(SHARDS):
-        _, _, written, shard_lost = watermarks.get(shard, (0, 0, 0, 0))
-        flushed += written - shard_lost
-        lost += shard_lost
-        missing += counts[shard].written - written - counts[shard].unflushed
+def add_up(state: JournalState, dead: int) -> Balance:
+    """Return the balance of a journal that has `dead` dead letters."""
+    shards = state.shards
+    acknowledged = state.forgotten + sum(each.counts.written + each.ahead for each in shards)
+    missing = state.forgotten + sum(each.missing for each in shards)
+    unflushed = sum(each.counts.unflushed for each in shards)
     return Balance(
-        acknowledged=sum(each.written for each in counts),
-        database=flushed - dead,
-        journal=sum(each.unflushed for each in counts),
+        acknowledged=acknowledged,
+        database=acknowledged - unflushed - dead - missing,
+        journal=unflushed,
         dead=dead,
-        missing=missing + lost,
-        oldest_s=max(each.oldest_ms for each in counts) / 1000,
+        missing=missing,
+        oldest_s=max(each.counts.at_us - each.counts.oldest_us for each in shards) // 1000 / 1000,
     )

@@ -7,7 +7,7 @@ the amounts that prepared but unfinished transactions have reserved on counters.
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from coordination.counters.api import Counter, counter
+from coordination import counters
 from coordination.counters.core.types import CounterRules
 from coordination.counters.participants import NAME
 from coordination.counters.stores.backends import counter_holds
@@ -24,12 +24,14 @@ from coordination.transactions.participants.effect_providers import (
 class CounterEffects:
     """Implements `tx.add()` for transactions, and manages the amounts reserved on counters."""
 
+    client_module = "coordination.counters.api"
+
     def stage(
         self, effects: StagedEffects, name_or_counter: Any, amount: int, options: Mapping[str, Any]
     ) -> None:
         """Add `amount` to the total that the transaction will add to this counter on commit."""
-        is_counter = isinstance(name_or_counter, Counter)
-        target: Counter = name_or_counter if is_counter else counter(name_or_counter, **options)
+        is_counter = isinstance(name_or_counter, counters.Counter)
+        target = name_or_counter if is_counter else counters.counter(name_or_counter, **options)
         if is_counter and options:
             raise InvalidArgument(
                 "Counter options in tx.add() cannot be combined with a Counter object: pass them "

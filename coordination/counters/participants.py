@@ -8,9 +8,8 @@ commit fail. The commit adds the reserved amount, and an abort releases it.
 from collections.abc import Mapping
 from typing import Any
 
-from coordination import conf, registry
+from coordination import conf, counters, registry
 from coordination.connections.django_db.database import ConnectionLost
-from coordination.counters.api import counter
 from coordination.counters.client.validation import validate_integer
 from coordination.counters.core.capacity_holds import bound_exceeded_error
 from coordination.counters.core.types import (
@@ -56,7 +55,7 @@ def place(args: Mapping[str, Any]) -> ParticipantRoute:
             f"participant {NAME!r} needs the argument 'counter', the name of a counter.", name=NAME
         )
     options = {key: args[key] for key in args if key not in ("counter", "amount")}
-    target = counter(args["counter"], **options)
+    target = counters.counter(args["counter"], **options)
     amount = validate_integer(args.get("amount", 1), what="amount", name=target.name)
     store = registry.settings_of(target.store)
     return ParticipantRoute(

@@ -36,6 +36,8 @@ from coordination.observing.cursors import (
     move_cursor,
     run_if_cursor_unchanged,
 )
+from coordination.observing.idle.rest import ANY_EVENT, Rest, while_true
+from coordination.observing.idle.viewers import HAS_VIEWER
 from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.runtime import clock
 
@@ -92,7 +94,9 @@ DELETE FROM concord_history WHERE id = ANY(ARRAY(
         WHERE length_s = x.length_s AND start = to_timestamp(x.start_s) AND key <> ''
     ) ranked WHERE rank > %s))
 """
-_DELETE_OLD: Final = "DELETE FROM concord_history WHERE length_s = %s AND start < to_timestamp(%s)"
+_DELETE_OLD: Final = "DELETE FROM concord_history WHERE " + " OR ".join(  # noqa: S608
+    f"length_s = {length_s} AND start < to_timestamp(%s)" for length_s in RETENTION_S
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,6 +147,10 @@ class HistorySampler:
             return 1
         return 0
 
+    def rest(self) -> Rest:
+        """Skip one batch, whose time bucket the next one fills too."""
+        return Rest(seconds=self._due_at + BUCKET_S - clock.monotonic())
+
     def is_due(self) -> bool:
         """Return whether the next batch of measurements for the history charts is due."""
         return clock.monotonic() >= self._due_at
@@ -186,7 +194,7 @@ class HistorySampler:
             move_cursor(EVENT_CURSOR, before=position.counted_seq, after=seq),
             move_cursor(TIME_CURSOR, before=since_s, after=until_s),
             *save_statements(roll_up(collect(parts), now_s)),
-            *(Statement(_DELETE_OLD, (each, now_s - kept)) for each, kept in RETENTION_S.items()),
+            Statement(_DELETE_OLD, [now_s - kept for kept in RETENTION_S.values()]),
         )
         return seq == position.feed_seq and until_s >= position.settled_s
 
@@ -221,10 +229,10 @@ def save_statements(buckets: Buckets) -> list[Statement]:
     rows = [bucket._asdict() | dict(values) for bucket, values in buckets.items()]
     periods = sorted({(each.length_s, each.start_s) for each in buckets if each.key != TOTAL})
     lengths, starts = [each[0] for each in periods], [each[1] for each in periods]
-    return [
-        Statement(_ADD, (json.dumps(rows),)),
-        Statement(_DELETE_LEAST_ACTIVE, (lengths, starts, OBJECTS_MAX)),
-    ]
+    statements = [Statement(_ADD, (json.dumps(rows),))] if rows else []
+    if periods:
+        statements.append(Statement(_DELETE_LEAST_ACTIVE, (lengths, starts, OBJECTS_MAX)))
+    return statements
 
 
 def make_loops(using: str) -> list[ObserverLoop]:
@@ -233,5 +241,12 @@ def make_loops(using: str) -> list[ObserverLoop]:
     """
     sampler = HistorySampler(using)
     return [
-        ObserverLoop("history sampler", LoopRole.SAMPLER, sampler.step, is_behind=sampler.is_due)
+        ObserverLoop(
+            "history sampler",
+            LoopRole.SAMPLER,
+            sampler.step,
+            is_behind=sampler.is_due,
+            rest=sampler.rest,
+            wakes_on=(ANY_EVENT, while_true(HAS_VIEWER)),
+        )
     ]

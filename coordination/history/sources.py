@@ -105,6 +105,8 @@ def read_events(using: str, after: int, until: int, *, now_s: int) -> Parts:
 
     Only events whose sequence number is above `after` and at most `until` are counted.
     """
+    if until <= after:
+        return
     for start_s, *counts in database.run(using, Statement(_DECISIONS, (after, until)))[0].rows:
         values = dict(zip(_COUNTED[Primitive.TRANSACTIONS], counts, strict=True))
         yield BucketId(Primitive.TRANSACTIONS, TOTAL, start_s), values

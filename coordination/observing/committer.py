@@ -118,6 +118,10 @@ class EventCommitter:
             with self._lock:
                 self._publisher.repair()
 
+    def is_feed_unchanged(self) -> bool:
+        """Return whether the Redis feed, if any, is as the last repair found it. Sends no SQL."""
+        return self._publisher is None or self._publisher.is_unchanged()
+
     def distrust_feed(self) -> None:
         """Make the next append to the Redis event feed first compare the feed with the database.
 

@@ -44,6 +44,8 @@ DATA_BYTES_MAX = 8_192
 APPEND_MESSAGES_MAX = 200
 DEADLINE_MS = 2_000
 
+_to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+
 
 class FeedUnavailable(Exception):
     """Redis is unreachable or returned an error. The command may or may not have been applied."""
@@ -116,10 +118,7 @@ def encode(event: StoreEvent, *, after: int, epoch: str, row: dict[str, Any] | N
     `after` is the position of the previous entry. `row` is the updated record of the affected
     object, such as a lock. `epoch` is the feed's id, which changes when the feed restarts.
     """
-    data: Any = dict(event.data)
-    size = len(json.dumps(data))
-    if size > DATA_BYTES_MAX:
-        data = {"omitted_bytes": size}
+    data = dict(event.data)
     body = {
         "seq": event.seq,
         "after": after,
@@ -134,7 +133,10 @@ def encode(event: StoreEvent, *, after: int, epoch: str, row: dict[str, Any] | N
         "data": data,
         "row": row,
     }
-    return FeedEntry(seq=event.seq, body=json.dumps(body, separators=(",", ":")))
+    text = _to_json(body)
+    if len(text) > DATA_BYTES_MAX and (size := len(json.dumps(data))) > DATA_BYTES_MAX:
+        text = _to_json(body | {"data": {"omitted_bytes": size}})
+    return FeedEntry(seq=event.seq, body=text)
 
 
 class Feed:

@@ -73,6 +73,15 @@ class FeedPublisher:
         self._trusted_seq = 0
         """The last position of the stream that this publisher has written or compared."""
         self._backoff = RetryBackoff()
+        self._found: object = None
+
+    def is_unchanged(self) -> bool:
+        """Return whether the stream is in sync, and still ends as it did before the last repair."""
+        try:
+            return self._in_sync and self._feed.newest() == self._found
+        except FeedUnavailable as error:
+            self._on_unavailable(error)
+            return False
 
     def mark_out_of_sync(self) -> None:
         """Make the next `publish` compare the Redis feed with the database's events and
@@ -117,7 +126,7 @@ class FeedPublisher:
 
     def _repair(self) -> None:
         # Read the feed first. It can then be ahead of the cursor only if the database lost history.
-        epoch, newest = self._feed.newest()
+        epoch, newest = self._found = self._feed.newest()
         position = self._event_log.position()
         is_intact = newest is None or (
             0 <= position.seq - newest["seq"] <= REPAIR_EVENTS_MAX

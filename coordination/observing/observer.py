@@ -16,9 +16,11 @@ from coordination.audit.importer import import_earlier_actions
 from coordination.connections.django_db.database import ConnectionLost, Statement
 from coordination.kernel.events import StoreEvent
 from coordination.observing.committer import EventCommitter
+from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.dropped_events import era_after
 from coordination.observing.event_log import ROW_SHARDS, PendingPage
 from coordination.observing.event_ordering import PendingEvent, count_within_limit, select_events
+from coordination.observing.idle.rest import ANY_EVENT, Rest, while_true
 from coordination.observing.projections import ObjectKey, Records
 from coordination.observing.storage.reading import BATCHED
 from coordination.observing.work_share import WorkShare
@@ -28,6 +30,13 @@ AUDIT_IMPORT_EVERY_S = 10.0
 AUDIT_IMPORT_ROWS_MAX = 100
 LIST_ITEMS_MAX = 10_000
 """The most list items, such as message ids, in one batch's events: about a second's work."""
+
+FEED_CHECK_S = 1.0
+# Another observer may have died between committing an event and appending it to the feed.
+WAKES_ON: Final = (
+    while_true("(SELECT min(id) FROM concord_event_row WHERE seq IS NULL) IS NOT NULL"),
+    ANY_EVENT,
+)
 
 # Divides by zero if an observer of an earlier release has numbered one of the rows.
 _CONSUME_ROWS: Final = """
@@ -70,6 +79,14 @@ class Observer:
     def is_behind(self) -> bool:
         """Return whether the last step left events unread."""
         return self._has_more
+
+    def rest(self) -> Rest:
+        """Return the rest during which the poller takes over the heartbeats of `maintain`."""
+        return Rest(
+            is_unchanged=lambda _now: self._committer.is_feed_unchanged(),
+            recheck_s=FEED_CHECK_S,
+            heartbeats=(FEED_CURSOR, self._share.name),
+        )
 
     def maintain(self) -> None:
         """Record that this observer is alive, and copy any missing events to the Redis feed.

@@ -12,6 +12,7 @@ from enum import Enum, auto
 
 from coordination import conf
 from coordination.observing.committer import EventCommitter
+from coordination.observing.idle.rest import Rest
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.observing.projections import Projection
 from coordination.observing.work_share import WorkShare
@@ -38,7 +39,7 @@ class LoopRole(Enum):
 
 
 INTERVALS = {
-    LoopRole.IMPORTER: PollIntervals(busy_s=0.25, idle_s=0.5),
+    LoopRole.IMPORTER: PollIntervals(busy_s=0.25, idle_s=1.0),
     LoopRole.OBSERVER: PollIntervals(busy_s=0.15, idle_s=0.25),
     LoopRole.SAMPLER: PollIntervals(busy_s=0.5, idle_s=0.5),
     # The step of an auditor or a pruner returns 0 as soon as it has caught up.
@@ -56,6 +57,9 @@ class ObserverLoop:
 
     `step` does one batch of work and returns how many items it processed. `periodic`, if set, is
     called about once a second. The loop does not pause while `is_behind` returns true.
+
+    After a step without work, `rest` may return a `Rest`. The loop then skips its steps until that
+    is over, or one of the SQL values `wakes_on` changes. See `management.observer_pacing`.
     """
 
     name: str
@@ -63,6 +67,8 @@ class ObserverLoop:
     step: Callable[[], int]
     periodic: Callable[[], object] | None = None
     is_behind: Callable[[], bool] | None = None
+    rest: Callable[[], Rest | None] | None = None
+    wakes_on: Sequence[str] = ()
 
     def make_thread(self, stop: threading.Event) -> threading.Thread:
         """Return an unstarted thread that runs this loop until `stop` is set."""
@@ -106,6 +112,10 @@ class _SharedJob:
         loop = self._loop
         return loop is not None and loop.is_behind is not None and loop.is_behind()
 
+    def rest(self) -> Rest | None:
+        loop = self._loop
+        return None if loop is None or loop.rest is None else loop.rest()
+
 
 def share_loops(
     make_loops: Callable[[], Sequence[ObserverLoop]], share: WorkShare
@@ -117,7 +127,8 @@ def share_loops(
     loops = []
     for loop in make_loops():
         job = _SharedJob(loop.name, make_loops, share)
-        loops.append(ObserverLoop(loop.name, loop.role, job.step, is_behind=job.is_behind))
+        rest = job.rest if loop.rest else None
+        loops.append(replace(loop, step=job.step, is_behind=job.is_behind, rest=rest))
     return loops
 
 

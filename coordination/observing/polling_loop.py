@@ -1,8 +1,9 @@
-"""A polling loop that runs quickly while there is work, slowly when idle, and survives outages."""
+"""The loop of all background work: it sleeps until it is woken or due, and survives outages."""
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,11 +14,15 @@ from django.db import connections
 
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.django_db.deadlines import statement_deadlines
-from coordination.connections.django_db.lifecycle import return_pooled_connections
+from coordination.connections.postgresql.due_poller import DuePoller, PolledWakeup
+from coordination.connections.shared_connections import close_idle, shared_connections
+from coordination.connections.sqlite.django_file import close_replaced_files
 from coordination.exceptions import CoordinationError
 from coordination.observing.cursors import CursorMoved
 from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
+from coordination.runtime.wakeup import Wakeup
+from coordination.security.encryption import for_logging
 
 logger = logging.getLogger(__name__)
 
@@ -27,6 +32,10 @@ LOST_RACE_PAUSE_S = 0.5
 The loop learns of that from `CursorMoved`.
 """
 IDLE_FACTOR = 1.3
+SAFETY_POLL_S = 300.0
+"""How often a loop runs although its `DuePoller` finds nothing due."""
+STOP_CHECK_S = 0.5
+"""How often a loop that waits for a wakeup checks for a stop, and for a late `DuePoller`."""
 BACKOFF_BASE_MS, BACKOFF_CAP_MS = 100, 3_000
 OUTAGE_ERRORS = (CoordinationError, StatementError, django.db.Error)
 """The errors that an outage causes. Any other error is a bug and is logged with its traceback."""
@@ -41,6 +50,13 @@ class PollIntervals:
 
     busy_s: float
     idle_s: float
+    retry_s: float = math.inf
+    """Limits the backoff after an error further than `BACKOFF_CAP_MS` does."""
+
+    def backoff_ms(self, failures: int) -> int:
+        """Return the pause after this many failed steps in a row."""
+        wait_ms = pause_ms(failures, base_ms=BACKOFF_BASE_MS, cap_ms=BACKOFF_CAP_MS)
+        return int(min(wait_ms, self.retry_s * 1000))
 
     def after_idle_step(self, last_pause_s: float) -> float:
         """Return the longer pause that follows a step that found no work, at most `idle_s`.
@@ -50,7 +66,7 @@ class PollIntervals:
         return min(self.idle_s, max(self.busy_s, last_pause_s) * IDLE_FACTOR or self.idle_s)
 
 
-def run_loop(
+def run_loop(  # noqa: PLR0913 - one keyword for each way to end a pause
     name: str,
     step: Callable[[], int],
     *,
@@ -59,18 +75,25 @@ def run_loop(
     periodic: Callable[[], object] | None = None,
     periodic_every_s: float = 1.0,
     is_behind: Callable[[], bool] | None = None,
+    wakeup: Wakeup | None = None,
+    due_in: Callable[[], float | None] | None = None,
 ) -> None:
     """Call `step` repeatedly until `stop` is set. Log errors and retry with exponential backoff.
 
+    Each step borrows the process's shared database sessions, and each query has a deadline.
+
     Args:
         step: does one batch of work and returns how many items it processed.
-        periodic: called about every `periodic_every_s` seconds, whether or not there is work.
+        periodic: called after a step, at most every `periodic_every_s` seconds.
         is_behind: returns whether the last step left work undone. The loop then does not pause.
+        wakeup: ends the pause when it is notified, except the backoff after an error.
+        due_in: returns the seconds until the next work is due, which limit the pause, or None.
     """
-    failures, periodic_due_at, pause_s = 0, 0.0, 0.0
+    failures, periodic_due_at, pause_s, is_busy = 0, 0.0, 0.0, False
     while not stop.is_set():
         try:
-            with statement_deadlines():
+            close_replaced_files()
+            with shared_connections(urgent=is_busy), statement_deadlines():
                 try:
                     done: int | None = step()
                 except CursorMoved:
@@ -85,19 +108,100 @@ def run_loop(
                 pause_s = 0.0
             else:
                 pause_s = intervals.busy_s if done else intervals.after_idle_step(pause_s)
+            due_s = due_in() if due_in is not None else None
         except Exception as error:
             # This is the top of the thread, so log the error and keep running.
             failures += 1
-            wait_ms = pause_ms(failures, base_ms=BACKOFF_BASE_MS, cap_ms=BACKOFF_CAP_MS)
+            wait_ms = intervals.backoff_ms(failures)
             unexpected = not isinstance(error, OUTAGE_ERRORS)
+            shown = for_logging(error) if unexpected else error  # a cache's SOURCE may quote values
             logger.warning(
-                "%s failed, retrying in %d ms: %s", name, wait_ms, error, exc_info=unexpected
+                "%s failed, retrying in %d ms: %s",
+                name,
+                wait_ms,
+                shown,
+                exc_info=unexpected and shown,
             )
             connections.close_all()
-            pause_s = wait_ms / 1000
-        return_pooled_connections()
-        stop.wait(pause_s)
+            pause_s, is_busy = wait_ms / 1000, False
+            stop.wait(pause_s)
+        else:
+            sleep_s = pause_s if due_s is None else min(pause_s, max(0.0, due_s))
+            is_busy = _sleep(sleep_s, stop, None if done is None else wakeup) or bool(done)
     connections.close_all()
+    close_idle()
+
+
+def _sleep(seconds: float, stop: Flag, wakeup: Wakeup | None) -> bool:
+    """Wait for `seconds`, for `stop` or for `wakeup`. Return whether the wakeup came."""
+    if wakeup is None:
+        stop.wait(seconds)
+        return False
+    started_at, slept_s = clock.monotonic(), 0.0
+    while not stop.is_set():
+        if wakeup.wait(min(seconds - slept_s, STOP_CHECK_S)):
+            return True
+        slept_s = clock.monotonic() - started_at
+        if isinstance(wakeup, PolledWakeup) and wakeup.poller.is_late and slept_s >= wakeup.every_s:
+            break  # the loop must poll for itself
+        if slept_s >= seconds:
+            break
+    return False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DueWork:
+    """Describes work that waits in a database until a due time."""
+
+    sql: str
+    """Selects the earliest due time in PostgreSQL, or NULL."""
+    poll_s: float
+    """The longest that due work may go unnoticed."""
+    batch: float = math.inf
+    """A step that processed this many items is followed by the next one at once."""
+    table: str | None = None
+    """The table that `sql` reads, if the database may lack it."""
+
+
+def run_when_due(
+    name: str, step: Callable[[], int], work: DueWork, *, poller: DuePoller | None, stop: Flag
+) -> None:
+    """Like `run_loop`, but sleep until `poller` finds due work. Without one, poll with `step`."""
+    done, earliest, pause_s, wakeup = 0, 0.0, work.poll_s, None
+    if poller is not None:
+        pause_s = SAFETY_POLL_S
+        wakeup = poller.when_due(work.sql, if_table=work.table, every_s=work.poll_s)
+
+    def counted_step() -> int:
+        nonlocal done, earliest
+        # Work can stay due although no step can do it yet, and each poll then wakes the loop.
+        if wakeup is not None and stop.wait(max(0.0, earliest - clock.monotonic())):
+            return 0
+        done = step()
+        earliest = 0.0 if done else clock.monotonic() + work.poll_s
+        return done
+
+    run_loop(
+        name,
+        counted_step,
+        intervals=PollIntervals(busy_s=pause_s, idle_s=pause_s, retry_s=work.poll_s),
+        stop=stop,
+        is_behind=lambda: done >= work.batch,
+        wakeup=wakeup,
+    )
+
+
+def run_poller(poller: DuePoller, stop: Flag) -> None:
+    """Wake the loops of `poller` whenever they have work, until `stop` is set."""
+    run_loop(
+        f"Polling database {poller.using!r} for due work",
+        poller.step,
+        intervals=PollIntervals(busy_s=math.inf, idle_s=math.inf),
+        stop=stop,
+        wakeup=poller.wakeup,
+        due_in=lambda: poller.pause_s,
+    )
+    poller.close()
 
 
 class JobSequence:

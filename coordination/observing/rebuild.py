@@ -21,7 +21,8 @@ PAGE_EVENTS = 2_000
 # Every batch starts by updating its shards' cursors, and ends with the feed's. Locking them in that
 # order pauses all observers, auditors and pruners.
 LOCK_CURSORS = """
-SELECT FROM concord_cursor WHERE name !~ '^(observer|progress):' ORDER BY name = %s, name FOR UPDATE
+SELECT FROM concord_cursor WHERE name !~ '^(observer|progress|mark):'
+ORDER BY name = %s, name FOR UPDATE
 """
 
 

@@ -22,6 +22,9 @@ logger = logging.getLogger(__name__)
 TAKEOVER_S: Final = 5
 """The seconds after which the others take over the share of an observer that has stopped."""
 
+LIVE_OBSERVERS: Final = f"""(SELECT array_agg(name ORDER BY name) FROM concord_cursor
+    WHERE starts_with(name, 'observer:') AND updated_at >= now() - interval '{TAKEOVER_S} s')
+"""  # noqa: S608
 _RENEW: Final = """
 INSERT INTO concord_cursor (name, seq, epoch) VALUES (%s, 0, %s)
 ON CONFLICT (name) DO UPDATE SET updated_at = clock_timestamp()
@@ -47,7 +50,7 @@ class WorkShare:
 
     def __init__(self, using: str) -> None:
         # The names sort by age, so that a restart does not move the share of an older observer.
-        self._using, self._name = using, f"observer:{clock.time_ns():020}:{secrets.token_hex(6)}"
+        self._using, self.name = using, f"observer:{clock.time_ns():020}:{secrets.token_hex(6)}"
         # One attribute, because other threads read it.
         self._rank_and_count = (0, 1)
 
@@ -69,11 +72,11 @@ class WorkShare:
         node = conf.current().node
         *_, members = database.run(
             self._using,
-            Statement(_RENEW, (self._name, node)),
+            Statement(_RENEW, (self.name, node)),
             Statement(_DELETE_EXPIRED),
             Statement(_MEMBERS, (node,)),
         )
-        rank, count = members.rows.index((self._name,)), len(members.rows)
+        rank, count = members.rows.index((self.name,)), len(members.rows)
         if (rank, count) != self._rank_and_count:
             logger.info("sharing the work as observer %d of %d", rank + 1, count)
         self._rank_and_count = rank, count
@@ -85,4 +88,4 @@ class WorkShare:
 
         Raises the errors of `database.run`.
         """
-        database.run(self._using, Statement(_LEAVE, (self._name,)))
+        database.run(self._using, Statement(_LEAVE, (self.name,)))

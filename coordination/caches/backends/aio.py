@@ -11,6 +11,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT
 
 from coordination.caches.client.get_or_set import GetOrSetSteps, arun_steps
 from coordination.caches.client.keys import KeyedCache
+from coordination.caches.client.querysets import evaluate_querysets
 from coordination.caches.core.types import CacheEntry
 from coordination.caches.stores.redis.store import PAGE
 from coordination.connections.thread_pools import StoreThreadPools
@@ -58,6 +59,7 @@ class AsyncCacheMethods(KeyedCache):
         version: int | None = None,
     ) -> Any:
         """Async version of `set`."""
+        await evaluate_querysets([value])
         return await self._with_keys([key], version, lambda: self.set(key, value, timeout, version))
 
     async def aadd(
@@ -68,6 +70,7 @@ class AsyncCacheMethods(KeyedCache):
         version: int | None = None,
     ) -> bool:
         """Async version of `add`."""
+        await evaluate_querysets([value])
         return await self._with_keys([key], version, lambda: self.add(key, value, timeout, version))
 
     async def aget_or_set(
@@ -95,6 +98,7 @@ class AsyncCacheMethods(KeyedCache):
         version: int | None = None,
     ) -> list[Any]:
         """Async version of `set_many`."""
+        await evaluate_querysets(data.values())
         return await self._with_keys(
             list(data), version, lambda: self.set_many(data, timeout, version)
         )

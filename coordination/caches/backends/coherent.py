@@ -145,13 +145,17 @@ class CoherentCache(AsyncCacheMethods):
             return await self.in_thread(lambda: self.get(key, default, version))
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        """Return a dict of the keys that have a cached value, with their values.
+        """Return a dict of the keys that have a cached value, in the order of `keys`.
 
         Keys without a usable copy in this process are read from Redis, 1,000 per round trip.
         """
         names = {self._name(key, version): key for key in keys}
         copies = self.tiers.find_many(list(names))
-        return {names[name]: self._value_or_default(copy, None) for name, copy in copies.items()}
+        return {
+            key: self._value_or_default(copies[name], None)
+            for name, key in names.items()
+            if name in copies
+        }
 
     def set(
         self,
@@ -160,7 +164,10 @@ class CoherentCache(AsyncCacheMethods):
         timeout: float | None = DEFAULT_TIMEOUT,
         version: int | None = None,
     ) -> None:
-        """Write a value. Raises InvalidArgument if it cannot be serialized or is too large."""
+        """Write a value. Raises InvalidArgument if it cannot be serialized or is too large.
+
+        In the first case, the error is also an instance of the serializer's exception class.
+        """
         name, ttl_ms = self._name(key, version), self._ttl_ms(timeout)
         if ttl_ms == 0:
             self.tiers.delete_many([name])

@@ -76,7 +76,7 @@ class WriteBackTiers(Tiers):
 
         That object also appends every change to the journal, from which the database is updated.
         """
-        self.source_adapter = SourceAdapter(self.journal_options.source, self.codec)
+        self.source_adapter = SourceAdapter(self.journal_options.source, self.codec, self.name)
         values = JournalValueStore(
             store,
             name=self.name,

@@ -151,9 +151,13 @@ class WriteNotifyCache(CoherentCache):
     @ignorable
     def delete_many(  # type: ignore[override]  # as `set`
         self, keys: Iterable[Any], version: int | None = None
-    ) -> int:
-        """Delete several values, 1,000 per round trip. Return how many existed."""
-        return sum(self.tiers.delete_many([self._name(key, version) for key in keys]))
+    ) -> int | None:
+        """Delete several values, 1,000 per round trip. Return how many existed.
+
+        For no keys, return None as Django does, or 0 if the cache has django-redis's options.
+        """
+        existed = self.tiers.delete_many([self._name(key, version) for key in keys])
+        return sum(existed) if existed or self.tiers.options.is_django_redis else None
 
     @ignorable
     def clear(self) -> None:

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination.caches.client.delete_on_commit import has_pending_deletion
+from coordination.caches.client.querysets import evaluate_querysets
 from coordination.caches.client.tiers import InFlightComputation, Tiers
 from coordination.caches.core.types import LocalCopy
 from coordination.caches.stores.redis.compute_leases import LeaseStatus
@@ -32,6 +33,7 @@ from coordination.runtime import clock, deadlines
 from coordination.runtime.waits import cleanup_ms
 from coordination.runtime.wakeup import Latch
 from coordination.security.encryption import for_logging
+from coordination.security.failures import FailureSite, capture
 
 logger = logging.getLogger(__name__)
 
@@ -233,9 +235,11 @@ class GetOrSet:
             if previous is None:
                 raise
             yield from self._release_lease(name, token)
-            logger.warning(
-                "Early recomputation of %r failed; returning the cached value", name, exc_info=error
-            )
+            # The caller gets the cached value, and so never sees the exception.
+            key = name.decode(errors="replace")
+            step = f"Early recomputation of {key}"
+            site = FailureSite(object="cache", name=self._tiers.name, part=key, step=step)
+            yield CleanupCall(partial(capture, error, site, log=logger))
             return self._value_of(previous)
         if len(self._tiers.compute_durations) >= DURATIONS_MAX:
             self._tiers.compute_durations.clear()
@@ -365,5 +369,6 @@ async def arun_steps(
                     result = default()
                     if inspect.isawaitable(result):
                         result = await result
+                    await evaluate_querysets([result])
         except BaseException as error:  # noqa: BLE001  the steps raise it again
             send, result = steps.throw, error

@@ -5,21 +5,25 @@ Redis.
 import logging
 import threading
 from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING
 
 from django.db import DatabaseError, InterfaceError, connections
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 
-from coordination.caches.client.aliases import tiers_by_alias
-from coordination.caches.client.tiers import Tiers
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table
-from coordination.connections.django_db.lifecycle import close_old_connections
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.django_db.replicas import is_replica
+from coordination.connections.postgresql.due_poller import DuePoller
 from coordination.exceptions import CoordinationError
+from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.runtime import clock
+
+if TYPE_CHECKING:
+    from coordination.caches.client.tiers import Tiers
 
 logger = logging.getLogger(__name__)
 
@@ -27,6 +31,8 @@ BATCH = 100
 BATCH_S = 5.0
 """How long a batch may go on. A session that holds rows and stays silent is taken for lost."""
 IDLE_S = 1.0
+NEXT_DUE = """
+SELECT created_at + interval '{grace_s} s' FROM concord_cache_removal ORDER BY id LIMIT 1"""
 GRACE = timedelta(seconds=2)
 """How old a `CacheRemoval` row must be before the sweeper processes it.
 
@@ -40,14 +46,19 @@ def sweep_database(using: str) -> int:
     Each call left a `CacheRemoval` row. Rows older than `GRACE` are processed, at most `BATCH` for
     each cache. Return the number of rows that were completed.
     """
-    tiers = tiers_by_alias()
     due = CacheRemoval.objects.using(using).filter(created_at__lte=Now() - GRACE)
     # Process each cache separately, so that an unreachable one does not block the others.
     aliases = list(due.order_by().values_list("cache", flat=True).distinct())
+    if not aliases:
+        return 0
+    # The sweeper of a project without these caches never loads them.
+    from coordination.caches.client.aliases import tiers_by_alias
+
+    tiers = tiers_by_alias()
     return sum(_sweep_cache(due.filter(cache=alias), tiers.get(alias)) for alias in aliases)
 
 
-def _sweep_cache(due: QuerySet[CacheRemoval], tiers: Tiers | None) -> int:
+def _sweep_cache(due: QuerySet[CacheRemoval], tiers: "Tiers | None") -> int:
     """Delete the cache keys listed in one cache's oldest `CacheRemoval` rows, then delete those
     rows.
 
@@ -82,28 +93,26 @@ def sweep_all() -> int:
     Replicas and databases without the `CacheRemoval` table are skipped. Database errors are logged,
     not raised.
     """
-    completed = 0
-    for using in connections.settings:
-        try:
-            if not is_replica(using) and has_table(using, CacheRemoval._meta.db_table):
-                with statement_deadline(using):
-                    completed += sweep_database(using)
-        except (DatabaseError, InterfaceError) as error:
-            logger.warning(
-                "Could not process pending cache deletions in database %s: %s",
-                using,
-                str(error).strip(),
-            )
-    return completed
+    return sum(map(_try_sweep, connections.settings))
 
 
-def run(stop: threading.Event) -> None:
-    """Keep completing unfinished `delete_on_commit` calls until `stop` is set.
+def _try_sweep(using: str) -> int:
+    try:
+        if not is_replica(using) and has_table(using, CacheRemoval._meta.db_table):
+            with statement_deadline(using):
+                return sweep_database(using)
+    except (DatabaseError, InterfaceError) as error:
+        logger.warning(
+            "Could not process pending cache deletions in database %s: %s",
+            using,
+            str(error).strip(),
+        )
+    return 0
 
-    After an outage of a database or of Redis, the next pass tries again.
-    """
-    while not stop.is_set():
-        completed = sweep_all()
-        close_old_connections()
-        if completed < BATCH:
-            stop.wait(IDLE_S)
+
+def run(stop: threading.Event, using: str, poller: DuePoller | None = None) -> None:
+    """Keep completing one database's unfinished `delete_on_commit` calls until `stop` is set."""
+    sql = NEXT_DUE.format(grace_s=GRACE.total_seconds())
+    work = DueWork(sql=sql, poll_s=IDLE_S, batch=BATCH, table=CacheRemoval._meta.db_table)
+    step = partial(_try_sweep, using)
+    run_when_due(f"Deleting the cache keys of {using!r}", step, work, poller=poller, stop=stop)

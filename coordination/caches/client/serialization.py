@@ -4,8 +4,9 @@ Integers are stored as decimal digits, so that Redis can increment them. With en
 value is encrypted last, after compression. That includes integers.
 """
 
-import inspect
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Protocol
 
 from django.core.exceptions import ImproperlyConfigured
@@ -14,7 +15,8 @@ from django_redis.exceptions import CompressorError
 
 from coordination.caches.client.options import OPTIONS_PATH
 from coordination.caches.core.types import LocalCopy, cache_context
-from coordination.exceptions import InvalidArgument
+from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.kernel.callables import signature
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import SettingsError
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
@@ -87,11 +89,7 @@ class Codec:
         try:
             serialized = self._serializer.dumps(value)
         except Exception as error:
-            raise InvalidArgument(
-                f"The value of {short_repr(key)}, a {type(value).__name__}, cannot be stored: "
-                f"{error}",
-                name=str(key),
-            ) from error
+            raise _unserializable(value, key, error) from error
         if isinstance(value, int) and serialized.isdigit():
             # msgpack encodes an IntEnum as one byte, which may happen to be an ASCII digit.
             serialized = b"%d" % value
@@ -158,6 +156,29 @@ class Codec:
             return stored  # the value was too short to be compressed
 
 
+def _unserializable(value: object, key: object, error: Exception) -> InvalidArgument:
+    """Return an InvalidArgument that handlers of the serializer's own `error` catch too.
+
+    Django's backends let that error through, and pickle raises errors of many classes.
+    """
+    message = f"The value of {short_repr(key)}, a {type(value).__name__}, cannot be stored: {error}"
+    if not isinstance(error, CoordinationError):  # which would pass for an outage of this cache
+        with suppress(Exception):  # the class may be final, or need other arguments
+            kind: type = type(error)
+            return _combined_class(kind)(message, name=str(key))
+    return InvalidArgument(message, name=str(key))
+
+
+@lru_cache(maxsize=32)
+def _combined_class(kind: type) -> type[InvalidArgument]:
+    def reduce(self: InvalidArgument) -> tuple[object, ...]:
+        # pickle cannot import the combined class. AttributeError has a slot for `name`.
+        return InvalidArgument, self.args, vars(self) | {"name": self.name}
+
+    namespace = {"__module__": InvalidArgument.__module__, "__reduce__": reduce}
+    return type(InvalidArgument.__name__, (InvalidArgument, kind), namespace)
+
+
 def load_codec_class(path: str, options: Mapping[str, object], *, what: str) -> Any:
     """Instantiate a serializer or compressor from its dotted path.
 
@@ -166,7 +187,7 @@ def load_codec_class(path: str, options: Mapping[str, object], *, what: str) -> 
     try:
         codec_class = import_string(path)
         # django-redis passes the options by name; a class written for Concord may name them freely.
-        parameters = inspect.signature(codec_class).parameters
+        parameters = signature(codec_class).parameters
         by_name = "options" in parameters or any(
             each.kind is each.VAR_KEYWORD for each in parameters.values()
         )

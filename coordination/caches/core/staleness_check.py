@@ -71,7 +71,7 @@ def diff_reports(
 def check_balance(
     previous: Mapping[str, Any] | None, journal: Mapping[str, Any] | None
 ) -> list[CacheFinding]:
-    """Return a list with one violation if a write-back cache has lost writes or counted some twice.
+    """Return a list with one violation if a write-back cache has lost writes or has a surplus.
 
     `journal` and `previous` are the current and the previous `Balance`, as dicts: counts of
     acknowledged writes by where they are stored. The list is empty if `journal` is None, or if its
@@ -79,11 +79,12 @@ def check_balance(
     """
     if journal is None or journal["missing"] in (0, (previous or {}).get("missing", 0)):
         return []
-    problem = "are missing" if journal["missing"] > 0 else "were counted twice"
-    summary = (
-        f"{abs(journal['missing']):,} acknowledged changes {problem}: {describe_balance(journal)}"
-    )
-    return [CacheFinding(kind=MISSING, summary=summary, evidence=journal)]
+    problem = "acknowledged changes are missing"
+    if journal["missing"] < 0:
+        problem = "more changes are stored than Redis has counted"
+    summary = f"{abs(journal['missing']):,} {problem}: {describe_balance(journal)}"
+    evidence = {name: value for name, value in journal.items() if name not in ("location", "state")}
+    return [CacheFinding(kind=MISSING, summary=summary, evidence=evidence)]
 
 
 def describe_balance(journal: Mapping[str, Any]) -> str:

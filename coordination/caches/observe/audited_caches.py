@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, cast
 
 from django.conf import settings
 from django.core.cache import caches
@@ -20,8 +20,11 @@ from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
 from coordination.caches.core.staleness_check import ProcessReport
 from coordination.caches.observe.auditor import CacheAuditor
+from coordination.caches.observe.journal_audit import audit_journal
 from coordination.caches.stores.redis.staleness_reports import ReportStore
+from coordination.caches.stores.redis.write_back.store import JournalValueStore
 from coordination.exceptions import StoreUnavailable
+from coordination.observing.losses.reports import Loss
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,19 +44,25 @@ class AuditedCache:
             "max_staleness_ms": tiers.options.max_staleness_ms,
         }
 
-    def journal(self) -> Mapping[str, Any] | None:
-        """Return a write-back cache's counts of flushed, pending, rejected and lost writes, as a
-        dict.
-
-        The keys are the fields of `Balance`. Return None for other kinds of cache. Raises
-        StoreUnavailable or OutcomeUnknown if Redis or the database does not respond.
-        """
+    def journal(
+        self, previous: Mapping[str, Any] | None
+    ) -> tuple[Mapping[str, Any] | None, list[Loss]]:
+        """Count a write-back cache's changes. See `AuditTarget.journal`."""
         if not isinstance(self.cache, WriteBackCache):
-            return None
+            return None, []
         try:
-            return asdict(balance(self.cache))
+            if previous is None:
+                return asdict(balance(self.cache)), []
+            return audit_journal(self.alias, self.cache, previous)
         except DatabaseError as error:
             raise StoreUnavailable(str(error), store=self.alias) from error
+
+    def write_counts(self) -> object:
+        """Return a value that changes with each write to the journal. Sends no SQL."""
+        if not isinstance(self.cache, WriteBackCache):
+            return None
+        values = cast("JournalValueStore", self.cache.tiers.values)
+        return values.store.pipeline([("GET", key) for key in values.written])
 
     def reports(self) -> Mapping[str, ProcessReport]:
         """Return the latest staleness report of each process that uses the cache.

@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Final, Protocol
 
@@ -31,20 +31,22 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
 from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.observing.guarantee_checks.comparisons import Comparison, resume_comparisons
 from coordination.observing.guarantee_checks.queries import (
     CREATE_CURSOR,
-    PERIOD_S,
     READ_EVIDENCE,
     READ_POSITIONS,
-    SAVE_VERDICT,
     flag_violated_records,
     is_within,
 )
+from coordination.observing.guarantee_checks.verdicts import IDLE_PASS_S, is_settled, save_verdict
 from coordination.observing.guarantee_checks.violations import (
     ORDINAL_MAX,
     ViolationRow,
     save_violations,
 )
+from coordination.observing.idle.rest import Rest
+from coordination.observing.losses.reports import Loss, cache_subject, record_loss
 from coordination.observing.verdict_state import VerdictState
 
 logger = logging.getLogger(__name__)
@@ -53,12 +55,6 @@ VERDICT: Final = "cache_staleness"
 AUDIT: Final = "cache-audit"
 BUCKET_S: Final = 10
 BUCKET_RETENTION: Final = timedelta(days=1)
-BALANCE_MAX_AGE: Final = timedelta(seconds=30)
-"""How long the auditor relies on its last count of a write-back cache's writes (`Balance`).
-
-Counting can fail for a while if flushes never pause. Once the last count is older than this, the
-verdict becomes UNPROVEN.
-"""
 UNPROVEN_AFTER_GAP: Final = timedelta(seconds=60)
 EVIDENCE_MAX_AGE: Final = timedelta(hours=1)
 FINDINGS_MAX: Final = 50
@@ -125,9 +121,15 @@ class AuditTarget(Protocol):
         Raises StoreUnavailable or OutcomeUnknown.
         """
 
-    def journal(self) -> Mapping[str, Any] | None:
+    def write_counts(self) -> object:
+        """Return a value that changes with each write to a write-back cache."""
+
+    def journal(
+        self, previous: Mapping[str, Any] | None
+    ) -> tuple[Mapping[str, Any] | None, list[Loss]]:
         """Return a write-back cache's write counts (`Balance`) as a dict, or None for other caches.
 
+        Also return the losses since the `previous` such dict. With None, the call only reads.
         Raises StoreUnavailable or OutcomeUnknown.
         """
 
@@ -152,6 +154,18 @@ class _CacheAuditState:
     """
 
 
+@dataclass(slots=True)
+class _CacheReadings:
+    """What one audit pass has read from the caches. The dicts' keys are aliases."""
+
+    reports: dict[str, Mapping[str, ProcessReport]] = field(default_factory=dict)
+    journals: dict[str, Mapping[str, Any] | None] = field(default_factory=dict)
+    write_counts: dict[str, object] = field(default_factory=dict)
+    unreadable: dict[str, str] = field(default_factory=dict)
+    losses: list[Loss] = field(default_factory=list)
+    comparisons: list[Comparison] = field(default_factory=list)
+
+
 class CacheAuditor:
     """Checks caches for overly stale reads and lost writes.
 
@@ -160,6 +174,22 @@ class CacheAuditor:
 
     def __init__(self, using: str, caches: Sequence[AuditTarget]) -> None:
         self._using, self._caches = using, caches
+        self._settled: _CacheReadings | None = None
+
+    def rest(self) -> Rest | None:
+        """Rest until a process reports or writes, unless a journal has changes to flush."""
+        last = self._settled
+        if last is None or any(each and each["journal"] for each in last.journals.values()):
+            return None
+
+        def is_unchanged(_now: datetime) -> bool:
+            return all(
+                cache.reports() == last.reports[cache.alias]
+                and cache.write_counts() == last.write_counts[cache.alias]
+                for cache in self._caches
+            )
+
+        return Rest(seconds=IDLE_PASS_S, is_unchanged=is_unchanged, verdict=VERDICT)
 
     def step(self) -> int:
         """Audit every cache once, and save the statistics, violations and verdict.
@@ -170,7 +200,8 @@ class CacheAuditor:
         if not self._caches:
             return 0
         saved = self._load_state()
-        reports, journals, unreadable = self._read()
+        readings = self._read(saved)
+        reports, journals = readings.reports, readings.journals
         rows, findings = [], list[ViolationRow]()
         for cache in self._caches:
             if cache.alias not in reports:
@@ -181,10 +212,6 @@ class CacheAuditor:
             findings += _violations(cache.alias, new_findings, violation_count)
             if journal is not None:
                 last_balance = {**journal, "counted_at": saved.now.isoformat()}
-            elif last_balance is not None and not is_within(
-                last_balance["counted_at"], BALANCE_MAX_AGE, saved.now
-            ):
-                unreadable[cache.alias] = f"the changes of cache {cache.alias} cannot be counted"
             rows.append(
                 {
                     "key": cache.alias,
@@ -198,7 +225,7 @@ class CacheAuditor:
                 }
             )
         failpoints.hit("cache-audit.commit.before")
-        self._save(saved, rows, findings, unreadable)
+        self._save(saved, rows, findings, readings)
         database.run(self._using, flag_violated_records("concord_cache_record", VERDICT))
         return 0
 
@@ -228,34 +255,39 @@ class CacheAuditor:
             last_hour=(int(hits), int(bound_us), int(stale_us or 0), int(error_us or 0)),
         )
 
-    def _read(self) -> tuple[dict[str, Any], dict[str, Any], dict[str, str]]:
-        reports, journals, unreadable = {}, {}, {}
-        for cache in self._caches:
+    def _read(self, saved: _CacheAuditState) -> _CacheReadings:
+        readings = _CacheReadings()
+        subjects = [cache_subject(cache.alias) for cache in self._caches]
+        comparisons = resume_comparisons(saved.evidence, subjects, saved.now).values()
+        for cache, comparison in zip(self._caches, comparisons, strict=True):
+            alias = cache.alias
+            _, _, previous = saved.records.get(alias, ({}, 0, None))
             try:
-                reports[cache.alias] = cache.reports()
+                readings.reports[alias] = cache.reports()
+                readings.write_counts[alias] = cache.write_counts()
+                readings.journals[alias], losses = cache.journal(previous or {})
             except CoordinationError as error:
-                logger.info(
-                    "Could not read the staleness reports of cache %s: %s", cache.alias, error
-                )
-                unreadable[cache.alias] = f"the Redis of cache {cache.alias} is unreachable"
-                continue
-            try:
-                journals[cache.alias] = cache.journal()
-            except CoordinationError as error:
-                logger.info(
-                    "Could not count the write-back writes of cache %s: %s", cache.alias, error
-                )
-        return reports, journals, unreadable
+                logger.info("Could not audit cache %s: %s", alias, error)
+                if alias not in readings.reports:
+                    readings.unreadable[alias] = f"the Redis of cache {alias} is unreachable"
+                readings.comparisons.append(comparison.failed(error))
+            else:
+                readings.losses += losses
+                readings.comparisons.append(comparison.advanced(saved.now, 1))
+        return readings
 
     def _save(
         self,
         saved: _CacheAuditState,
         rows: Sequence[Mapping[str, Any]],
         findings: Sequence[ViolationRow],
-        unreadable: Mapping[str, str],
+        readings: _CacheReadings,
     ) -> None:
+        unreadable = readings.unreadable
         evidence = _evidence(saved, rows, unreadable)
         state, reason = _verdict_state(saved.now, evidence, unreadable)
+        may_rest = is_settled(state, evidence, readings.comparisons, saved.now)
+        self._settled = readings if may_rest else None
         new_hits = sum(row["hits"] for row in rows)
         statements = [move_cursor(AUDIT, before=saved.place, after=saved.place + 1)]
         if rows:
@@ -269,12 +301,18 @@ class CacheAuditor:
             Statement(_DELETE_REMOVED_CACHES, ([cache.alias for cache in self._caches],))
         )
         statements += save_violations(VERDICT, findings[:FINDINGS_MAX])
-        since = saved.now if new_hits else None
-        values = (
-            *(VERDICT, state.value, reason, saved.checked + new_hits, since, PERIOD_S),
-            json.dumps(evidence),
+        statements += map(record_loss, readings.losses)
+        verdict = save_verdict(
+            VERDICT,
+            state,
+            reason,
+            comparisons=readings.comparisons,
+            now=saved.now,
+            checked=saved.checked + new_hits,
+            since=saved.now if new_hits else None,
+            evidence=evidence,
         )
-        run_if_cursor_unchanged(self._using, *statements, Statement(SAVE_VERDICT, values))
+        run_if_cursor_unchanged(self._using, *statements, verdict)
 
 
 def _evidence(

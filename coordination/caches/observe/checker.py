@@ -21,7 +21,7 @@ def check_cache_reports(caches: Sequence[AuditTarget]) -> ReplayResult:
     for cache in caches:
         try:
             delta = diff_reports({}, cache.reports())
-            missing = check_balance(None, cache.journal())
+            missing = check_balance(None, cache.journal(None)[0])
         except CoordinationError as error:
             unreadable.append(f"{cache.alias}: {error}")
             continue

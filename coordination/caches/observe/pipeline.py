@@ -4,13 +4,15 @@
 auditor.
 """
 
-from coordination.caches.observe import audited_caches as caches
 from coordination.caches.observe.projection import CacheProjection
 from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
 
 
 def _make_loops(using: str) -> list[ObserverLoop]:
-    return [ObserverLoop("cache auditor", LoopRole.AUDITOR, caches.make_auditor().step)]
+    from coordination.caches.observe.audited_caches import make_auditor  # loads redis-py
+
+    auditor = make_auditor()
+    return [ObserverLoop("cache auditor", LoopRole.AUDITOR, auditor.step, rest=auditor.rest)]
 
 
 PIPELINE = ObserverPipeline(make_projection=CacheProjection, make_loops=_make_loops)

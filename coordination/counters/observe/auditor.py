@@ -11,18 +11,16 @@ from dataclasses import asdict
 
 from coordination import conf
 from coordination.counters.core.events import counter_key, parse_counter_key
-from coordination.counters.observe.audit_state import AUDIT_STATES
 from coordination.counters.observe.checker import CounterAuditCounts, CounterAuditState, check_event
 from coordination.counters.observe.projection import OBJECT
 from coordination.counters.observe.recent_op_ids import RecentOpIds
-from coordination.counters.observe.store_comparison import StoreComparer, StoreComparisonResult
+from coordination.counters.observe.store_comparison import CounterComparer
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import to_us
 from coordination.kernel.violations import Finding
-from coordination.observing.dropped_events import era_after
+from coordination.observing.guarantee_checks.audit_pass import AuditPass
 from coordination.observing.guarantee_checks.auditor import (
     PASS_EVENTS_MAX,
-    AuditPass,
     AuditSpec,
     HistoryAuditor,
     PassResult,
@@ -54,14 +52,13 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
         checked_count="changes",
         activity="change",
     )
-    state_table = AUDIT_STATES
 
     def __init__(
         self,
         using: str,
         *,
         stores: Sequence[str],
-        comparer: StoreComparer | None = None,
+        comparer: CounterComparer,
         unmonitored: Sequence[str] = (),
     ) -> None:
         """Set up the auditor for the counter events in the database `using`.
@@ -70,8 +67,8 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
         `unmonitored` are the aliases of the stores whose events the observer cannot read. The
         audit's result lists the unmonitored stores as not audited.
         """
-        super().__init__(using, stores=stores)
-        self._comparer, self._unmonitored = comparer, unmonitored
+        super().__init__(using, stores=stores, comparer=comparer)
+        self._unmonitored = unmonitored
         self._op_ids = RecentOpIds(ttl_ms=conf.current().op_id_ttl_ms, capacity=OP_IDS_REMEMBERED)
         self._remembered_until = 0
 
@@ -81,37 +78,19 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
         events: Sequence[StoreEvent],
         states: dict[str, CounterAuditState],
     ) -> PassResult[CounterAuditState]:
-        """Check the counter events for violations, such as a change that was applied twice.
-
-        If the auditor has caught up with all events, also compare some counters with their values
-        in the stores.
-        """
+        """Check the counter events for violations, such as a change that was applied twice."""
         counts, findings = CounterAuditCounts(), list[Finding]()
         self._remember_op_ids(audit_pass.after)
         for event in events:
             duplicate = self._op_ids.check(event)
             findings += check_event(states[event.name], event, counts, duplicate=duplicate)
+            self.comparer.follow(states[event.name], event)
         self._remembered_until = audit_pass.until
         if audit_pass.is_caught_up:
             self._op_ids.expire(now_us=to_us(audit_pass.now))
-        comparison = StoreComparisonResult()
-        if self._comparer is not None and audit_pass.is_caught_up:
-            comparison = self._comparer.step(
-                just_changed=states, eras=self._eras(audit_pass, self._comparer)
-            )
-        previous, new = audit_pass.evidence, comparison.evidence
-        compared = previous.get("compared_with_stores", 0) + new.get("compared", 0)
-        evidence = {
-            "compared_with_stores": compared,
-            "not_compared": new.get("not_compared", previous.get("not_compared", "")),
-        }
-        if self._unmonitored:
-            evidence["stores_not_seen"] = ", ".join(self._unmonitored)
+        evidence = {"stores_not_seen": ", ".join(self._unmonitored)} if self._unmonitored else {}
         return PassResult(
-            states={**states, **comparison.corrected},
-            counts=asdict(counts),
-            findings=[*findings, *comparison.findings],
-            evidence=evidence,
+            states=states, counts=asdict(counts), findings=findings, evidence=evidence
         )
 
     def _remember_op_ids(self, until: int) -> None:
@@ -127,14 +106,9 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
             ):
                 self._op_ids.check(event)
 
-    def _eras(self, audit_pass: AuditPass, comparer: StoreComparer) -> dict[str, int]:
-        """Return the current era, a number that changes whenever events are lost, by store alias.
-
-        Only stores that write their events directly to this database are included, not those whose
-        events the observer imports.
-        """
-        direct = set(comparer.aliases).difference(self._stores)
-        return dict.fromkeys(direct, era_after(audit_pass.dropped))
+    def record_key(self, key: str) -> str:
+        """Return the key of the whole counter, given that of one shard."""
+        return counter_key(*parse_counter_key(key)[:2])
 
     def violation_row(self, finding: Finding) -> ViolationRow:
         """Convert a violation found in one shard of a counter into the row to store.

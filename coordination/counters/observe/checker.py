@@ -6,13 +6,13 @@ Every change must start from the previous change's value, have the next version,
 id (idempotency key).
 
 If events were lost, the checker cannot know the counter's value. It then reports no violation until
-the next event gives the value again.
+the next event gives the value again. A version that falls is a loss of data even then.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
@@ -83,6 +83,7 @@ class CounterAuditState:
     """The sum of all changes since the value was `base`, counting each op id once."""
     found: int = 0
     """The number of violations found so far."""
+    lost: dict[str, int] = field(default_factory=dict, compare=False)
 
     def as_json(self) -> dict[str, Any]:
         """Return the state as JSON values, without `key` and `version`."""
@@ -101,6 +102,15 @@ class CounterAuditState:
         """Rebuild the state from the result of `as_json`."""
         return cls(key, version, **data)
 
+    def matches(self, stored: CounterReading) -> bool:
+        """Return whether the store agrees. An unwritten counter may have any initial value."""
+        return stored.version == self.writes and (stored.value == self.value or not self.writes)
+
+    def note_loss(self, stored_writes: int) -> None:
+        """Record a loss if the store has fewer writes than were checked."""
+        if (missing := self.writes - max(0, stored_writes)) > 0:
+            self.lost = {"counters": 1, "additions": self.lost.get("additions", 0) + missing}
+
     def restart_at(self, value: int, writes: int) -> None:
         """Take this counter value and write count as the new baseline for checking later events."""
         self.known, self.value, self.writes = True, value, writes
@@ -112,17 +122,19 @@ def check_event(
 ) -> list[Finding]:
     """Check the next event of one counter shard, and return the violations that it reveals.
 
-    This updates `state` and `counts`. An event that was already checked is ignored. The shard's
-    first event may have any version.
+    This updates `state` and `counts`. An imported event that was already checked is ignored. The
+    shard's first event may have any version.
 
     Args:
         duplicate: a text that says where the event's op id was counted before, or an
             empty string if it was not.
     """
-    if event.version <= state.version:
+    # PostgreSQL numbers an event with the counter's own version, so a jump there is in the store.
+    is_imported = "v" in event.data
+    if is_imported and event.version <= state.version:
         return []
-    era = event.era
-    if state.version and (event.version > state.version + 1 or era != state.era):
+    era, skipped = event.era, is_imported and event.version > state.version + 1
+    if state.version and (skipped or era != state.era):
         counts.gaps += 1
         state.known = False
     state.version, state.era = event.version, era
@@ -135,13 +147,35 @@ def check_event(
     return [_finding(state, event, *each) for each in violations]
 
 
-def compare_with_store(state: CounterAuditState, stored: CounterReading) -> Finding | None:
+def compare_with_store(
+    state: CounterAuditState, stored: CounterReading, *, era: int | None = None
+) -> Finding | None:
     """Return a violation if the store's value or version differs from what the events add up to.
 
-    After a mismatch, `state` is reset to the store's value.
+    `state` is reset to the store's value. `era` is the current era of a PostgreSQL store.
     """
-    if not state.known or (stored.version == state.writes and stored.value == state.value):
+    has_gap = (state.version and not state.known) or era not in (None, state.era)
+    if era is not None:
+        state.version, state.era = stored.version, era
+    if state.matches(stored):
         return None
+    if has_gap and stored.version > state.writes:
+        state.restart_at(stored.value, stored.version)
+        return None
+    state.note_loss(stored.version)
+    kind, sentence, evidence = _strayed(state, stored)
+    state.found += 1
+    # Continue from the stored value, so that later changes are not reported too.
+    state.restart_at(stored.value, stored.version)
+    return Finding(
+        key=state.key, ordinal=state.found, kind=kind, sentence=sentence, evidence=evidence
+    )
+
+
+_RawViolation = tuple[CounterViolationKind, str, dict[str, Any]]
+
+
+def _strayed(state: CounterAuditState, stored: CounterReading) -> _RawViolation:
     evidence = {
         "store": {"value": stored.value, "version": stored.version},
         "events": {"value": state.value, "version": state.writes},
@@ -164,20 +198,7 @@ def compare_with_store(state: CounterAuditState, stored: CounterReading) -> Find
             f"the store has {stored.version:,} changes, but only {state.writes:,} were recorded: "
             "the counter was written outside Concord"
         )
-    state.found += 1
-    finding = Finding(
-        key=state.key,
-        ordinal=state.found,
-        kind=CounterViolationKind.STRAYED,
-        sentence=sentence,
-        evidence=evidence,
-    )
-    # Continue from the stored value, so that later changes are not reported too.
-    state.restart_at(stored.value, stored.version)
-    return finding
-
-
-_RawViolation = tuple[CounterViolationKind, str, dict[str, Any]]
+    return CounterViolationKind.STRAYED, sentence, evidence
 
 
 def _check(
@@ -186,16 +207,22 @@ def _check(
     data = event.data
     if event.kind == RESYNCED:
         after = data["after"]
-        state.known = False
-        if after is not None:
-            state.restart_at(int(after), int(data["v"]))
+        stored = CounterReading(int(after or 0), int(data["v"]))
+        if stored.version == state.writes and not state.matches(stored):
+            yield _strayed(state, stored)
+        state.note_loss(stored.version)
+        state.restart_at(stored.value, stored.version)
+        state.known = after is not None
         return
     if event.kind not in CHANGES:
         return
     first, last = version_range(event)
     before, after = int(data["before"]), int(data["after"])
     doubled = doubled or ("a moment before" if data.get("doubled") else "")
-    if not state.known:
+    state.note_loss(first - 1)
+    # A gap in a shared stream has not affected a counter whose versions are still consecutive.
+    is_checkable = first > 1 if first == state.writes + 1 else state.known
+    if not is_checkable:
         state.restart_at(before, first - 1)
     else:
         id_ = str(data["id"])

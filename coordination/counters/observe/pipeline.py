@@ -8,7 +8,7 @@ from __future__ import annotations
 from coordination.counters.observe.auditor import CounterAuditor
 from coordination.counters.observe.importer import CounterImporter
 from coordination.counters.observe.pruner import CounterPruner
-from coordination.counters.observe.store_comparison import StoreComparer
+from coordination.counters.observe.store_comparison import CounterComparer
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.backends import event_sources, state_readers, unmonitored_stores
 from coordination.observing.committer import EventCommitter
@@ -17,22 +17,20 @@ from coordination.observing.work_share import WorkShare
 
 
 def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLoop:
-    importer = CounterImporter(committer, share, event_sources())
-    return ObserverLoop(
-        "counter importer", LoopRole.IMPORTER, importer.step, is_behind=importer.is_behind
-    )
+    return CounterImporter(committer, share, event_sources()).make_loop()
 
 
 def _make_loops(using: str) -> list[ObserverLoop]:
-    sources = event_sources()
+    sources, unmonitored = event_sources(), unmonitored_stores()
+    readers = [each for each in state_readers() if each.alias not in unmonitored]
     auditor = CounterAuditor(
         using,
         stores=[source.alias for source in sources],
-        comparer=StoreComparer(using, state_readers()),
-        unmonitored=unmonitored_stores(),
+        comparer=CounterComparer(using, readers),
+        unmonitored=unmonitored,
     )
     return [
-        ObserverLoop("counter auditor", LoopRole.AUDITOR, auditor.step),
+        auditor.make_loop(),
         ObserverLoop("counter pruner", LoopRole.PRUNER, CounterPruner(using, sources).step),
     ]
 

@@ -127,7 +127,7 @@ class CounterRecordState:
             "changes": self.changes,
             "changed_at": us_to_iso(self.changed_us),
             "last": None if self.last is None else self.last.as_json(),
-            "rates": [list(each) for each in sorted(self.rates.items())],
+            "rates": sorted(self.rates.items()),
         }
         return figures | {
             "key": self.key,
@@ -185,8 +185,10 @@ def new_record(first: StoreEvent) -> CounterRecordState:
 
 def apply(record: CounterRecordState, event: StoreEvent) -> None:
     """Update a counter's read model (`record`) with `event`, unless it was already applied."""
+    # A newer event has a lower version if PostgreSQL has lost the counter's row.
+    is_newer = event.seq > record.feed_seq and event.at_us > record.changed_us
     record.feed_seq = max(event.seq, record.feed_seq)
-    if event.version <= record.version:
+    if event.version <= record.version and not is_newer:
         return
     era = event.era
     skipped = event.version > record.version + 1 or era != record.era

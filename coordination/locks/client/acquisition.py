@@ -9,6 +9,7 @@ The wait loop is a generator of steps, so that `async_acquisition` shares it.
 
 import logging
 import sys
+from asyncio import CancelledError
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
@@ -30,6 +31,7 @@ from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.outages import OutageTracker
 from coordination.locks.client.waiter import LockWaiter, never_cancelled, waiting
 from coordination.locks.core.deadlocks import DeadlockCycle
+from coordination.locks.core.events import TIMED_OUT
 from coordination.locks.core.types import (
     AcquiredLease,
     AcquireResult,
@@ -38,6 +40,7 @@ from coordination.locks.core.types import (
     LastPoll,
     LockRequest,
     RequestFinished,
+    ResourceKind,
 )
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock, deadlines
@@ -255,11 +258,24 @@ def send_cancel(
     store: LockStore, request: LockRequest, cause: BaseException | None, deadline_ms: int
 ) -> None:
     """Call `store.release()`, retrying once if the reply is lost. The call is idempotent."""
-    details = {"deadlock": {"cycle": cause.cycle}} if isinstance(cause, Deadlock) else {}
+    details = _cancel_details(request, cause)
     retry_if_unknown(
         lambda left_ms: store.release(request, details=details, deadline_ms=left_ms),
         deadline_ms=deadline_ms,
     )
+
+
+def _cancel_details(request: LockRequest, cause: BaseException | None) -> dict[str, Any]:
+    """Return what the event of a cancelled request says about the cause."""
+    if isinstance(cause, Deadlock):
+        return {"deadlock": {"cycle": cause.cycle}}
+    # The caller's own limit, such as `asyncio.timeout()` or Celery's soft time limit, counts too.
+    # A process that exits does not, and neither does an election's follower or a barrier's party.
+    is_limit = cause is None or (
+        isinstance(cause, CancelledError | Exception) and not isinstance(cause, CoordinationError)
+    )
+    expects_grant = request.resource.kind in (ResourceKind.LOCK, ResourceKind.SEMAPHORE)
+    return {"reason": TIMED_OUT} if is_limit and expects_grant else {}
 
 
 @contextmanager

@@ -27,6 +27,17 @@ RESEND_S = 10.0
 """How long a continuation's Celery message may stay marked as unsent before it is sent again."""
 RETENTION_DAYS = 7
 """How many days the row of a finished continuation (a task that waited for a lock) is kept."""
+CLAIM_DUE = """
+SELECT least(now(), created_at) FROM concord_continuation WHERE state IN ('waiting', 'granted')
+ORDER BY created_at LIMIT 1"""
+"""Selects a past time while there are rows that `claim` may have to take over or renew."""
+HOUSEKEEPING_DUE = """
+SELECT least(
+    (SELECT min(changed_at) + interval '{resend_s} s' FROM concord_continuation
+        WHERE NOT told AND state IN ('granted', 'timed_out')),
+    (SELECT min(changed_at + ttl_ms * interval '1 ms') FROM concord_continuation
+        WHERE state = 'running'))"""
+"""Selects the time from which `unsent` or `possibly_dead` returns a row."""
 
 
 def all_rows() -> "models.QuerySet[Continuation]":

@@ -35,6 +35,8 @@ from coordination.locks.stores.backends import lock_store
 from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
 from coordination.security import encryption
+from coordination.security.failures import capture
+from coordination.security.tracebacks import error_text
 
 logger = logging.getLogger(__name__)
 
@@ -142,8 +144,9 @@ def _run_here(row: Continuation, payload: dict[str, Any], grant: Grant) -> str:
     try:
         _call(signature, row, grant)
     except BaseException as error:
+        capture(error, row.failure_site(str(signature.task)), log=logger)
         shown = encryption.for_logging(error)
-        text = f"{type(error).__name__}: {error}" if shown is error else str(shown)
+        text = error_text(error) if shown is error else str(shown)
         _record_result(row, ContinuationState.FAILED, error=text[:500])
         if shown is error or not isinstance(error, Exception) or isinstance(error, TaskPredicate):
             raise

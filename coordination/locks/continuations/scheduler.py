@@ -23,10 +23,8 @@ from django.db.models.functions import Now
 
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadline
-from coordination.connections.django_db.lifecycle import (
-    close_old_connections,
-    return_pooled_connections,
-)
+from coordination.connections.postgresql.due_poller import DuePoller
+from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.exceptions import CoordinationError
 from coordination.locks.client.call_limits import limits_of
 from coordination.locks.client.thread_pool import in_thread
@@ -35,9 +33,11 @@ from coordination.locks.continuations import dispatch, repository
 from coordination.locks.continuations.enqueue import WAITER_TTL_MS
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.continuations.types import ContinuationState
+from coordination.locks.core.events import TIMED_OUT
 from coordination.locks.core.types import AcquireResult, Blocked, Granted, RequestFinished
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.protocol import LockStore
+from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.runtime import clock, timeouts
 from coordination.runtime.process_identity import identity
 
@@ -65,47 +65,50 @@ class ContinuationScheduler:
     def __init__(self) -> None:
         self._name = f"{identity()}:{secrets.token_hex(4)}"
         self._tasks: dict[object, asyncio.Task[None]] = {}
-        self._housekeeping_due = 0.0
         self._prune_due = 0.0
 
-    def run(self, stop: threading.Event) -> None:
+    def run(self, stop: threading.Event, poller: DuePoller | None = None) -> None:
         """Wait for locks on behalf of continuations, and start their tasks, until `stop` is set.
 
         On exit, the continuations keep their places in the locks' wait queues, so that another
         scheduler can take over.
         """
-        asyncio.run(self._run(stop))
+        asyncio.run(self._run(stop, poller))
+        close_idle()
 
-    async def _run(self, stop: threading.Event) -> None:
-        while not stop.is_set():
-            try:
-                await self._poll()
-            except (CoordinationError, DatabaseError, InterfaceError) as error:
-                logger.warning(
-                    "Could not schedule continuations; will retry: %s", str(error).strip()
-                )
-            except Exception:
-                # This is the top-level loop, so log any error and continue.
-                logger.exception("Could not schedule continuations; will retry.")
-            await asyncio.to_thread(stop.wait, CLAIM_INTERVAL_S)
+    async def _run(self, stop: threading.Event, poller: DuePoller | None) -> None:
+        event_loop = asyncio.get_running_loop()
+
+        def repeat(name: str, work: Work, sql: str, poll_s: float) -> None:
+            def step() -> int:
+                asyncio.run_coroutine_threadsafe(work(), event_loop).result()
+                return 0
+
+            run_when_due(name, step, DueWork(sql=sql, poll_s=poll_s), poller=poller, stop=stop)
+
+        housekeeping_due = repository.HOUSEKEEPING_DUE.format(resend_s=repository.RESEND_S)
+        loops = (
+            ("Scheduling continuations", self._claim, repository.CLAIM_DUE, CLAIM_INTERVAL_S),
+            ("Recovering continuations", self._recover, housekeeping_due, HOUSEKEEPING_S),
+        )
+        await asyncio.gather(*(asyncio.to_thread(repeat, *each) for each in loops))
         for task in self._tasks.values():
             task.cancel()
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
-        await _in_database(repository.release_claims, self._name)
-        await asyncio.get_running_loop().run_in_executor(_DATABASE, connections.close_all)
+        release = partial(_in_database, repository.release_claims, self._name)
+        await _log_errors("the continuations of this scheduler", release)
 
-    async def _poll(self) -> None:
+    async def _claim(self) -> None:
         claimed = await _in_database(repository.claim, self._name)
-        self._tasks = {key: task for key, task in self._tasks.items() if not task.done()}
         for row in claimed:
             is_granted = row.state == ContinuationState.GRANTED
             handler = _renew_until_started if is_granted else _wait_for_lock
             self._start((row.id, row.attempt), f"continuation {row.id}", partial(handler, row))
-        if clock.monotonic() >= self._housekeeping_due:
-            self._housekeeping_due = clock.monotonic() + HOUSEKEEPING_S
-            for row in await _in_database(repository.unsent, limit=100):
-                self._start((row.id, "send"), f"continuation {row.id}", partial(_send, row))
-            self._start("dead", "the continuations of dead workers", _requeue_dead)
+
+    async def _recover(self) -> None:
+        for row in await _in_database(repository.unsent, limit=100):
+            self._start((row.id, "send"), f"continuation {row.id}", partial(_send, row))
+        self._start("dead", "the continuations of dead workers", _requeue_dead)
         if clock.monotonic() >= self._prune_due:
             self._prune_due = clock.monotonic() + PRUNE_S
             await _in_database(repository.prune)
@@ -114,6 +117,7 @@ class ContinuationScheduler:
         """Run `work` unless it is running, without waiting: a silent server must not stop polls."""
         if key not in self._tasks:
             self._tasks[key] = asyncio.create_task(_log_errors(what, work))
+            self._tasks[key].add_done_callback(lambda _: self._tasks.pop(key))
 
 
 async def _wait_for_lock(row: Continuation) -> None:
@@ -190,7 +194,7 @@ def _is_granted(row: Continuation) -> bool:
 
 async def _time_out(row: Continuation, store: LockStore) -> None:
     # Leave the wait queue first, if the store is reachable: this request id is never used again.
-    details = {"reason": "wait timed out"}
+    details = {"reason": TIMED_OUT}
     with suppress(CoordinationError):
         await in_thread(lambda: store.release(row.request(), details=details), store=store)
     if await _in_database(repository.transition, row, ContinuationState.TIMED_OUT):
@@ -249,16 +253,12 @@ async def _log_errors(what: str, work: Work) -> None:
 async def _in_database(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run `call` in the scheduler's database thread, so that it does not block the event loop.
 
-    That thread is the only one of the scheduler that has a database connection.
+    That thread is the only one of the scheduler that uses a database connection.
     """
 
     def with_connection() -> T:
-        close_old_connections()
-        try:
-            with statement_deadline(conf.current().transactions.using):
-                return call(*args, **kwargs)
-        finally:
-            return_pooled_connections()
+        with shared_connections(urgent=True), statement_deadline(conf.current().transactions.using):
+            return call(*args, **kwargs)
 
     return await asyncio.get_running_loop().run_in_executor(_DATABASE, with_connection)
 

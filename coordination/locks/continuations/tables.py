@@ -20,7 +20,9 @@ from coordination.locks.core.types import (
     Resource,
     ResourceKind,
 )
+from coordination.locks.observe.projection import key_of
 from coordination.security import encryption
+from coordination.security.failures import FailureSite
 
 ENCRYPTED_FIELDS = ("signature", "on_timeout")
 
@@ -83,6 +85,11 @@ class Continuation(models.Model):
         """Return the Celery signature in one of the `ENCRYPTED_FIELDS`. Raises DecryptionFailed."""
         context = encryption_context(self.id, field)
         return typed_values.unwrap(encryption.decrypt_json(getattr(self, field), context))
+
+    def failure_site(self, task: str) -> FailureSite:
+        """Return where a failure of this continuation's `task` is saved: on the lock's page."""
+        name = key_of(self.store, ResourceKind.LOCK, self.name)
+        return FailureSite(object="lock", name=name, part=self.id, step=task, attempt=self.attempt)
 
     def request(self) -> LockRequest:
         """Return the lock request of the current attempt. Each attempt has its own request id."""

@@ -12,6 +12,11 @@ SESSION_BOUND = "session_bound"
 """The key in a grant's data that is true if the store's holders vanish when their session ends."""
 SESSION_ENDED = "session ended"
 """The `reason` of the event that is recorded afterwards for such a holder."""
+NODE_DELETED = "node deleted"
+"""The `reason` that a holder records if its node is gone although its session has not ended."""
+
+TIMED_OUT = "wait timed out"
+"""The `reason` of a ``lock.gave_up`` event whose waiter reached a time limit."""
 
 
 @dataclass(slots=True)

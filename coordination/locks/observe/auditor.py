@@ -10,13 +10,12 @@ from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
 from coordination.locks.observe.checker import LockAuditCounts, LockAuditState, check_event
 from coordination.locks.observe.projection import OBJECT
+from coordination.observing.guarantee_checks.audit_pass import AuditPass
 from coordination.observing.guarantee_checks.auditor import (
-    AuditPass,
     AuditSpec,
     HistoryAuditor,
     PassResult,
 )
-from coordination.observing.guarantee_checks.checker_state import CheckerStateTable
 
 VERDICT = "mutual_exclusion"
 AUDIT = "lock-audit"
@@ -40,8 +39,8 @@ class LockAuditor(HistoryAuditor[LockAuditState]):
         checked_count="grants",
         activity="grant",
     )
-    state_table = CheckerStateTable("concord_lock_watch", LockAuditState)
     extra_statements = (Statement(COUNT_STALE_WRITES),)
+    extra_wakes_on = ("(SELECT max(at) FROM concord_lock_refusal)",)
 
     def check(
         self, audit_pass: AuditPass, events: Sequence[StoreEvent], states: dict[str, LockAuditState]
@@ -54,6 +53,7 @@ class LockAuditor(HistoryAuditor[LockAuditState]):
         counts, findings = LockAuditCounts(), list[Finding]()
         for event in events:
             findings += check_event(states[event.name], event, counts)
+            self.comparer.follow(states[event.name], event)
         # This covers the writes that could be recorded and are still within retention.
         (stale_writes,) = audit_pass.extra_results
         return PassResult(

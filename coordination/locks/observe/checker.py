@@ -19,11 +19,12 @@ from typing import Any
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import checked_us, from_us, iso_to_us
 from coordination.kernel.violations import Finding
-from coordination.locks.core.events import SESSION_BOUND
+from coordination.locks.core.events import NODE_DELETED, SESSION_BOUND, SESSION_ENDED
 from coordination.locks.core.types import LockMode
 from coordination.locks.observe.suspected_overlaps import SuspectedOverlap, confirmed_by, undecided
 
 ENDINGS = {"lock.released": "released", "lock.expired": "expired", "lock.forced": "forced"}
+IDS_REMEMBERED = 20
 
 
 class LockViolationKind(StrEnum):
@@ -40,6 +41,8 @@ class LockViolationKind(StrEnum):
     """
     AFTER_LOSS = "after_loss"
     """The store accepted a renewal or release from a holder whose grant had already ended."""
+    STRAYED = "changed_aside"
+    """A holder in the store differs from its recorded grant, or has none."""
 
 
 @dataclass(slots=True)
@@ -61,6 +64,7 @@ class AuditedHold:
 
 
 _COLUMNS = ("id", "token", "mode", "limit", "owner", "since_us", "until_us", "effective")
+_OPTIONAL = ("at_us", "disputed_ids", "vanished_ids")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -105,6 +109,13 @@ class LockAuditState:
     """The number of violations found so far."""
     holds: dict[str, AuditedHold] = field(default_factory=dict)
     suspected: list[SuspectedOverlap] = field(default_factory=list)
+    at_us: int = 0
+    """The time of the latest event."""
+    disputed_ids: list[str] = field(default_factory=list)
+    """The latest holders that were reported as changed or added outside Concord."""
+    vanished_ids: list[str] = field(default_factory=list)
+    """The latest holders whose ZooKeeper session was presumed to have ended."""
+    lost: dict[str, int] = field(default_factory=dict, compare=False)
 
     def drop(self, *, effective: bool) -> None:
         """Remove the entries of `holds` whose `effective` flag has the given value.
@@ -128,6 +139,7 @@ class LockAuditState:
                 for hold in self.holds.values()
             ],
             **({"suspected": [asdict(each) for each in self.suspected]} if self.suspected else {}),
+            **{name: value for name in _OPTIONAL if (value := getattr(self, name))},
         }
 
     @classmethod
@@ -135,6 +147,7 @@ class LockAuditState:
         """Rebuild the state from the output of `as_json()`."""
         holds = {each["id"]: AuditedHold(**each) for each in data["holds"]}
         values = {name: data[name] for name in ("era", "token", "floor", "known", "found")}
+        values |= {name: data[name] for name in _OPTIONAL if name in data}
         suspected = [SuspectedOverlap(**each) for each in data.get("suspected", ())]
         return cls(key, version, holds=holds, suspected=suspected, **values)
 
@@ -145,18 +158,22 @@ def check_event(state: LockAuditState, event: StoreEvent, counts: LockAuditCount
     An event that was already checked is ignored. The first event may have any version number,
     because older events may have been pruned.
     """
-    if event.version <= state.version:
+    if event.version <= state.version and event.at_us <= state.at_us:
         return []
+    # PostgreSQL starts again at version 1 once a lock's row and record have both been pruned.
+    went_back = 1 < event.version <= state.version
+    if went_back:
+        state.lost["locks"] = 1
     era = event.data.get("era", 0)
     is_first = state.version == 0
-    if not is_first and (event.version > state.version + 1 or era != state.era):
+    if not is_first and (went_back or event.version > state.version + 1 or era != state.era):
         counts.gaps += 1
         state.known = False
         state.drop(effective=True)
         state.suspected = []
     if is_first and (era or event.version > 1):
         state.known = False  # Earlier events were pruned, or the shard lost them.
-    state.version, state.era = event.version, era
+    state.version, state.era, state.at_us = event.version, era, max(state.at_us, event.at_us)
     try:
         violations = _confirmed_overlaps(state, event) if state.suspected else []
         violations += _RULES.get(event.kind, _ignore)(state, event, counts)
@@ -305,6 +322,11 @@ def _grant_ended(
     violations = _check_still_holder(state, event, hold, how) if how == "released" else []
     if hold is not None and hold.effective:
         setattr(counts, how, getattr(counts, how) + 1)
+    id_, reason = event.data["id"], event.data.get("reason") if how == "expired" else None
+    if reason == SESSION_ENDED and hold is not None:
+        state.vanished_ids = [*state.vanished_ids, id_][-IDS_REMEMBERED:]
+    elif reason == NODE_DELETED and (hold is not None or id_ in state.vanished_ids):
+        state.lost["locks"] = 1
     return violations
 
 
@@ -313,7 +335,7 @@ def _check_still_holder(
 ) -> list[_Violation]:
     """Report a violation if a client renewed or released a lock that it no longer held."""
     if hold is not None and hold.until_us > event.at_us:
-        return []
+        return _check_same_token(state, event, hold)
     if not state.known and (hold is None or not hold.effective):
         return []  # The request may have acquired the lock during the gap.
     who = f"a former holder (token {event.data.get('token', 0)})" if hold is None else hold.owner
@@ -321,6 +343,18 @@ def _check_still_holder(
     summary = f"{action} at {_time(event.at_us)} by {who} although {why}"
     evidence = {"holds": [] if hold is None else [_interval(hold)], "id": event.data.get("id")}
     return [(LockViolationKind.AFTER_LOSS, summary, evidence)]
+
+
+def _check_same_token(
+    state: LockAuditState, event: StoreEvent, hold: AuditedHold
+) -> list[_Violation]:
+    """Report a holder whose token was changed, even if it was held too briefly to be compared."""
+    token = event.data.get("token")
+    if not token or token == hold.token or not hold.effective or hold.id in state.disputed_ids:
+        return []
+    state.disputed_ids = [*state.disputed_ids[-IDS_REMEMBERED:], hold.id]
+    summary = f"the token of {hold.owner} was changed from {hold.token} to {token} outside Concord"
+    return [(LockViolationKind.STRAYED, summary, {"holds": [_interval(hold)], "token": token})]
 
 
 def _release_rejected(
@@ -335,9 +369,9 @@ def _resynced(
 ) -> list[_Violation]:
     holds = [_hold_from_snapshot(each) for each in event.data["holders"]]
     state.holds = {each.id: each for each in holds}
-    tokens = [each.token for each in holds]
+    tokens = [each.token for each in holds if each.id not in state.disputed_ids]
     state.token = max([state.token, int(event.data.get("token") or 0), *tokens])
-    state.known, state.floor = True, state.token
+    state.known, state.floor = True, max(state.floor, state.token)
     return []
 
 

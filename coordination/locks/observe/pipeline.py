@@ -7,14 +7,18 @@ old ones.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from coordination.locks.observe.auditor import LockAuditor
 from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.postgresql_resync import PostgresLockResync
 from coordination.locks.observe.pruner import LockPruner
-from coordination.locks.observe.reconciler import LockReconciler
+from coordination.locks.observe.reconciler import HAS_WORK, LockReconciler
+from coordination.locks.observe.store_comparison import LockComparer
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import event_sources
 from coordination.observing.committer import EventCommitter
+from coordination.observing.idle.rest import while_true
 from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
 from coordination.observing.work_share import WorkShare
 
@@ -22,16 +26,17 @@ from coordination.observing.work_share import WorkShare
 def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLoop:
     importer = LockImporter(committer, share, event_sources())
     reconcile = LockReconciler(committer.event_log.using, importer).reconcile
-    return ObserverLoop(
-        "lock importer", LoopRole.IMPORTER, importer.step, reconcile, importer.is_behind
-    )
+    return replace(importer.make_loop(), periodic=reconcile, wakes_on=(while_true(HAS_WORK),))
 
 
 def _make_loops(using: str) -> list[ObserverLoop]:
-    auditor = LockAuditor(using, stores=[source.alias for source in event_sources()])
+    sources = event_sources()
+    aliases = [source.alias for source in sources]
+    auditor = LockAuditor(using, stores=aliases, comparer=LockComparer(using, sources))
+    resync = PostgresLockResync(using)
     return [
-        ObserverLoop("lock auditor", LoopRole.AUDITOR, auditor.step),
-        ObserverLoop("lock resync", LoopRole.AUDITOR, PostgresLockResync(using).step),
+        auditor.make_loop(),
+        ObserverLoop("lock resync", LoopRole.AUDITOR, resync.step, rest=resync.rest),
         ObserverLoop("lock pruner", LoopRole.PRUNER, LockPruner(using).step),
     ]
 

@@ -10,6 +10,7 @@ from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.settings.values import DATABASE
+from coordination.observing.idle.rest import Rest
 from coordination.runtime import clock
 
 PAGE = 100
@@ -43,17 +44,28 @@ FROM concord_lock l WHERE l.kind = %s AND l.name = %s
 """
 
 
+def local_aliases(using: str) -> list[str]:
+    """Return the aliases of the stores that keep their locks in the database `using`."""
+    stores = conf.current().stores.values()
+    return [store.alias for store in stores if (store.backend, store.using) == (DATABASE, using)]
+
+
+def emit_snapshot(using: str, alias: str, kind: str, name: str) -> None:
+    """Emit an event with one lock's current state."""
+    database.run(
+        using,
+        Statement(LOCK_ROW, (kind, name, alias)),
+        Statement(EMIT_SNAPSHOT, (alias, kind, name)),
+    )
+
+
 class PostgresLockResync:
     """Emits snapshots of the locks in the database `using` after some of their events were lost."""
 
     def __init__(self, using: str) -> None:
         self._using = using
-        self._aliases = [
-            store.alias
-            for store in conf.current().stores.values()
-            if (store.backend, store.using) == (DATABASE, using)
-        ]
-        self._dropped = 0
+        self._aliases = local_aliases(using)
+        self._dropped, self._has_checked = 0, False
         self._next_pass_at = clock.monotonic()
         self._pending: list[tuple[str, ...]] = []
 
@@ -62,18 +74,18 @@ class PostgresLockResync:
 
         Return the number of locks handled. Raises the errors of `database.run`.
         """
-        if self._aliases and not self._pending and clock.monotonic() >= self._next_pass_at:
+        self._has_checked = not self._pending and clock.monotonic() >= self._next_pass_at
+        if self._aliases and self._has_checked:
             self._begin_pass()
         count = min(PAGE, len(self._pending))
         for _ in range(count):
-            alias, kind, name = self._pending[-1]
-            database.run(
-                self._using,
-                Statement(LOCK_ROW, (kind, name, alias)),
-                Statement(EMIT_SNAPSHOT, (alias, kind, name)),
-            )
+            emit_snapshot(self._using, *self._pending[-1])
             self._pending.pop()
         return count
+
+    def rest(self) -> Rest | None:
+        """Rest until events are dropped, unless the last step was too early to check for that."""
+        return Rest() if self._has_checked else None
 
     def _begin_pass(self) -> None:
         ((dropped,),) = database.run(self._using, Statement(DROPPED))[0].rows

@@ -13,16 +13,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import takewhile
+from operator import attrgetter
 from typing import Any
 
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import checked_us, iso_to_us
+from coordination.locks.core.events import TIMED_OUT
 from coordination.locks.core.types import ClaimState, LockMode
 from coordination.locks.observe.record_state import (
     FormerHolder,
     LockRecordState,
     RecordedHolder,
     RecordedWaiter,
+    WaiterTimeouts,
 )
 
 OBJECT = "lock"
@@ -76,8 +80,10 @@ def new_record(first: StoreEvent) -> LockRecordState:
 
 def apply(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
     """Update a lock's record with `event`, and add the grants that it changes to `grants`."""
-    if event.seq > record.feed_seq:  # noqa: PLR1730 - max() is slower
+    if event.seq > record.feed_seq:
         record.feed_seq = event.seq
+        if event.version <= record.version and event.at_us > record.changed_us:
+            record.version, record.gap = event.version - 1, True  # The store went back in time.
     if event.version <= record.version:
         return
     era = event.era
@@ -156,6 +162,10 @@ def _add_holder(record: LockRecordState, event: StoreEvent, grants: GrantChanges
             # The lock was granted without a handover, so the queue was empty.
             record.waiters.clear()
             record.gap = False
+    if holder.mode == LockMode.PERMIT:
+        # A semaphore that grants permits is only busy. A new reader, though, helps no writer.
+        for other in takewhile(attrgetter("timeouts"), record.holders.values()):  # oldest first
+            other.timeouts = None
     record.holders[holder.id] = holder
     record.token = max(record.token, token)
     if state == _HELD:
@@ -221,6 +231,11 @@ def _gave_up(record: LockRecordState, event: StoreEvent, _grants: GrantChanges) 
         # The process that recorded this event did not know about the handover.
         del record.holders[id_]
     record.waiters.pop(id_, None)
+    if event.data.get("reason") == TIMED_OUT:
+        at_ms = event.at_us // 1_000
+        for each in record.holders.values():
+            before = each.timeouts or WaiterTimeouts(count=0, first_ms=at_ms, last_ms=at_ms)
+            each.timeouts = {**before, "count": before["count"] + 1, "last_ms": at_ms}
 
 
 def _revoke_asked(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
@@ -268,6 +283,7 @@ def _complete_holder(holder: RecordedHolder, known: RecordedHolder) -> None:
     holder.renewals = max(holder.renewals, known.renewals)
     holder.waited_ms = known.waited_ms if holder.waited_ms is None else holder.waited_ms
     holder.revoke_reason = holder.revoke_reason or known.revoke_reason
+    holder.timeouts = holder.timeouts or known.timeouts
 
 
 def _between_ms(start_us: int, end_us: int) -> int:

@@ -51,6 +51,7 @@ SELECT store, kind, name FROM concord_lock_record r WHERE gap AND NOT EXISTS (
     WHERE e.object = 'lock' AND e.name = r.key AND e.version > r.version)
 LIMIT %s
 """
+HAS_WORK = f"EXISTS ({OVERDUE % (1, 1)}) OR EXISTS ({GAPS % 1})"
 
 StoreResource = tuple[str, Resource]
 """A store's alias, and a lock, semaphore, election or barrier in that store."""

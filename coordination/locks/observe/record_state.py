@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import attrgetter
-from typing import Any
+from typing import Any, TypedDict
 
 from coordination.kernel.timestamps import iso_to_us, to_us, us_to_iso
 
@@ -61,6 +61,14 @@ class RecordedWaiter(RecordedRequest):
         return cls(**_request_fields(values))
 
 
+class WaiterTimeouts(TypedDict):
+    """How many waiters have timed out behind one holder, and when, in epoch milliseconds."""
+
+    count: int
+    first_ms: int
+    last_ms: int
+
+
 @dataclass(slots=True)
 class RecordedHolder(RecordedRequest):
     """A lock's holder, as recorded in its `LockRecord` row.
@@ -77,6 +85,7 @@ class RecordedHolder(RecordedRequest):
     renewals: int = 0
     revoked_us: int | None = None
     revoke_reason: str = ""
+    timeouts: WaiterTimeouts | None = None
 
     @property
     def requested_us(self) -> int | None:
@@ -94,6 +103,7 @@ class RecordedHolder(RecordedRequest):
             "renewals": self.renewals,
             "revoked_at": optional_iso(self.revoked_us),
             "revoke_reason": self.revoke_reason,
+            **({"timeouts": self.timeouts} if self.timeouts else {}),
         }
 
     @classmethod
@@ -109,6 +119,7 @@ class RecordedHolder(RecordedRequest):
             renewals=values.get("renewals", 0),
             revoked_us=_optional_us(values.get("revoked_at")),
             revoke_reason=values.get("revoke_reason", ""),
+            timeouts=values.get("timeouts"),
         )
 
 
@@ -154,7 +165,9 @@ class LockRecordState:
 
     def as_row(self) -> dict[str, Any]:
         """Return the full database row as JSON values."""
+        timeouts_us = (e.timeouts["last_ms"] * 1_000 for e in self.holders.values() if e.timeouts)
         return self._visible_columns(waiters_max=None) | {
+            "timed_out_at": optional_iso(max(timeouts_us, default=None)),
             "era": self.era,
             "held_ms": list(self.held_ms),
             "former": [{"id": e.id, "token": e.token, "owner": e.owner} for e in self.former],

@@ -30,7 +30,8 @@ class LockRecord(models.Model):
     feed_seq = models.BigIntegerField()
     version = models.IntegerField()
     # Keys of each holder: id, mode, limit, state (held or handed), owner, context, node, metadata,
-    # token, since, until, renewed_at, renewals, waited_ms, revoked_at, revoke_reason.
+    # token, since, until, renewed_at, renewals, waited_ms, revoked_at, revoke_reason, and
+    # timeouts (count, first_ms, last_ms) once a waiter has timed out behind the holder.
     holders = models.JSONField()
     # In queue order. Keys of each waiter: id, mode, limit, owner, context, node, metadata, since.
     waiters = models.JSONField()
@@ -44,6 +45,8 @@ class LockRecord(models.Model):
     """The latest lease expiry among the lock's current holders, or null if the lock is free."""
     waiting_since = models.DateTimeField(null=True)
     """When the waiter at the head of the wait queue joined it, or null if there are no waiters."""
+    timed_out_at = models.DateTimeField(null=True)
+    """When a waiter last timed out behind one of the current holders, or null if none has."""
     # Distinguishes a lock that was released from one whose lease expired.
     last_end = models.TextField()
     """How the last grant ended: released, expired, forced, or unseen (the event was lost). Empty if
@@ -82,6 +85,11 @@ class LockRecord(models.Model):
             ),
             models.Index(
                 fields=("until",), condition=Q(until__isnull=False), name="concord_lockrec_until"
+            ),
+            models.Index(
+                fields=("timed_out_at",),
+                condition=Q(timed_out_at__isnull=False),
+                name="concord_lockrec_timeout",
             ),
             models.Index(fields=("owner",), name="concord_lockrec_owner"),
             models.Index(fields=("-changed_at", "key"), name="concord_lockrec_changed"),

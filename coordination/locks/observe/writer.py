@@ -43,6 +43,7 @@ _COLUMNS: Mapping[str, str] = {
     "token": "bigint",
     "until": "timestamptz",
     "waiting_since": "timestamptz",
+    "timed_out_at": "timestamptz",
     "last_end": "text",
     "changed_at": "timestamptz",
     "hold_ms_p95": "int",

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
+from coordination.kernel.timestamps import to_us
 from coordination.locks.core.events import LockEvent
-from coordination.locks.core.types import LockInfo, Resource
+from coordination.locks.core.types import Claimant, ClaimState, LockInfo, Resource
 from coordination.observing.event_import import streams
 
 LockStreamEntry = streams.StreamEntry[LockEvent]
@@ -26,6 +27,43 @@ class LockSnapshot:
     """The resource's holders and waiters, including expired holders that the store has not removed
     yet.
     """
+
+
+class StoredHolder(NamedTuple):
+    """The fields of a holder that the auditor compares with the holder's events."""
+
+    id: str
+    token: int
+    mode: str
+    limit: int
+    owner: str
+    until_us: int
+
+
+class StoredLock(NamedTuple):
+    """A resource's confirmed holders, including expired ones that the store has not removed."""
+
+    holders: Sequence[StoredHolder]
+    token: int | None = None
+    """The store's upper bound of the tokens issued so far, unless its event stream keeps that."""
+    is_session_bound: bool = False
+    """Whether a holder vanishes without an event when its session ends."""
+
+
+def stored_holders(claimants: Iterable[Claimant]) -> list[StoredHolder]:
+    """Return the confirmed holders among `claimants`."""
+    return [
+        StoredHolder(
+            each.id, each.token, each.mode.value, each.limit, each.owner, to_us(each.until)
+        )
+        for each in claimants
+        if each.state is ClaimState.HELD and each.token
+    ]
+
+
+UNREADABLE = StoredHolder("unreadable", 0, "", 0, "(unreadable)", 0)
+"""Stands for the holders of a resource whose stored data Concord cannot have written."""
+PARSE_ERRORS = (ValueError, KeyError, TypeError, OverflowError)
 
 
 class LockEventSource(Protocol):
@@ -50,6 +88,9 @@ class LockEventSource(Protocol):
 
     def live(self) -> Iterable[Resource]:
         """Return every resource that has a holder or a waiter. Idle resources may be included."""
+
+    def stored(self, resources: Sequence[Resource]) -> Sequence[StoredLock]:
+        """Return each resource's holders, in order. This is cheaper than `snapshots`."""
 
     def snapshots(self, resources: Sequence[Resource]) -> Sequence[LockSnapshot]:
         """Return the current holders and waiters of each lock, omitting unreadable locks."""

@@ -13,6 +13,7 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from operator import attrgetter
 from typing import Any, ClassVar, Generic
 
@@ -21,6 +22,7 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import from_us
 from coordination.observing.committer import EventCommitter
 from coordination.observing.cursors import CursorMoved, run_if_cursor_unchanged
 from coordination.observing.event_import.repository import UNIMPORTED_MAX, ImportRepository
@@ -32,7 +34,12 @@ from coordination.observing.event_import.streams import (
     StreamCursor,
     StreamPage,
     advance_cursor,
+    has_gone_back,
 )
+from coordination.observing.idle.rest import Rest
+from coordination.observing.losses.monitor import has_moved
+from coordination.observing.losses.reports import VERDICTS, Loss, LossKind, record_loss
+from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.observing.storage.writing import make_storable
 from coordination.observing.work_share import WorkShare
 from coordination.runtime import clock
@@ -55,6 +62,8 @@ class _ImportedStore(Generic[EventT]):
     gaps: GapHandler
     backoff: RetryBackoff = field(default_factory=RetryBackoff)
     is_behind: bool = False
+    drained: Mapping[int, StreamCursor] = field(default_factory=dict)
+    """The cursors of the last step, if it found nothing to import or repair."""
 
 
 class EventImporter(ABC, Generic[EventT]):
@@ -123,9 +132,35 @@ class EventImporter(ABC, Generic[EventT]):
         """Return whether the last step left events unread."""
         return any(store.is_behind for store in self._stores)
 
+    def make_loop(self) -> ObserverLoop:
+        """Return the loop that runs this importer."""
+        name = f"{self.object_type} importer"
+        return ObserverLoop(
+            name, LoopRole.IMPORTER, self.step, is_behind=self.is_behind, rest=self.rest
+        )
+
+    def rest(self) -> Rest | None:
+        """Return a rest in which the streams are polled without SQL, if all are drained."""
+        if not all(map(self._is_drained, self._stores)):
+            return None
+        progress: dict[str, Sequence[str]] = {}
+        for store in self._stores:
+            progress |= store.repository.progress_rows(store.drained)
+        return Rest(is_unchanged=self._is_unchanged if self._stores else None, progress=progress)
+
+    def _is_drained(self, store: _ImportedStore[EventT]) -> bool:
+        shards = dict.fromkeys(self._share.shards(store.source.shards), 0)
+        if store.drained.keys() != shards.keys():
+            return False
+        is_saved = store.repository.saved_progress == shards
+        return not shards or (is_saved and not store.gaps.has_work())
+
+    def _is_unchanged(self, _now: datetime) -> bool:
+        return all(self._is_drained(store) and not _has_news(store) for store in self._stores)
+
     def _import_store(self, store: _ImportedStore[EventT]) -> int:
         alias, shards = store.source.alias, self._share.shards(store.source.shards)
-        was_behind, store.is_behind = store.is_behind, False
+        was_behind, store.is_behind, store.drained = store.is_behind, False, {}
         if store.backoff.is_active or not shards:
             return 0
         cursors = store.repository.cursors(shards)
@@ -151,6 +186,8 @@ class EventImporter(ABC, Generic[EventT]):
             return 0
         store.is_behind = any(batch.has_more for batch in batches)
         store.repository.record_progress({each.shard: _remaining(each) for each in batches})
+        if not imported and not any(cursor.missing for cursor in cursors.values()):
+            store.drained = cursors
         return imported
 
     def _batch(
@@ -158,7 +195,9 @@ class EventImporter(ABC, Generic[EventT]):
     ) -> ShardBatch[EventT]:
         page = self.limit_page(page)
         end, events = advance_cursor(start, page)
-        batch = ShardBatch(alias, shard, start, end, events, page.has_more)
+        batch = ShardBatch(
+            alias, shard, start, end, events, page.has_more, has_gone_back(start, page)
+        )
         if batch.lost_events:
             logger.warning(
                 "store %s lost some %s events of shard %d before they were imported",
@@ -199,16 +238,30 @@ class EventImporter(ABC, Generic[EventT]):
             for event, id_ in zip(merged, ids, strict=True):
                 event.id = id_
             failpoints.hit(self.before_commit_failpoint)
-            self._commit(merged, store.repository.claim(moves))
+            self._commit(merged, store.repository.claim(moves), *self._losses(batches))
             failpoints.hit(self.after_commit_failpoint)
         store.gaps.after_commit()
         for batch, events in zip(batches, converted, strict=True):
             self.after_commit(batch, events)
         return len(merged) or len(moves)
 
-    def _commit(self, events: Sequence[StoreEvent], claim: Statement) -> None:
+    def _losses(self, batches: Sequence[ShardBatch[EventT]]) -> list[Statement]:
+        """Return SQL that records a loss, if one of a store's streams has gone back."""
+        cursors = [batch.start for batch in batches if batch.went_back]
+        if not cursors:
+            return []
+        alias, newest_us = batches[0].alias, max(cursor.newest_us for cursor in cursors)
+        if has_moved(self._using, alias, since_us=newest_us):
+            return []
+        # The loss began no later than the oldest event that is known to be gone.
+        times = [from_us(cursor.newest_us) for cursor in cursors if cursor.newest_us]
+        key = " ".join([self.object_type, *(cursor.text() for cursor in cursors)])
+        since, unproven = min(times, default=None), [VERDICTS[self.object_type]]
+        return [record_loss(Loss(alias, LossKind.EVENTS_GONE, since, unproven=unproven, key=key))]
+
+    def _commit(self, events: Sequence[StoreEvent], *claims: Statement) -> None:
         if not events:
-            run_if_cursor_unchanged(self._using, claim)
+            run_if_cursor_unchanged(self._using, *claims)
             return
         if not "".join({event.name for event in events}).isprintable():
             make_storable(events)  # The names are about to be used in a query.
@@ -216,7 +269,7 @@ class EventImporter(ABC, Generic[EventT]):
         records = self._committer.projections.load(self._using, events)
         if self.checker_table is not None:
             self._assign_versions(events, records[self.object_type], self.checker_table)
-        self._committer.commit(events, records, position, claim)
+        self._committer.commit(events, records, position, *claims)
 
     def _assign_versions(
         self, events: Sequence[StoreEvent], records: Mapping[str, Any], checker_table: str
@@ -233,6 +286,17 @@ class EventImporter(ABC, Generic[EventT]):
             versions |= dict.fromkeys(new, 0) | dict(database.run(self._using, statement)[0].rows)
         for event in events:
             event.version = versions[event.name] = versions[event.name] + 1
+
+
+def _has_news(store: _ImportedStore[Any]) -> bool:
+    """Return whether a drained stream has grown or gone back."""
+    cursors = store.drained
+    positions = {shard: cursor.position for shard, cursor in cursors.items()}
+    pages = store.source.read(positions, limit=1) if positions else {}
+    return any(
+        page.has_more or advance_cursor(cursors[shard], page)[0] != cursors[shard]
+        for shard, page in pages.items()
+    )
 
 
 def _position(event: StoreEvent) -> int:

@@ -6,16 +6,16 @@ Each shard has one Redis stream, whose oldest entries are trimmed.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, TypeVar
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from coordination.exceptions import NotSupportedByStore
 from coordination.observing.event_import.streams import StreamEntry, StreamPage, TimestampedEvent
 
 if TYPE_CHECKING:
     from coordination.connections.redis.store import RedisStore
 
 EventT = TypeVar("EventT", bound=TimestampedEvent)
-
-START = "0-0"
 
 
 def read_streams(
@@ -38,14 +38,14 @@ def read_streams(
         limit: the most entries to read after the first one.
         kept: the length below which a stream is never trimmed.
     """
-    commands = [("XRANGE", key, first, "+", "COUNT", limit + 1) for key, first in streams.values()]
-    replies = dict(zip(streams, store.pipeline(commands), strict=True))
-    # For any later page, the entry at the cursor shows whether the stream was trimmed.
-    starting = [shard for shard, (_, first) in streams.items() if first == START and replies[shard]]
-    lengths = (
-        store.pipeline([("XLEN", streams[shard][0]) for shard in starting]) if starting else []
-    )
-    trimmed = {shard for shard, length in zip(starting, lengths, strict=True) if length >= kept}
+    replies = dict(zip(streams, _read(store, dict(streams.values()), limit + 1), strict=True))
+    trimmed = {
+        shard
+        for shard, (key, first) in streams.items()
+        if replies[shard]
+        and replies[shard][0][0] != first.encode()
+        and _may_be_trimmed(store, key, first, kept)
+    }
     return {
         shard: StreamPage(
             entries=[
@@ -56,3 +56,27 @@ def read_streams(
         )
         for shard, entries in replies.items()
     }
+
+
+def _read(store: RedisStore, firsts: Mapping[str, str], count: int) -> list[Any]:
+    """Return each stream's entries from its first id on, with one command if the server allows."""
+    if store.is_standalone and firsts:
+        after = map(_id_before, firsts.values())
+        with suppress(NotSupportedByStore):  # A proxy may hide a cluster, and reject these keys.
+            found = store.call("XREAD", "COUNT", count, "STREAMS", *firsts, *after) or ()
+            if found and isinstance(found[0], bytes):  # RESP3
+                found = list(zip(found[::2], found[1::2], strict=True))
+            # The reply's keys include the store's prefix.
+            return [next((e for k, e in found if k.endswith(key.encode())), []) for key in firsts]
+    return store.pipeline([("XRANGE", *each, "+", "COUNT", count) for each in firsts.items()])
+
+
+def _id_before(entry_id: str) -> str:
+    high, low = map(int, entry_id.split("-"))
+    return "{}-{}".format(*divmod(max(0, (high << 64) + low - 1), 1 << 64))
+
+
+def _may_be_trimmed(store: RedisStore, key: str, entry_id: str, kept: int) -> bool:
+    """Return whether the cap explains a missing entry: the stream is full, with nothing older."""
+    length, older = store.pipeline([("XLEN", key), ("XRANGE", key, "-", entry_id, "COUNT", 1)])
+    return bool(length >= kept and not older)

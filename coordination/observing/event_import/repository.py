@@ -5,7 +5,7 @@ reserve ids for new events, and report the import's progress.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
@@ -60,6 +60,7 @@ class ImportRepository:
         self._names = [cursor_name(object_type, alias, shard) for shard in range(shards)]
         self._progress_names = [f"progress:{name}" for name in self._names]
         self._progress_due_at = 0.0
+        self.saved_progress: Mapping[int, int] = {}
 
     def cursors(self, shards: Sequence[int]) -> dict[int, StreamCursor]:
         """Return how far each of these event streams has been imported."""
@@ -105,3 +106,10 @@ class ImportRepository:
             Statement(SAVE_SHARD_PROGRESS, (json.dumps(by_name),)),
             Statement(SAVE_STORE_PROGRESS, (store, names, len(names))),
         )
+        self.saved_progress = remaining
+
+    def progress_rows(self, shards: Iterable[int]) -> dict[str, Sequence[str]]:
+        """Return the `Rest.progress` of an importer that reads these shards."""
+        rows: dict[str, Sequence[str]] = {self._progress_names[shard]: () for shard in shards}
+        others = [name for name in self._progress_names if name not in rows]
+        return rows | {cursor_name(self._object_type, self._alias): others}

@@ -36,6 +36,10 @@ class GapHandler:
     then `after_commit` or `reset`.
     """
 
+    def has_work(self) -> bool:
+        """Return whether a repair needs further batches."""
+        return False
+
     def read_records(self, cursors: Mapping[int, StreamCursor]) -> None:
         """Let a subclass query the read model tables before each batch. Does nothing here.
 
@@ -113,6 +117,9 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
 
         Return the events, and the names of the objects that need no further snapshot.
         """
+
+    def has_work(self) -> bool:
+        return bool(self._pending)
 
     def request(self, names: Iterable[NameT]) -> None:
         """Queue these objects for a snapshot, which repairs their read models from the store's

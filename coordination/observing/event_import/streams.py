@@ -53,9 +53,9 @@ class StreamPage(Generic[EventT]):
 
     entries: Sequence[StreamEntry[EventT]]
     untrimmed: bool
-    """Whether the stream still starts with its very first event, so that none has been trimmed.
+    """Whether the stream's cap is known not to have trimmed the requested position.
 
-    It matters only for a page that was read from position 0.
+    It matters only if the page lacks the entry at that position, as it always does for position 0.
     """
     has_more: bool
     """Whether more entries follow this page."""
@@ -132,6 +132,8 @@ class ShardBatch(Generic[EventT]):
     end: StreamCursor
     events: Sequence[ImportedEvent[EventT]]
     has_more: bool
+    went_back: bool = False
+    """Whether the store has lost an event that was already imported. See `has_gone_back`."""
 
     @property
     def lost_events(self) -> bool:
@@ -217,6 +219,18 @@ def advance_cursor(
         newest_us=newest_us,
         floor_us=floor_us,
     ), imported
+
+
+def has_gone_back(cursor: StreamCursor, page: StreamPage[Any]) -> bool:
+    """Return whether the last imported entry is gone or replaced, other than by a cap."""
+    if not cursor.position:
+        return False
+    if not page.entries:
+        return True  # a cap always leaves the newest entries
+    first = page.entries[0]
+    if first.position != cursor.position:
+        return page.untrimmed
+    return bool(cursor.checksum and first.checksum) and cursor.checksum != first.checksum
 
 
 def _rewind(cursor: StreamCursor) -> StreamCursor:

@@ -3,7 +3,7 @@
 An auditor checks each event once, and saves its conclusion as a `Verdict` row. The verdict is HOLDS
 only if there is evidence for that. It is UNPROVEN if a store's events are not being imported, if
 events were lost in the last minute, or after an hour without activity. It also expires when the
-auditor stops.
+auditor stops, or cannot compare its state with the stores.
 
 Any number of auditors may run. Each batch is one transaction that first advances a shared cursor
 row by compare-and-set, so only one auditor commits it.
@@ -11,41 +11,51 @@ row by compare-and-set, so only one auditor commits it.
 
 from __future__ import annotations
 
-import json
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, ClassVar, Generic
 
 from coordination import failpoints
 from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement, StatementResult
+from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import from_us
 from coordination.kernel.violations import Finding
 from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
 from coordination.observing.dropped_events import count_dropped
 from coordination.observing.event_import.repository import UNIMPORTED_MAX
-from coordination.observing.guarantee_checks.checker_state import CheckerStateTable, StateT
+from coordination.observing.guarantee_checks.audit_pass import AuditPass
+from coordination.observing.guarantee_checks.checker_state import StateT
+from coordination.observing.guarantee_checks.comparisons import Comparison
 from coordination.observing.guarantee_checks.queries import (
     CREATE_CURSOR,
     PERIOD_S,
     READ_EVIDENCE,
     READ_POSITIONS,
-    SAVE_VERDICT,
-    ImportStatus,
+    backlog_sql,
     flag_violated_records,
     import_status_query,
     is_within,
     oldest_unsequenced_query,
     parse_import_status,
 )
+from coordination.observing.guarantee_checks.store_comparer import StoreComparer, alias_of
+from coordination.observing.guarantee_checks.verdicts import (
+    GAP_REPORTED_FOR,
+    is_settled,
+    save_verdict,
+)
 from coordination.observing.guarantee_checks.violations import (
     ViolationRow,
     save_violations,
     violation_from_finding,
 )
+from coordination.observing.idle.rest import SAFETY_S, Rest, events_of
+from coordination.observing.losses.reports import Loss, LossKind, record_loss
+from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.observing.storage.reading import read_events
 from coordination.observing.verdict_state import VerdictState
 
@@ -54,12 +64,6 @@ PASS_EVENTS_MAX = 20_000
 FINDINGS_MAX = 50
 """The most violations that one audit pass saves. A corrupt store can produce far more."""
 LAG_MAX = timedelta(seconds=2 * PERIOD_S)
-IMPORT_FRESH_S = 8.0
-"""An auditor counts as caught up only if every shard was read within this many seconds.
-
-It is shorter than the time after which a write without an event is reported as a violation.
-"""
-GAP_REPORTED_FOR = timedelta(seconds=60)
 EVIDENCE_AGE_MAX = timedelta(hours=1)
 
 
@@ -94,36 +98,6 @@ class AuditSpec:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AuditPass:
-    """The inputs for checking one batch of events (an audit pass).
-
-    The batch is the events whose sequence number in the ordered event feed is above `after` and at
-    most `until`. The other fields describe the previous verdict and the remaining backlog.
-    """
-
-    after: int
-    until: int
-    feed_seq: int
-    now: datetime
-    checked: int
-    evidence: Mapping[str, Any]
-    """The running totals and status details that were saved with the previous verdict."""
-    imports: ImportStatus
-    oldest_unsequenced_at: datetime | None
-    dropped: int
-    """How many events PostgreSQL has ever deleted before an observer had read them."""
-    extra_results: Sequence[StatementResult]
-    """The results of the subclass's additional SQL queries, `HistoryAuditor.extra_statements`."""
-
-    @property
-    def is_caught_up(self) -> bool:
-        """Whether every recorded event will have been checked after this pass."""
-        waiting = self.oldest_unsequenced_at is not None or self.imports.remaining
-        stalled = self.imports.problems or self.imports.age_s > IMPORT_FRESH_S
-        return not (waiting or stalled or self.until < self.feed_seq)
-
-
 @dataclass(slots=True, kw_only=True)
 class PassResult(Generic[StateT]):
     """The results of one audit pass, which are saved in one transaction."""
@@ -135,6 +109,7 @@ class PassResult(Generic[StateT]):
     They must include `gaps`, which counts the places where events were lost.
     """
     findings: list[Finding]
+    comparisons: Sequence[Comparison] = ()
     evidence: dict[str, Any] = field(default_factory=dict)
     """Extra entries for the statistics that are saved with the verdict (`Verdict.evidence`).
 
@@ -149,19 +124,35 @@ class HistoryAuditor(ABC, Generic[StateT]):
     """
 
     spec: ClassVar[AuditSpec]
-    state_table: CheckerStateTable[StateT]
+    extra_wakes_on: ClassVar[tuple[str, ...]] = ()
+    """Cheap SQL values that change when the results of `extra_statements` do."""
     extra_statements: ClassVar[Sequence[Statement]] = ()
     """Additional SQL queries that a subclass needs before each batch of events is checked. They are
     sent with the batch's first queries, and their results are in `AuditPass.extra_results`.
     """
 
-    def __init__(self, using: str, *, stores: Sequence[str]) -> None:
+    def __init__(
+        self, using: str, *, stores: Sequence[str], comparer: StoreComparer[StateT, Any]
+    ) -> None:
         """Set up an auditor for the events in the database `using`.
 
         `stores` are the aliases of the stores whose events must first be imported into that
         database. While the import from one of them is not running, the verdict is UNPROVEN.
         """
         self.using, self._stores = using, stores
+        self.comparer, self.state_table = comparer, comparer.state_table
+        self._rest: Rest | None = None
+
+    def make_loop(self) -> ObserverLoop:
+        """Return the loop that runs this auditor."""
+        kind = self.spec.object_type
+        return ObserverLoop(
+            f"{kind} auditor",
+            LoopRole.AUDITOR,
+            self.step,
+            rest=lambda: self._rest,
+            wakes_on=(events_of(kind), backlog_sql(kind), *self.extra_wakes_on),
+        )
 
     @abstractmethod
     def check(
@@ -171,7 +162,12 @@ class HistoryAuditor(ABC, Generic[StateT]):
         this.
 
         `states` has the checker's state for each object (such as a lock) that the events concern.
+        Pass each checked event to `comparer.follow`.
         """
+
+    def record_key(self, key: str) -> str:
+        """Return the key of the record that shows the object whose state has `key`."""
+        return key
 
     def violation_row(self, finding: Finding) -> ViolationRow:
         """Convert a violation that the checker found to a row for the `concord_violation` table."""
@@ -186,10 +182,14 @@ class HistoryAuditor(ABC, Generic[StateT]):
         audit_pass = self._begin_pass()
         events = read_events(self.using, audit_pass.after, audit_pass.until, self.spec.object_type)
         states = self.state_table.load(self.using, {event.name for event in events})
+        self.comparer.begin(audit_pass)
         result = self.check(audit_pass, events, states)
+        result.findings += self.comparer.confirm(audit_pass, result.states)
+        result.comparisons = self.comparer.compare(audit_pass, result.states)
         failpoints.hit(self.spec.failpoint)
         self._save(audit_pass, result, last_event_at=events[-1].at if events else None)
         database.run(self.using, flag_violated_records(self.spec.records_table, self.spec.verdict))
+        self.comparer.after_save(audit_pass)
         return audit_pass.until - audit_pass.after if audit_pass.until < audit_pass.feed_seq else 0
 
     def _begin_pass(self) -> AuditPass:
@@ -215,6 +215,7 @@ class HistoryAuditor(ABC, Generic[StateT]):
             now=now,
             checked=checked,
             evidence=database.load_json(evidence),
+            imported=self._stores,
             imports=parse_import_status(imports, spec.object_type, self._stores),
             oldest_unsequenced_at=unsequenced.rows[0][0] if unsequenced.rows else None,
             dropped=dropped.rows[0][0],
@@ -229,17 +230,46 @@ class HistoryAuditor(ABC, Generic[StateT]):
         active_at = from_us(active_us) if active_us else None
         evidence = _evidence(spec, audit_pass, counts, len(result.findings), active_at)
         evidence |= result.evidence
-        state, reason = _verdict(spec, audit_pass, evidence, last_event_at)
-        checked = audit_pass.checked + counts[spec.checked_count]
-        verdict = (spec.verdict, state.value, reason, checked, active_at, PERIOD_S)
+        is_behind = self.comparer.is_behind(audit_pass.now)
+        state, reason = _verdict(spec, audit_pass, evidence, last_event_at, is_behind=is_behind)
+        self._rest = None
+        if is_settled(state, evidence, result.comparisons, audit_pass.now):
+            rest = Rest(seconds=_valid_for_s(spec, evidence, audit_pass.now), verdict=spec.verdict)
+            self._rest = self.comparer.limit_rest(rest, audit_pass, result.comparisons)
+        verdict = save_verdict(
+            spec.verdict,
+            state,
+            reason,
+            comparisons=result.comparisons,
+            now=audit_pass.now,
+            checked=audit_pass.checked + counts[spec.checked_count],
+            since=active_at,
+            evidence=evidence,
+        )
         violations = [self.violation_row(finding) for finding in result.findings[:FINDINGS_MAX]]
         run_if_cursor_unchanged(
             self.using,
             move_cursor(spec.cursor, before=audit_pass.after, after=audit_pass.until),
             self.state_table.save(result.states),
             *save_violations(spec.verdict, violations),
-            Statement(SAVE_VERDICT, (*verdict, json.dumps(evidence))),
+            *map(record_loss, self._losses(audit_pass, result.states)),
+            verdict,
         )
+
+    def _losses(self, audit_pass: AuditPass, states: Mapping[str, StateT]) -> Iterator[Loss]:
+        """Yield one loss for each store in which this pass found that objects have gone back."""
+        damaged = [each for each in states.values() if each.lost]
+        for alias in {alias_of(each.key) for each in damaged}:
+            own = [each for each in damaged if alias_of(each.key) == alias]
+            yield Loss(
+                alias,
+                LossKind.DELETED,
+                since=self.comparer.intact_at(audit_pass, [each.key for each in own]),
+                lost=sum((Counter(each.lost) for each in own), Counter[str]()),
+                unproven=(self.spec.verdict,),
+                names=list({(self.spec.object_type, self.record_key(each.key)) for each in own}),
+                key=f"{self.spec.verdict} {audit_pass.now.isoformat()}",
+            )
 
 
 def _evidence(
@@ -269,16 +299,24 @@ def _evidence(
     }
 
 
+def _valid_for_s(spec: AuditSpec, evidence: Mapping[str, Any], now: datetime) -> float:
+    """Return the longest rest that ends before the last activity is too old to support HOLDS."""
+    if not is_within(last := evidence[f"last_{spec.activity}_at"], EVIDENCE_AGE_MAX, now):
+        return SAFETY_S
+    return min(SAFETY_S, (datetime.fromisoformat(last) + EVIDENCE_AGE_MAX - now).total_seconds())
+
+
 def _verdict(
     spec: AuditSpec,
     audit_pass: AuditPass,
     evidence: Mapping[str, Any],
     last_event_at: datetime | None,
+    *,
+    is_behind: bool,
 ) -> tuple[VerdictState, str]:
     """Decide whether the audit is complete enough to report that the guarantee holds.
 
-    Return HOLDS, or CHECKING or UNPROVEN with a reason. The `SAVE_VERDICT` statement overrides that
-    state if there are unacknowledged violations.
+    Return HOLDS, or CHECKING or UNPROVEN with a reason. `save_verdict` has the last word.
     """
     now, imports, oldest = audit_pass.now, audit_pass.imports, audit_pass.oldest_unsequenced_at
     if imports.problems:
@@ -289,7 +327,7 @@ def _verdict(
         and now - last_event_at > LAG_MAX
         and audit_pass.until < audit_pass.feed_seq
     )
-    if observer_lags or auditor_lags or imports.remaining > UNIMPORTED_MAX:
+    if is_behind or observer_lags or auditor_lags or imports.remaining > UNIMPORTED_MAX:
         return VerdictState.CHECKING, f"some {spec.object_type} events have not been checked yet"
     if is_within(evidence["last_gap_at"], GAP_REPORTED_FOR, now):
         return VerdictState.UNPROVEN, f"events were lost until {evidence['last_gap_at']}"

@@ -10,10 +10,15 @@ from collections.abc import Collection, Mapping
 from typing import Any, Generic, Protocol, Self, TypeVar
 
 from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement
+from coordination.connections.django_db.database import Statement, StatementResult
+from coordination.connections.django_db.query_plans import with_index_lookups
 
 _SELECT = "SELECT key, version, state FROM {table} WHERE key = ANY(%s::text[])"
-_PAGE = "SELECT key, version, state FROM {table} WHERE key > %s ORDER BY key LIMIT %s"
+# Byte order, in which one store's keys are a range of Django's index for LIKE in any locale.
+_PAGE = """
+SELECT key, version, state FROM {table} WHERE key ~>~ %s AND key ~<~ %s
+ORDER BY key USING ~<~ LIMIT %s
+"""
 _SAVE = """
 INSERT INTO {table} (key, version, state)
 SELECT key, version, state FROM jsonb_to_recordset(%s::jsonb)
@@ -28,6 +33,8 @@ class CheckerState(Protocol):
     key: str
     version: int
     """The version of the last event that was checked."""
+    lost: dict[str, int]
+    """What the current pass found that the store has lost, as in `Loss.lost`. It is not saved."""
 
     def __init__(self, key: str, /) -> None:
         """Create the initial state for the object `key`, before any of its events is checked."""
@@ -56,12 +63,15 @@ class CheckerStateTable(Generic[StateT]):
         """Return the saved checker state of each object in `keys`, or else a new state."""
         states = {key: self._state_class(key) for key in sorted(keys)}
         if states:
-            states |= {state.key: state for state in self._read(using, _SELECT, list(states))}
+            statement = Statement(_SELECT.format(table=self._table), (list(states),))
+            states |= {each.key: each for each in self._parse(database.run(using, statement)[0])}
         return states
 
-    def page(self, using: str, after: str, *, limit: int) -> list[StateT]:
-        """Return up to `limit` saved checker states whose keys sort after `after`, in key order."""
-        return self._read(using, _PAGE, after, limit)
+    def page(self, using: str, alias: str, after: str, *, limit: int) -> list[StateT]:
+        """Return the first `limit` states of the store `alias` whose keys sort after `after`."""
+        values = after or f"{alias} ", f"{alias}!", limit
+        statement = Statement(_PAGE.format(table=self._table), values)
+        return self._parse(database.run(using, *with_index_lookups(statement))[1])
 
     def save(self, states: Mapping[str, StateT]) -> Statement:
         """Return the SQL statement that inserts or updates each object's checker state, by key."""
@@ -71,9 +81,8 @@ class CheckerStateTable(Generic[StateT]):
         ]
         return Statement(_SAVE.format(table=self._table), (json.dumps(rows),))
 
-    def _read(self, using: str, sql: str, *params: Any) -> list[StateT]:
-        rows = database.run(using, Statement(sql.format(table=self._table), params))[0].rows
+    def _parse(self, result: StatementResult) -> list[StateT]:
         return [
             self._state_class.from_json(key, version, database.load_json(state))
-            for key, version, state in rows
+            for key, version, state in result.rows
         ]

@@ -1,4 +1,4 @@
-"""SQL that all auditors share: read the audit cursor and the import status, save a verdict."""
+"""SQL that all auditors share: read the audit cursor and the import status."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from coordination.observing.event_import.repository import cursor_name
 PERIOD_S = 7.5
 """The longest normal time between an auditor's verdicts (saved audit results), in seconds.
 
-A verdict older than twice this is shown as UNPROVEN. Auditors run every second, but this value is
+A verdict older than twice this is shown as UNPROVEN. It is renewed every second, but this value is
 much higher, so that a delay on a busy machine does not make verdicts UNPROVEN.
 """
 IMPORT_OVERDUE_S = 2 * PERIOD_S
@@ -36,26 +36,6 @@ FROM concord_cursor WHERE name LIKE %s
 READ_OLDEST_UNSEQUENCED = """
 SELECT at FROM concord_event_row WHERE seq IS NULL AND object || '' = %s ORDER BY id LIMIT 1
 """
-# An unacknowledged violation makes the verdict VIOLATED, whatever state the auditor passes in.
-SAVE_VERDICT = """
-WITH given (name, state, reason, checked, since, period_s, evidence) AS (
-    VALUES (%s, %s, %s, %s::bigint, %s::timestamptz, %s::float8, %s::jsonb)
-), totals AS (
-    SELECT count(*) FILTER (WHERE acknowledged_at IS NULL) AS violations,
-        count(acknowledged_at) AS acknowledged
-    FROM concord_violation, given WHERE verdict = given.name
-)
-INSERT INTO concord_verdict AS v (name, state, reason, checked, violations, acknowledged,
-    window_start, checked_at, period_s, evidence)
-SELECT name, CASE WHEN violations > 0 THEN 'VIOLATED' ELSE state END, reason, checked, violations,
-    acknowledged, since, clock_timestamp(), period_s, evidence
-FROM given, totals
-ON CONFLICT (name) DO UPDATE SET
-    state = excluded.state, reason = excluded.reason, checked = excluded.checked,
-    violations = excluded.violations, acknowledged = excluded.acknowledged,
-    window_start = coalesce(v.window_start, excluded.window_start),
-    checked_at = excluded.checked_at, period_s = excluded.period_s, evidence = excluded.evidence
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,6 +50,8 @@ class ImportStatus:
     """Whether a store has lost events, and the read models have not been repaired yet."""
     age_s: float
     """The seconds since the least recently read shard of any store was read."""
+    drained_age_s: dict[str, float]
+    """The same for each store that was then read to its end, by alias."""
 
 
 def import_status_query(object_type: str) -> Statement:
@@ -87,6 +69,7 @@ def parse_import_status(
     rows = {name: (seq, epoch, age_s) for name, seq, epoch, age_s in reply.rows}
     lost = {name.split(":")[1] for name, row in rows.items() if ":missing:" in row[1]}
     remaining, oldest_s, problems = 0, 0.0, dict[str, str]()
+    drained = {}
     for alias in stores:
         store_remaining, _, age_s = rows.get(cursor_name(object_type, alias), (0, "", None))
         remaining, oldest_s = remaining + store_remaining, max(oldest_s, age_s or 0.0)
@@ -96,7 +79,26 @@ def parse_import_status(
             problems[alias] = f"the events of store {alias} were last imported {age_s:.0f} s ago"
         elif alias in lost:
             problems[alias] = f"store {alias} lost events and is being resynced"
-    return ImportStatus(remaining=remaining, problems=problems, lost=bool(lost), age_s=oldest_s)
+        elif not store_remaining:
+            drained[alias] = age_s
+    return ImportStatus(
+        remaining=remaining,
+        problems=problems,
+        lost=bool(lost),
+        age_s=oldest_s,
+        drained_age_s=drained,
+    )
+
+
+def backlog_sql(object_type: str) -> str:
+    """Return SQL whose value changes when these events stop or resume reaching their auditor."""
+    overdue = f"now() - interval '{IMPORT_OVERDUE_S} s'"
+    # Of any type, because a search for one type may read the whole backlog.
+    oldest = "SELECT at FROM concord_event_row WHERE seq IS NULL ORDER BY id LIMIT 1"
+    return f"""ROW(CASE WHEN ({oldest}) < {overdue} THEN now() END,
+    (SELECT array_agg(name ORDER BY name) FROM concord_cursor WHERE name LIKE '{object_type}:%'
+        AND (epoch LIKE '%:missing:%' OR epoch = '' AND (seq > 0 OR updated_at < {overdue}))))
+"""  # noqa: S608
 
 
 def oldest_unsequenced_query(object_type: str) -> Statement:

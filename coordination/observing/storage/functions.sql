@@ -176,6 +176,16 @@ EXCEPTION WHEN undefined_function OR insufficient_privilege THEN
 END $$;
 
 
+-- Set concord_event_cap_position, and no other sequence. It runs as its owner, because setval needs
+-- the UPDATE privilege, which roles usually lack. The caller's search path selects the schema.
+-- Called by concord_event_cap.
+CREATE OR REPLACE FUNCTION concord_event_cap_advance(p_sequence regclass, p_id bigint)
+RETURNS bigint LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT setval(p_sequence, p_id) FROM pg_class
+    WHERE oid = p_sequence AND relname = 'concord_event_cap_position'
+$$;
+
+
 -- Drop up to 4,000 unobserved events that are 250,000 or more ids behind p_newest. Never waits for
 -- a lock and never raises. The sequence concord_event_cap_position holds the last id examined,
 -- because setval takes no row lock.
@@ -216,7 +226,7 @@ BEGIN
         PERFORM concord_event_gap_add(v_dropped.object, v_dropped.events);
     END LOOP;
     -- Start again now and then, for the rows that were locked or uncommitted when they were passed.
-    PERFORM setval('concord_event_cap_position', CASE
+    PERFORM concord_event_cap_advance('concord_event_cap_position', CASE
         WHEN cardinality(v_ids) = v_step THEN v_ids[v_step]
         WHEN p_newest % 65536 < 251 THEN 0
         ELSE v_until END);

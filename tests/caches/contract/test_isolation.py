@@ -229,14 +229,14 @@ def test_aliases_that_share_a_journal_must_agree(settings, other, expected):
     assert [each.id for each in found if "CACHES" in each.msg] == expected
 
 
-def nested(depth):
-    value = []
-    for _ in range(depth):
-        value = [value]
-    return value
+class TooDeep:
+    """Stands in for a nested list, whose limit depends on the stack's size from Python 3.14."""
+
+    def __str__(self):
+        return str(self)
 
 
-@pytest.mark.parametrize("key", ["a\ud800", nested(10_000), 10**5000], ids=["text", "list", "int"])
+@pytest.mark.parametrize("key", ["a\ud800", TooDeep(), 10**5000], ids=["text", "deep", "int"])
 def test_key_that_cannot_be_encoded_as_text_is_rejected(cache, key):
     for call in (cache.get, cache.delete, lambda key: cache.set("key", 1, version=key)):
         with pytest.raises(InvalidArgument, match="cannot be written as UTF-8 text"):

@@ -44,6 +44,8 @@ def test_serializers(make: Make, serializer: str) -> None:
     ],
 )
 def test_compressors(make: Make, compressor: str) -> None:
+    if compressor.startswith("gzip"):
+        pytest.importorskip("django_redis.compressors.gzip", reason="django-redis 5.4 lacks it")
     options = {"COMPRESSOR": f"django_redis.compressors.{compressor}"}
     here, elsewhere = make(options=options), make(options=options | {"L1": False})
     for value in (*PLAIN, LONG, b"\x00" * 5000):

@@ -70,9 +70,9 @@ def test_concurrent_auditors_count_each_read_once(rates: CoherentCache) -> None:
     )
 
 
-def interrupted(read: Callable[[], object], by: Callable[[], object]) -> Callable[[], object]:
-    def both() -> object:
-        found = read()
+def interrupted(read: Callable[..., object], by: Callable[[], object]) -> Callable[..., object]:
+    def both(saved: object) -> object:
+        found = read(saved)
         by()
         return found
 

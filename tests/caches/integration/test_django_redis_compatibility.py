@@ -395,6 +395,8 @@ def test_unsupported_django_redis_api_names_the_alternative(settings, make):
 
     for name, alternative in (("client", "alias"), ("sadd", "alias"), ("pexpire", "expire")):
         assert not hasattr(cache, name)
+        if name == "sadd" and not hasattr(RedisCache, name):  # new in django-redis 6
+            continue
         with pytest.raises(NotSupportedByStore, match=rf"cache\.{name}\. .*{alternative}"):
             getattr(cache, name)
     with pytest.raises(NotImplementedError, match="Keep a django-redis alias"):

@@ -10,8 +10,12 @@ from coordination.caches import WriteNotifyCache, reencryption
 from coordination.caches.balance import balance, dead_letters
 from coordination.caches.client.write_back.flusher import Flusher
 from coordination.caches.stores.redis.store import shard_of
+from coordination.security import failures
+from dashboard.format.links import cache_url
 from tests.support.caches.backends import entry
 from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all, use_keys
+from tests.support.dashboard.caches import cache_operator, record
+from tests.support.dashboard.users import signed_in
 from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
 from tests.support.shop.models import Maker, Product
 
@@ -125,3 +129,30 @@ def test_entries_of_django_redis_still_open(
     store.call("SET", cache.name_of("n"), 7, "EX", 60)
     assert (cache.get("k"), cache.incr("n"), cache.get("n")) == (MARKER, 8, 8)
     assert store.call("EXISTS", cache.name_of("n")) == 0
+
+
+def test_failures_of_the_source_are_on_the_caches_page(
+    open_cache: Open, use_keys: UseKeys, monkeypatch, caplog
+) -> None:
+    def unavailable(_):
+        raise OSError(MARKER)
+
+    cache = open_cache()
+    flusher = Flusher(cache.tiers.journal, cache.tiers.source_adapter)
+    use_keys("a")
+    cache.set("product:1", row(stock=MARKER))
+    flusher.step()
+    flusher.retry()
+    cache.set("product:2", row())
+    for method in ("load", "store"):
+        monkeypatch.setattr(cache.tiers.source_adapter.source, method, unavailable)
+    for call in (flusher.step, flusher.step, lambda: cache.get("product:3")):
+        with pytest.raises(OSError, match=MARKER):
+            call()
+
+    key, saved = cache.name_of("product:1").decode(), failures.recent("cache", cache.tiers.name)
+    expected = [("load", 1), ("flush", 2), ("flush", 1), (key, 2), (key, 1)]
+    assert [(each.part, each.attempt) for each in saved] == expected
+    assert ("in unavailable" in caplog.text, MARKER in caplog.text) == (True, False)
+    record("shop", name=cache.tiers.name)
+    assert "in unavailable" in signed_in(cache_operator()).get(cache_url("shop")).text

@@ -1,5 +1,6 @@
 """The flusher writes the journal to the database without losing a change."""
 
+import threading
 from collections.abc import Mapping
 from typing import Any
 
@@ -10,6 +11,8 @@ from coordination.caches.balance import balance, dead_letters
 from coordination.caches.client.write_back import flusher as cache_flusher
 from coordination.caches.client.write_back.flusher import Flusher
 from coordination.caches.stores.redis.store import SHARDS
+from coordination.management.subcommands import flush
+from coordination.runtime.shutdown import background_thread
 from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
 from tests.support.shop.models import Maker, Product
 from tests.support.shop.sources import Sink
@@ -194,7 +197,7 @@ def test_value_is_evicted_after_its_last_failed_attempt(
     flusher.retry()
     assert cache.get("product:1")["maker_id"] == 5, "its maker may still come"
     flusher.retry()
-    assert cache.get("product:1")["name"] == "there"
+    until(lambda: cache.get("product:1")["name"] == "there", "the local copy is invalidated")
 
 
 def test_sequence_number_reused_after_a_crash_is_a_new_change(open_cache: Open) -> None:
@@ -232,3 +235,17 @@ def test_a_batch_that_was_too_large_is_followed_by_smaller_ones(
 
     assert sum(sizes) == 1_000_000
     assert sizes[1] < sizes[0]
+
+
+def test_idle_flusher_blocks_until_a_change_arrives(
+    open_cache: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in {"WAIT_MS": 100_000, "LEASE_MS": 300_000, "RENEW_S": 100}.items():
+        monkeypatch.setattr(cache_flusher, name, value)
+    cache, stop = open_cache(), threading.Event()
+    with background_thread(lambda: flush._flush("shop", cache, stop), name="flush", stop=stop):
+        until(lambda: b"cmd=xread" in cache.tiers.journal._store.call("CLIENT", "LIST"))
+        cache.set("product:1", row())
+        until(Product.objects.exists)
+        stop.set()
+        cache.set("product:2", row())  # ends the last wait

@@ -17,6 +17,7 @@ from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
 from coordination.observing.cursors import CursorMoved
 from coordination.observing.event_log import EventLog
+from coordination.observing.guarantee_checks.comparisons import TimeBudget
 from coordination.observing.operations import acknowledge
 from coordination.observing.polling_loop import drain
 from coordination.observing.rebuild import rebuild
@@ -29,6 +30,7 @@ from tests.support.counters.counter_observing import (
     an_observer,
     audit,
     comparing,
+    confirmed,
     count,
     judged,
     observe,
@@ -53,11 +55,8 @@ def age(what: str, by: str) -> None:
     )
 
 
-@pytest.fixture
-def sure_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Confirm a store mismatch on its second reading, without waiting."""
-    monkeypatch.setattr("coordination.counters.observe.store_comparison.CONFIRM_AFTER_S", 0.0)
-    monkeypatch.setattr("coordination.counters.observe.store_comparison.CONFIRM_AHEAD_AFTER_S", 0.0)
+def acknowledge_losses() -> None:
+    run_sql("UPDATE concord_loss SET acknowledged_at = now()")
 
 
 def value_key(name: str) -> str:
@@ -80,7 +79,7 @@ def test_verdict_holds_with_evidence(own: OwnRedis) -> None:
     assert (first.evidence["changes"], first.evidence["op_ids"]) == (54, 54)
     assert (first.evidence["by_hand"], first.evidence["gaps"]) == (1, 0)
     assert second.checked == 54
-    assert second.evidence["compared_with_stores"] >= 2
+    assert second.evidence["comparisons"][0]["names"] == 2
     assert second.checked_at > first.checked_at
     watch = CounterWatch.objects.get(key="redis stock").state
     assert (watch["base"], watch["sum"], watch["value"], watch["writes"]) == (10, 2, 12, 4)
@@ -125,17 +124,13 @@ def test_verdict_is_checking_while_events_are_pending(own: OwnRedis) -> None:
     assert judged().state == "HOLDS"
 
 
-def test_a_change_that_a_stalled_observer_has_not_imported_is_no_violation(
-    own: OwnRedis, sure_at_once: None
-) -> None:
+def test_a_change_that_a_stalled_observer_has_not_imported_is_no_violation(own: OwnRedis) -> None:
     count("a", 1)
     judged()
     count("a", 1)
-    run_sql("UPDATE concord_cursor SET updated_at = updated_at - interval '9 s'")
     asking = comparing()
-    audit(asking)
 
-    assert audit(asking).violations == 0
+    assert [audit(asking).violations for _ in range(6)] == [0] * 6
 
 
 def test_verdict_is_unproven_after_a_gap(own: OwnRedis) -> None:
@@ -144,9 +139,12 @@ def test_verdict_is_unproven_after_a_gap(own: OwnRedis) -> None:
     own.client().flushdb()
     importer = an_importer()
     importer.step()
+    acknowledge_losses()
     during = audit()
     count("a", 1)
     drain(importer.step)
+    assert judged().reason == "a data loss in redis is unacknowledged"
+    acknowledge_losses()
     after = judged()
     age("last_gap_at", "2 min")
 
@@ -234,6 +232,7 @@ def test_verdict_is_violated_until_acknowledged(
     count("a", 1)
     assert judged().violations == 1
     acknowledge([violation.pk], actor="ada", reason="the stock was counted by hand")
+    acknowledge_losses()
     green = judged()
     assert (green.state, green.acknowledged) == ("HOLDS", 1)
     assert record("a").disputed == ""
@@ -267,7 +266,7 @@ def test_violation_summary_names_both_values(own: OwnRedis) -> None:
     ],
 )
 def test_external_write_to_an_idle_counter_is_detected(
-    own: OwnRedis, sure_at_once: None, stored: str | None, told: str
+    own: OwnRedis, stored: str | None, told: str
 ) -> None:
     count("a", 1, 1, 1)
     asking = comparing()
@@ -277,7 +276,7 @@ def test_external_write_to_an_idle_counter_is_detected(
     else:
         own.client().set(value_key("a"), stored)
     suspected = audit(asking)
-    found = audit(asking)
+    found = confirmed(asking)
 
     assert suspected.state == "HOLDS"
     assert (found.state, found.violations) == ("VIOLATED", 1)
@@ -285,10 +284,10 @@ def test_external_write_to_an_idle_counter_is_detected(
     assert violation.kind == CounterViolationKind.STRAYED
     assert violation.sentence.startswith(told)
     assert record("a").disputed
-    assert audit(asking).violations == 1
+    assert confirmed(asking).violations == 1
 
 
-def test_events_in_transit_are_no_violation(own: OwnRedis, sure_at_once: None) -> None:
+def test_events_in_transit_are_no_violation(own: OwnRedis) -> None:
     count("a", 1)
     asking = comparing()
     judged(asking)
@@ -299,17 +298,35 @@ def test_events_in_transit_are_no_violation(own: OwnRedis, sure_at_once: None) -
     assert not Violation.objects.exists()
 
 
-def test_unreachable_store_is_reported_without_a_violation(
-    own: OwnRedis, sure_at_once: None
-) -> None:
+def test_unreachable_store_is_reported_without_a_violation(own: OwnRedis) -> None:
     count("a", 1)
     judged()
     asking = comparing()
     with unresponsive(own):
+        assert audit(asking).state == "HOLDS"
+        run_sql(
+            "UPDATE concord_verdict SET evidence = jsonb_set(evidence, %s, '1')",
+            "{comparisons,0,batch_at_s}",
+        )
         verdict = audit(asking)
 
-    assert verdict.evidence["not_compared"] == "redis"
+    assert (verdict.state, verdict.reason) == ("UNPROVEN", verdict.evidence["overdue"])
+    assert verdict.reason.startswith("nothing was compared with store redis for")
+    assert judged().state == "HOLDS"
     assert not Violation.objects.exists()
+
+
+def test_round_continues_in_another_auditor_when_the_budget_is_spent(
+    own: OwnRedis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    package = "coordination.observing.guarantee_checks"
+    monkeypatch.setattr(f"{package}.store_comparer.BATCH_NAMES", 2)
+    monkeypatch.setattr(TimeBudget, "spend", lambda self, *_: setattr(self, "_empty_at", 1e99))
+    for name in "abcde":
+        count(name, 1)
+
+    assert [judged().state for _ in range(5)] == ["CHECKING"] * 3 + ["HOLDS"] * 2
+    assert audit().evidence["comparisons"][0]["names"] == 5
 
 
 def test_concurrent_auditors_check_each_change_once(own: OwnRedis) -> None:

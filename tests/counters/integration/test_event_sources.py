@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import threading
 from collections.abc import Iterator
@@ -11,14 +12,22 @@ from django.db import connections, transaction
 from pytest_django import Settings
 
 from coordination import counter, registry
+from coordination.connections.zookeeper.paths import quote_node_name
 from coordination.connections.zookeeper.requests import Delete
 from coordination.counters.core.types import CounterReading
 from coordination.counters.observe.pruner import CounterPruner
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.observe.writer import CounterProjection
-from coordination.counters.stores.backends import event_sources, state_readers, unmonitored_stores
+from coordination.counters.stores.backends import (
+    counter_store,
+    event_sources,
+    state_readers,
+    unmonitored_stores,
+)
 from coordination.counters.stores.event_source import CounterShardKey
+from coordination.counters.stores.redis.store import shard_of, shard_prefix
 from coordination.observing.event_log import EventLog
+from coordination.observing.losses.tables import LossReport
 from coordination.observing.polling_loop import drain
 from coordination.observing.rebuild import rebuild
 from coordination.observing.records import Intervention, Violation
@@ -28,6 +37,7 @@ from tests.support.counters.counter_observing import (
     an_observer,
     audit,
     comparing,
+    confirmed,
     events,
     judged,
     observe,
@@ -42,6 +52,7 @@ from tests.support.counters.counter_stores import (
     sqlite_counters,
     zookeeper_counters,
 )
+from tests.support.locks.zookeeper_store import client_of
 from tests.support.observing.observer_steps import run_sql
 from tests.support.unusual_arguments import unusual_names
 
@@ -57,7 +68,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 STORES = ["redis", "database", "sqlite", "zookeeper"]
 RECORDS = (
-    *("concord_counter_record", "concord_counter_watch", "concord_verdict"),
+    *("concord_counter_record", "concord_counter_watch", "concord_verdict", "concord_loss"),
     *("concord_violation", "concord_intervention", "concord_event WHERE object = 'counter'"),
 )
 CURSORS = ("concord_cursor",)
@@ -126,8 +137,7 @@ def test_changes_are_recorded_and_audited_on_every_store(using: str, name: str) 
     assert (row.last["op_id"], row.last["actor"]) == ("mend", "ada")
     assert row.last["reason"] == "three came back"
     assert (verdict.state, verdict.reason) == ("HOLDS", "")
-    assert verdict.evidence["not_compared"] == ""
-    assert verdict.evidence["compared_with_stores"] == 1
+    assert [(c["store"], c["names"]) for c in verdict.evidence["comparisons"]] == [(using, 1)]
     assert [kind for kind, _ in events(name, store=using)] == [
         *("added", "compare_and_set", "added", "added", "added", "added")
     ]
@@ -223,18 +233,56 @@ def test_rolled_back_change_is_not_recorded(database: str, name: str) -> None:
     assert record(name, store=database).value == 2
 
 
-def test_external_write_to_a_database_row_is_detected(
-    database: str, name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("coordination.counters.observe.store_comparison.CONFIRM_AFTER_S", 0.0)
-    counter(name).add(3)
-    asking = comparing()
-    judged(asking)
-    run_sql("UPDATE concord_counter SET value = 9 WHERE name = %s", name)
-    audit(asking)
+def overwrite(using: str, name: str, stored: tuple[int, int] | None) -> None:
+    """Write a counter's value and version directly to its store, or delete the counter."""
+    if using == "redis":
+        key = f"{shard_prefix(shard_of(name))}value:{name}"
+        command = ("SET", key, f"{stored[0]} {stored[1]}") if stored else ("DEL", key)
+        registry.redis_store(using).call(*command)
+    elif using == "zookeeper":
+        client, path = client_of(), f"{counter_store(using).top}/{quote_node_name(name)}"
+        if stored:
+            client.set(path, json.dumps([*stored, *json.loads(client.get(path)[0])[2:]]).encode())
+        else:
+            client.delete(path, recursive=True)
+    else:
+        update = "UPDATE concord_counter SET value = %s, version = %s"
+        sql = update if stored else "DELETE FROM concord_counter"
+        with connections[registry.settings_of(using).using].cursor() as cursor:
+            cursor.execute(f"{sql} WHERE name = %s", [*(stored or ()), name])
 
-    assert audit(asking).state == "VIOLATED"
-    assert Violation.objects.get().gid == f"{database} {name}"
+
+@pytest.mark.parametrize("busy", ["", "-other"], ids=["same", "other"])
+@pytest.mark.parametrize("stored", [(99, 2), (15, 3), None], ids=["change", "duplicate", "delete"])
+def test_damage_is_reported_once_under_traffic(
+    using: str, name: str, stored: tuple[int, int] | None, busy: str
+) -> None:
+    counter(name).add_many([5, 5])
+    counter(f"{name}-other").add()
+    asking = comparing()
+    assert judged(asking).state == "HOLDS"
+    overwrite(using, name, stored)
+    for _ in range(8):
+        value = counter(name + busy).add()
+        audit(asking)
+        observe()
+
+    assert [each.gid for each in Violation.objects.all()] == [f"{using} {name}"]
+    lost = [each.lost for each in LossReport.objects.all()]
+    assert lost == ([] if stored else [{"counters": 1, "additions": 2}])
+    assert record(name + busy, store=using).value == value
+
+
+def test_duplicated_row_is_a_violation(database: str, name: str) -> None:
+    counter(name).add(3)
+    columns = "concord_counter (name, shard, value, version)"
+    run_sql(f"INSERT INTO {columns} VALUES (%s, 1, 3, 1)", name)
+    assert confirmed().violations == 1
+
+
+def test_healthy_shards_match_their_store(database: str, name: str) -> None:
+    counter(name, shards=16, initial=7).add(3)
+    assert confirmed().state == "HOLDS"
 
 
 def test_caller_of_the_previous_release_still_works(database: str, name: str) -> None:

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -94,7 +95,9 @@ def test_revoked_lease_is_renewed_until_the_grace_period_ends(
 
     until(lambda: grant.revoked_at is not None)
     assert grant.lost is None
-    held(made().acquire(wait=20)).release()
+    # In this thread, the wait would be a deadlock.
+    with ThreadPoolExecutor(1) as pool:
+        held(pool.submit(made().acquire, wait=20).result()).release()
     assert grant.lost is not None
 
 

@@ -11,6 +11,7 @@ import pytest
 from coordination.exceptions import StoreUnavailable
 from coordination.locks.client.call_limits import CallLimit
 from coordination.runtime import clock
+from tests.support.runtime.garbage import without_collection
 
 
 def run_in_thread(limit: CallLimit, call: Callable[[int], object], **options: float) -> object:
@@ -69,7 +70,7 @@ def test_signal_handler_that_raises_at_any_point_loses_no_turn() -> None:
 
     for events in range(1, 30):  # a signal handler can run at each call and return
         events_left = events
-        with suppress(InterruptedError):
+        with without_collection(), suppress(InterruptedError):
             sys.setprofile(interrupt)
             limit.run(lambda _: None, deadline_ms=50)
             sys.setprofile(None)

@@ -193,6 +193,10 @@ PLANTED: dict[str, tuple[History, LockViolationKind]] = {
         History().handed(0, "a", 5).granted(0.1, "b", 6).granted(0.2, "a", 5),
         LockViolationKind.OVERLAP,
     ),
+    "a token changed in the store": (
+        History().granted(0, "a", 5).released(1, "a", 4),
+        LockViolationKind.STRAYED,
+    ),
     "a token given twice": (
         History().granted(0, "a", 5).released(1, "a", 5).granted(2, "b", 5),
         LockViolationKind.TOKEN_REPEATED,

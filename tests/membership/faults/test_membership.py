@@ -18,6 +18,7 @@ from pytest_django import Settings
 from coordination import registry
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.membership.api import Membership
+from coordination.membership.client.heartbeat_thread import heartbeat_thread
 from coordination.membership.ring import Ring
 from coordination.membership.stores.redis.store import RedisMemberStore
 from tests.support.connections.own_redis import OwnRedis, own_redis
@@ -46,7 +47,15 @@ def server(
     settings.COORDINATION = {"NODE": "test", "STORES": {"own": store}, "DEFAULT": "own"}
     yield own
     if request.param == "zookeeper":
-        registry.zookeeper_store("own").close()
+        end_zookeeper_session()
+
+
+def end_zookeeper_session() -> None:
+    """Stop the heartbeats first, or the next one would start a session that nothing closes."""
+    with heartbeat_thread._mutex:
+        heartbeat_thread._registered.clear()
+    until(lambda: heartbeat_thread._thread is None)
+    registry.zookeeper_store("own").close()
 
 
 @pytest.fixture
@@ -199,7 +208,7 @@ def test_lost_zookeeper_connection_ends_membership_at_once(
 
     until(member.still_member, "it takes part again")
     member.leave()
-    registry.zookeeper_store("own").close()
+    end_zookeeper_session()
 
 
 def test_leave_during_an_outage_is_retried(

@@ -10,7 +10,9 @@ from django.core.management import CommandError, call_command
 from django.db import connections
 
 from coordination import conf
-from coordination.observing.records import Verdict
+from coordination.management.acknowledged_findings import unacknowledged
+from coordination.observing.operations import acknowledge
+from coordination.observing.records import Verdict, Violation
 from coordination.transactions.observe.auditor import AtomicityAuditor
 from tests.support.databases import WITH_LEDGERS
 from tests.support.observing.observing import move
@@ -70,3 +72,36 @@ def test_verify_reports_unreachable_databases(monkeypatch: pytest.MonkeyPatch) -
     assert status == 2
     assert (report["judged"], report["not_judged"]) == (0, 1)
     assert report["unreachable"].keys() == {"bank_b"}
+
+
+def acknowledge_all() -> None:
+    ids = list(Violation.objects.values_list("id", flat=True))
+    acknowledge(ids, actor="ada", reason="repaired from the archive")
+
+
+def test_only_unacknowledged_violations_fail() -> None:
+    move()
+    execute("bank_b", "DELETE FROM concord_witness")
+    AtomicityAuditor("default", node=conf.current().node).step()
+    assert verify()[0] == 1
+    acknowledge_all()
+    status, report = verify()
+
+    assert (status, report["findings"], report["acknowledged"]) == (0, [], 1)
+    execute("bank_a", "DELETE FROM concord_witness")
+    assert verify()[0] == 1
+
+
+def test_acknowledged_violation_of_a_primitive_excuses_one_equal_finding() -> None:
+    for verdict, kind, sentence in (
+        ("counter_history", "jump", "Row 3: 1 became 5"),
+        ("queue_balance", "unbalanced", "1 message is missing: 17"),
+    ):
+        Violation.objects.create(verdict=verdict, gid="redis x", kind=kind, sentence=sentence)
+    acknowledge_all()
+    jump = {"key": "redis x 3", "kind": "jump", "sentence": "1 became 5"}
+    one = {"key": "redis x", "kind": "unbalanced", "sentence": "1 message is missing"}
+    two = one | {"sentence": "2 messages are missing"}
+
+    assert unacknowledged("default", "counter", [jump, jump]) == [jump]
+    assert unacknowledged("default", "queue", [two, one]) == [two]

@@ -4,8 +4,15 @@ import threading
 
 import pytest
 
+from coordination.connections.postgresql.due_poller import DuePoller
 from coordination.observing.cursors import CursorMoved
-from coordination.observing.polling_loop import JobSequence, PollIntervals, run_loop
+from coordination.observing.polling_loop import (
+    DueWork,
+    JobSequence,
+    PollIntervals,
+    run_loop,
+    run_when_due,
+)
 
 
 class CountedStop(threading.Event):
@@ -58,3 +65,17 @@ def test_a_job_that_keeps_failing_does_not_block_the_later_jobs() -> None:
         with pytest.raises(TimeoutError):
             jobs.step()
         assert [jobs.step(), jobs.step()] == [done, 0]
+
+
+def test_work_that_stays_due_wakes_its_loop_only_once_per_poll_interval() -> None:
+    poller, stop, done = DuePoller("default"), CountedStop(3), [1, 0, 0]
+
+    def step() -> int:
+        poller.close()  # wakes the loop, as a poll does
+        if len(done) == 1:
+            stop.set()
+        return done.pop(0)
+
+    run_when_due("loop", step, DueWork(sql="", poll_s=3_600), poller=poller, stop=stop)
+
+    assert stop.pauses == [0, 0, pytest.approx(3_600, rel=0.1)]

@@ -12,9 +12,10 @@ from coordination import counter
 from coordination.counters.observe.auditor import CounterAuditor
 from coordination.counters.observe.importer import CounterImporter
 from coordination.counters.observe.records import CounterRecord
-from coordination.counters.observe.store_comparison import StoreComparer
+from coordination.counters.observe.store_comparison import CounterComparer
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.backends import event_sources, state_readers
+from coordination.observing.guarantee_checks.store_comparer import CATCH_UPS
 from coordination.observing.observer import Observer
 from coordination.observing.polling_loop import drain
 from coordination.observing.records import Verdict
@@ -58,28 +59,34 @@ def an_observer() -> Observer:
     return observer_of(CounterProjection())
 
 
-def comparing() -> StoreComparer:
+def comparing() -> CounterComparer:
     """Return a comparer that reads the stores on every pass."""
-    return StoreComparer("default", state_readers(), every_s=0)
+    return CounterComparer("default", state_readers(), is_paced=False)
 
 
-def an_auditor(asking: StoreComparer | None = None) -> CounterAuditor:
+def an_auditor(asking: CounterComparer | None = None) -> CounterAuditor:
     aliases = [source.alias for source in event_sources()]
-    return CounterAuditor("default", stores=aliases, comparer=asking)
+    return CounterAuditor("default", stores=aliases, comparer=asking or comparing())
 
 
 def observe() -> int:
     return fold(an_importer(), an_observer())
 
 
-def audit(asking: StoreComparer | None = None) -> Verdict:
+def audit(asking: CounterComparer | None = None) -> Verdict:
     drain(an_auditor(asking).step)
     return Verdict.objects.get(name="counter_history")
 
 
-def judged(asking: StoreComparer | None = None) -> Verdict:
+def judged(asking: CounterComparer | None = None) -> Verdict:
     observe()
     return audit(asking)
+
+
+def confirmed(asking: CounterComparer | None = None) -> Verdict:
+    """Observe and audit as often as it takes to report a difference from a store."""
+    asking = asking or comparing()
+    return [judged(asking) for _ in range(CATCH_UPS + 2)][-1]
 
 
 def record(name: str, *, store: str = "redis", shard: int = 0) -> CounterRecord:

@@ -11,6 +11,7 @@ from coordination import lock
 from coordination.locks.observe.auditor import LockAuditor
 from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.records import LockGrant, LockRecord
+from coordination.locks.observe.store_comparison import LockComparer
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import event_sources
 from coordination.observing.observer import Observer
@@ -37,7 +38,9 @@ def an_observer() -> Observer:
 
 
 def an_auditor() -> LockAuditor:
-    return LockAuditor("default", stores=["redis"])
+    sources = event_sources()
+    comparer = LockComparer("default", sources, is_paced=False)
+    return LockAuditor("default", stores=[each.alias for each in sources], comparer=comparer)
 
 
 def observe() -> int:

@@ -12,6 +12,7 @@ flusher whose shard lease has expired writes nothing.
 
 import uuid
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
@@ -30,7 +31,7 @@ from coordination.caches.stores.redis.write_back.journal import (
     WriteBackJournal,
 )
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.exceptions import ConflictError
+from coordination.exceptions import ConflictError, CoordinationError
 from coordination.kernel.text_sanitizer import storable
 from coordination.runtime import clock
 from coordination.runtime.process_identity import identity
@@ -45,6 +46,8 @@ LEASE_MS = 10_000
 If the flusher does not renew the lease in time, other flushers can take the shards.
 """
 RENEW_S = LEASE_MS / 3000
+WAIT_MS = 1_000
+"""The longest that an idle flusher blocks on Redis, and so delays its shutdown."""
 ROWS_MIN, ROWS_MAX = 50, 2_000
 BATCH_S, BATCH_BYTES = 1.0, 16 * 1024 * 1024
 """The limits on the duration and the payload size of one flush batch.
@@ -119,6 +122,7 @@ class Flusher:
         self._renew_at = 0.0
         self._batch_size = ROWS_MIN
         self._next_shard = 0
+        self._failed_writes = 0
         self.statement_timeout_ms = LEASE_MS
         """The database's timeout for one statement."""
 
@@ -155,7 +159,16 @@ class Flusher:
             self._renew_at = 0.0
         self._evict(_conflicting_keys(rejected))
         self._adjust_batch_size(entries, clock.monotonic() - now)
+        for each in rejected:
+            self._capture(each, attempt=1)
         return len(entries)
+
+    def wait_for_changes(self) -> None:
+        """Block until a leased shard has a change, for at most `WAIT_MS`."""
+        wait_ms = min(WAIT_MS, int((self._renew_at - clock.monotonic()) * 1000))
+        if self._leases.tokens and wait_ms > 0:
+            with suppress(CoordinationError):  # the next step reports an outage
+                self._journal.wait_for_entry(self._leases.tokens, wait_ms=wait_ms)
 
     def retry(self) -> None:
         """Try again to write the dead letters (rejected changes) of this flusher's journal shards.
@@ -192,6 +205,8 @@ class Flusher:
         exhausted = [key for key in rejected_keys if retried[key].attempts >= ATTEMPTS_MAX]
         # Evict conflicts again, because the flusher that found them may have died before it did so.
         self._evict([*_conflicting_keys(rejections), *exhausted])
+        for each in rejections:
+            self._capture(each, attempt=retried[each.change.key].attempts)
 
     def leave(self) -> None:
         """Release this flusher's leases on journal shards, so that others can take them at once."""
@@ -285,12 +300,12 @@ class Flusher:
         repeatedly to find the changes that fail, and the other changes are written.
         """
         if not isolate_errors:
-            self._source_adapter.write(changes)
+            self._call_source(changes)
             return []
         using = self._source_adapter.using
         try:
             with transaction.atomic(using=using):
-                self._source_adapter.write(changes)
+                self._call_source(changes)
                 # Django's foreign keys are deferred, so they would only be checked at the commit.
                 connections[using].check_constraints()
         except ROW_ERRORS as error:
@@ -302,6 +317,21 @@ class Flusher:
                 *self._apply(changes[middle:], isolate_errors=True),
             ]
         return []
+
+    def _call_source(self, changes: Sequence[KeyChange]) -> None:
+        try:
+            self._source_adapter.write(changes)
+        except ROW_ERRORS:
+            raise  # captured once the failing change is found
+        except Exception as error:
+            self._failed_writes += 1
+            self._source_adapter.capture_failure(error, "flush", attempt=self._failed_writes)
+            raise
+        self._failed_writes = 0
+
+    def _capture(self, rejected: "RejectedChange[Any]", *, attempt: int) -> None:
+        key = _storable_key(rejected.change.key)
+        self._source_adapter.capture_failure(rejected.error, "flush", attempt=attempt, key=key)
 
     def _update_dead_letters(
         self,
@@ -351,6 +381,8 @@ class Flusher:
             # lost.
             if entry.written > watermark.written + 1:
                 watermark.lost += entry.written - watermark.written - 1
+            elif entry.written <= watermark.written:
+                self._journal.report_rewind()
             watermark.number, watermark.at_us, watermark.written = (
                 entry.number,
                 entry.at_us,

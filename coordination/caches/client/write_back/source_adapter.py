@@ -4,6 +4,7 @@ It converts between the keys and serialized values in Redis and the keys and Pyt
 `SOURCE` class works with.
 """
 
+import logging
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -15,6 +16,9 @@ from coordination.caches.client.write_back import tenant_schemas
 from coordination.caches.client.write_back.database_reads import database_reads
 from coordination.caches.client.write_back.model_source import DEFAULT, ModelSource, load_source
 from coordination.exceptions import InvalidArgument
+from coordination.security.failures import FailureSite, capture
+
+logger = logging.getLogger(__name__)
 
 
 class KeyChange(Protocol):
@@ -30,13 +34,14 @@ class KeyChange(Protocol):
 class SourceAdapter:
     """Loads values from and writes changes to a write-back cache's backing storage (SOURCE)."""
 
-    def __init__(self, source_option: Any, codec: Codec) -> None:
+    def __init__(self, source_option: Any, codec: Codec, cache_name: str = "") -> None:
         """Set up the adapter for `source_option`, the value of `OPTIONS["SOURCE"]`.
 
         The source is imported on first use, because Django's models may not be loaded yet.
         """
         self._source_option = source_option
         self._codec = codec
+        self._cache_name = cache_name
         self.prefix: str | None = None
         """The prefix of the cache's keys. Keys are passed to the source without prefix and
         version.
@@ -92,7 +97,11 @@ class SourceAdapter:
         payloads = {}
         for schema, names in by_schema.items():
             with database_reads(self.using), tenant_schemas.use_schema(schema, self.using):
-                values: Mapping[str, Any] = self.source.load(list(names))
+                try:
+                    values: Mapping[str, Any] = self.source.load(list(names))
+                except Exception as error:
+                    self.capture_failure(error, "load")
+                    raise
             for name, value in values.items():
                 payloads[names[name]] = self._codec.encode(value, names[name], display_key=name)[0]
         return payloads
@@ -112,6 +121,20 @@ class SourceAdapter:
                 tenant_schemas.check_exists(schema, self.using, table=table)
             with tenant_schemas.use_schema(schema, self.using):
                 self._write(schema_changes)
+
+    def capture_failure(
+        self, error: Exception, step: str, *, attempt: int = 1, key: str = ""
+    ) -> None:
+        """Log and save an exception of the source. `key` is that of a rejected change."""
+        site = FailureSite(
+            object="cache",
+            name=self._cache_name,
+            part=key or step,
+            step=f"SOURCE {step} {key}".rstrip(),
+            attempt=attempt,
+            dead_letter=bool(key) and attempt == 1,
+        )
+        capture(error, site, log=logger)
 
     def _write(self, changes: Iterable[KeyChange]) -> None:
         stored, removed = {}, []

@@ -25,7 +25,7 @@ from coordination.exceptions import CoordinationError
 ScriptCall = tuple[Sequence[Argument], Sequence[Argument]]
 NO_EXPIRY, MISSING = -1, -2
 """The results of Redis's PTTL command for a key that never expires, and for a missing key."""
-_CONCORD_PREFIX = b"concord:"
+_CONCORD_KEY = re.compile(rb"concord:|[\w-]+:concord:\{")  # without and with a store's PREFIX
 
 
 class FallbackScript(BatchedScript):
@@ -102,7 +102,7 @@ class FallbackValueStore(RedisValueStore):
         Return a placeholder key that never exists if Redis denies access to django-redis's keys, or
         if the name falls under Concord's own prefix.
         """
-        is_ours = isinstance(key, bytes) and key.startswith(_CONCORD_PREFIX)
+        is_ours = isinstance(key, bytes) and _CONCORD_KEY.match(key)
         return key if self.can_access_legacy_keys and not is_ours else self._unused_key
 
     def read(
@@ -175,7 +175,7 @@ class FallbackValueStore(RedisValueStore):
             yield [key[len(prefix) + len(b"value:") :] for key in page]
         if self.can_access_legacy_keys:
             for page in self.store.keys(pattern):
-                yield [key for key in page if not key.startswith(_CONCORD_PREFIX)]
+                yield [key for key in page if not _CONCORD_KEY.match(key)]
 
     def _run(self, script: Script, keys: Sequence[bytes], deadline_ms: int | None) -> list[Any]:
         replies = script.many(

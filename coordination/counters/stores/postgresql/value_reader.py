@@ -25,14 +25,9 @@ class PostgresCounterStateReader:
         self._counters = counters
 
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
-        """Return the value and version of each counter row in `cells` that exists, in one query.
-
-        A counter can be spread over several rows (shards), so each item is a name and a shard
-        number.
-        """
+        """Return the value and version of every shard of the counters in `cells`, in one query."""
         names = "\n".join(sorted({cell.name for cell in cells}))
-        stored = {
+        return {
             CounterShardKey(name, int(shard)): CounterReading(int(value), int(version))
             for name, shard, value, version in self._counters.run(READ, names)
         }
-        return {cell: stored[cell] for cell in cells if cell in stored}

@@ -54,9 +54,10 @@ class RedisCounterEvents:
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
         """Return the value and version of each requested counter that exists, in one round trip."""
         keys = [f"{shard_prefix(shard_of(cell.name))}value:{cell.name}" for cell in cells]
-        replies = self._store.pipeline([("GET", key) for key in keys])
+        # Unlike GET, MGET does not fail for a key of the wrong type.
+        replies = self._store.pipeline([("MGET", key) for key in keys])
         readings: dict[CounterShardKey, CounterReading] = {}
-        for cell, reply in zip(cells, replies, strict=True):
+        for cell, (reply,) in zip(cells, replies, strict=True):
             if reply is not None:
                 readings[cell] = _reading(reply)
         return readings

@@ -68,6 +68,8 @@ class ZooKeeperCounterEvents:
         for cell in cells:
             if cell.zxid >= position:
                 entries += self._events(cell, position)
+        # The cap may have dropped all events up to `newest` since. An empty page would mean a loss.
+        newest = max(newest, min((each.position for each in entries), default=0))
         entries = [each for each in entries if position <= each.position <= newest]
         entries.sort(key=lambda each: each.position)
         page = CounterStreamPage(
@@ -120,6 +122,9 @@ class ZooKeeperCounterEvents:
             replies = self._execute(*(GetData(f"{cell.path}/e/{version}") for version in versions))
             for version, reply in zip(versions, replies, strict=True):
                 if isinstance(reply, ZooKeeperRefused):
+                    older = replies[top - version :]
+                    if not all(isinstance(each, ZooKeeperRefused) for each in older):
+                        continue  # Trimming leaves no hole. The auditor reports this one.
                     if found and position:
                         lost = CounterStreamEntry(
                             position=found[-1].position - 1, checksum="", event=None

@@ -7,16 +7,27 @@ of its stream entry.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.locks.core.events import LockEvent, parse_packed
 from coordination.locks.core.types import Resource, ResourceKind
-from coordination.locks.stores.event_source import LockEventPage, LockSnapshot, LockStreamEntry
+from coordination.locks.stores.event_source import (
+    PARSE_ERRORS,
+    UNREADABLE,
+    LockEventPage,
+    LockSnapshot,
+    LockStreamEntry,
+    StoredHolder,
+    StoredLock,
+    stored_holders,
+)
 from coordination.locks.stores.redis.store import (
     SHARDS,
     STREAM_LENGTH,
     keys_of,
+    parse_claimants,
     parse_info,
     script_source,
     shard_of,
@@ -58,14 +69,27 @@ class RedisLockEvents:
                 if (resource := _resource_of(key)) is not None:
                     yield resource
 
+    def stored(self, resources: Sequence[Resource]) -> list[StoredLock]:
+        replies = self._store.pipeline([("HGETALL", keys_of(each)[0]) for each in resources])
+        return [StoredLock(_holders(reply)) for reply in replies]
+
     def snapshots(self, resources: Sequence[Resource]) -> list[LockSnapshot]:
         """Return the current state of the resources, in one round trip."""
         calls = [(keys_of(each), (each.kind, each.name, "")) for each in resources]
-        return [
-            LockSnapshot(position=_position(reply[3]), info=parse_info(self.alias, resource, reply))
-            for resource, reply in zip(resources, self._info.many(calls), strict=True)
-            if not isinstance(reply, CoordinationError)
-        ]
+        snapshots = []
+        for resource, reply in zip(resources, self._info.many(calls), strict=True):
+            if not isinstance(reply, CoordinationError):
+                with suppress(*PARSE_ERRORS):
+                    info = parse_info(self.alias, resource, reply)
+                    snapshots.append(LockSnapshot(position=_position(reply[3]), info=info))
+        return snapshots
+
+
+def _holders(reply: Sequence[bytes]) -> list[StoredHolder]:
+    try:
+        return stored_holders(parse_claimants(reply))
+    except PARSE_ERRORS:
+        return [UNREADABLE]
 
 
 def _position(id_: bytes) -> int:

@@ -352,12 +352,13 @@ def parse_info(alias: str, resource: Resource, reply: Any) -> LockInfo:
         resource=resource,
         store=alias,
         at=from_us(int(now)),
-        holders=tuple(sorted(_claimants(held), key=lambda each: each.token or 0)),
-        waiters=tuple(_claimants(waiting)),
+        holders=tuple(sorted(parse_claimants(held), key=lambda each: each.token or 0)),
+        waiters=tuple(parse_claimants(waiting)),
     )
 
 
-def _claimants(flat: Sequence[bytes]) -> Iterator[Claimant]:
+def parse_claimants(flat: Sequence[bytes]) -> Iterator[Claimant]:
+    """Parse alternating request ids and records of holders or waiters."""
     for name, packed in zip(flat[::2], flat[1::2], strict=True):
         state, mode, limit, token, since, until, _ttl, revoke, _index, _channel, requester_json = (
             packed.decode().split("\n", 10)

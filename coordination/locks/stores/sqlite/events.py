@@ -17,7 +17,12 @@ from coordination.kernel.settings.values import StoreSettings
 from coordination.kernel.timestamps import from_us
 from coordination.locks.core.events import LockEvent
 from coordination.locks.core.types import ClaimState, LockInfo, Resource, ResourceKind
-from coordination.locks.stores.event_source import LockEventPage, LockSnapshot
+from coordination.locks.stores.event_source import (
+    LockEventPage,
+    LockSnapshot,
+    StoredHolder,
+    StoredLock,
+)
 from coordination.locks.stores.sqlite.lock_state import SELECT_CLAIMS, claim_from_row
 from coordination.locks.stores.sqlite.sidecar import sidecar_of
 from coordination.observing.event_import.streams import page_from_rows
@@ -37,6 +42,11 @@ WHERE position >= ? ORDER BY position LIMIT ?
 FIRST = "SELECT min(position) FROM event"
 LAST = "SELECT coalesce(max(position), 0) FROM event"
 LIVE = "SELECT DISTINCT kind, name FROM claim"
+TOKEN = "SELECT coalesce(max(token), 0) FROM clock"  # noqa: S105
+HOLDERS = """
+SELECT call, token, mode, capacity, owner, until_us FROM claim
+WHERE kind = ? AND name = ? AND state = 'held'
+"""
 
 _Row = tuple[int, str, str, str, int, str, str]
 
@@ -74,6 +84,12 @@ class SqliteLockEvents:
         return [
             Resource(ResourceKind(kind), name) for kind, name in rows if kind in set(ResourceKind)
         ]
+
+    def stored(self, resources: Sequence[Resource]) -> list[StoredLock]:
+        with self._sidecar.transaction(self._deadline_ms, reads=True) as db:
+            ((token,),) = db.execute(TOKEN)
+            found = (db.execute(HOLDERS, (each.kind.value, each.name)) for each in resources)
+            return [StoredLock([StoredHolder(*row) for row in rows], token) for rows in found]
 
     def snapshots(self, resources: Sequence[Resource]) -> list[LockSnapshot]:
         """Return the state of the resources, all read in one transaction."""

@@ -9,12 +9,22 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from coordination.connections.zookeeper.requests import Stat
 from coordination.exceptions import CoordinationError
 from coordination.locks.core.events import SESSION_BOUND, LockEvent
 from coordination.locks.core.types import LockInfo, Resource
-from coordination.locks.stores.event_source import LockEventPage, LockSnapshot, LockStreamEntry
+from coordination.locks.stores.event_source import (
+    PARSE_ERRORS,
+    UNREADABLE,
+    LockEventPage,
+    LockSnapshot,
+    LockStreamEntry,
+    StoredHolder,
+    StoredLock,
+    stored_holders,
+)
 from coordination.locks.stores.zookeeper.event_log import RawEvent
 from coordination.locks.stores.zookeeper.event_nodes import try_decode_event
 from coordination.locks.stores.zookeeper.store import EVENTS_MAX, ZooKeeperLocks
@@ -99,6 +109,16 @@ class ZooKeeperLockEvents:
     def live(self) -> list[Resource]:
         return self._locks.live_resources()
 
+    def stored(self, resources: Sequence[Resource]) -> list[StoredLock]:
+        holders = {each: self._holders(each) for each in self._locks.in_use(resources)}
+        return [StoredLock(holders.get(each, ()), is_session_bound=True) for each in resources]
+
+    def _holders(self, resource: Resource) -> list[StoredHolder]:
+        try:
+            return stored_holders(self._locks.info_with_expired(resource).holders)
+        except PARSE_ERRORS:
+            return [UNREADABLE]
+
     def snapshots(self, resources: Sequence[Resource]) -> list[LockSnapshot]:
         """Return the current state of the resources.
 
@@ -112,7 +132,10 @@ class ZooKeeperLockEvents:
             if not pending:
                 break
             position = self._locks.last_position()
-            infos = [self._locks.info_with_expired(each) for each in pending]
+            infos = []
+            for resource in pending:
+                with suppress(*PARSE_ERRORS):
+                    infos.append(self._locks.info_with_expired(resource))
             changed = self._changed(position)
             snapshots += [
                 _snapshot(position, each) for each in infos if each.resource not in changed

@@ -1,6 +1,6 @@
 """Reads the holders and waiters of ZooKeeper locks without changing them."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.paths import unquote_node_name
@@ -67,13 +67,20 @@ def _all_queues(shared: SharedStoreState, op: ZooKeeperOperation) -> Iterable[Cl
         if isinstance(reply, ZooKeeperRefused):
             continue
         resources = [Resource(kind, unquote_node_name(node)) for node in reply[0]]
-        for at in range(0, len(resources), BATCH):
-            batch = resources[at : at + BATCH]
-            replies = op.send(*(GetChildren(shared.tree.name(each)) for each in batch))
-            for resource, names in zip(batch, replies, strict=True):
-                queue = wait_queue.queue_from_reply(shared, resource, names)
-                if queue is not None:
-                    yield queue
+        yield from read_queues(shared, op, resources)
+
+
+def read_queues(
+    shared: SharedStoreState, op: ZooKeeperOperation, resources: Sequence[Resource]
+) -> Iterable[ClaimQueue]:
+    """Yield the queue of each resource that has a node."""
+    for at in range(0, len(resources), BATCH):
+        batch = resources[at : at + BATCH]
+        replies = op.send(*(GetChildren(shared.tree.name(each)) for each in batch))
+        for resource, names in zip(batch, replies, strict=True):
+            queue = wait_queue.queue_from_reply(shared, resource, names)
+            if queue is not None:
+                yield queue
 
 
 def _lock_info(

@@ -9,6 +9,7 @@ from coordination.connections.zookeeper.requests import Create, Delete, GetChild
 from coordination.locks.core.types import ClaimState, LockMode, LockRequest, ReleaseResult, Resource
 from coordination.locks.stores.zookeeper import wait_queue
 from coordination.locks.stores.zookeeper.claim_nodes import ClaimNode
+from coordination.locks.stores.zookeeper.deleted_nodes import report_if_deleted
 from coordination.locks.stores.zookeeper.event_log import LogHeader
 from coordination.locks.stores.zookeeper.request_sender import ZooKeeperOperation
 from coordination.locks.stores.zookeeper.result_nodes import (
@@ -106,6 +107,8 @@ class ReleaseOperation:
             # the claim is a delayed duplicate of a finished request
             if conflict.error_code == "NodeExists":
                 wait_queue.remove_expired(shared, self._op, resource, claim)
+            else:
+                report_if_deleted(shared, shared.own_claim(claim.record.id))
             shared.drop_claim(claim.record.id)
             return None
         shared.drop_claim(claim.record.id)

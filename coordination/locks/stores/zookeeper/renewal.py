@@ -9,6 +9,7 @@ from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnav
 from coordination.locks.core.types import ClaimState, Granted, LockRequest, Resource
 from coordination.locks.stores.zookeeper import wait_queue
 from coordination.locks.stores.zookeeper.claim_nodes import ClaimNode, ClaimRecord, decode_record
+from coordination.locks.stores.zookeeper.deleted_nodes import report_if_deleted
 from coordination.locks.stores.zookeeper.event_log import LogHeader
 from coordination.locks.stores.zookeeper.request_sender import ZooKeeperOperation
 from coordination.locks.stores.zookeeper.shared_state import SharedStoreState
@@ -80,7 +81,9 @@ class RenewOperation:
                 # The claim was deleted, revoked, or renewed by an earlier write whose reply was
                 # lost.
                 claims[at] = current = self._reread(claim)
-                if current is not None and current.until_ms > claim.until_ms:
+                if current is None:
+                    report_if_deleted(self._shared, self._shared.own_claim(claim.record.id))
+                elif current.until_ms > claim.until_ms:
                     self._shared.cache_claim(requests[at].resource, current).reported = True
                     outcomes[at] = current.held(now_ms=self._op.now().at_most())
                 continue

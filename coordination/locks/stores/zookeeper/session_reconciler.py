@@ -42,15 +42,23 @@ class SessionReconciler:
         if self._shared.event_log.last(self._shared.start_operation()) < self._position:
             self._position = -1  # a different ensemble, or one that lost its data
             self._open.clear()
-        while self._read_batch():
-            pass
+        self._catch_up()
         open_events, recorded = list(self._open.values()), 0
         for at in range(0, len(open_events), BATCH):
+            gone = self._without_node(self._shared.start_operation(), open_events[at : at + BATCH])
+            if gone:
+                self._catch_up()  # Some may have been released in the meantime.
             op = self._shared.start_operation()
-            for event in self._without_node(op, open_events[at : at + BATCH]):
-                ended = (event.resource, event.id, event.token, event.fields["owner"])
-                recorded += record_session_end(self._shared, op, *ended)
+            for event in gone:
+                if self._open.get((event.resource, event.id)) is event:
+                    ended = (event.resource, event.id, event.token, event.fields["owner"])
+                    recorded += record_session_end(self._shared, op, *ended)
         return recorded
+
+    def _catch_up(self) -> None:
+        # Under steady traffic, no read is ever empty.
+        while self._read_batch() == EVENTS_PER_READ:
+            pass
 
     def _without_node(
         self, op: ZooKeeperOperation, open_events: Sequence[LockLogEvent]
@@ -71,10 +79,10 @@ class SessionReconciler:
             if queue is None or queue.index(event.id) is None
         ]
 
-    def _read_batch(self) -> bool:
+    def _read_batch(self) -> int:
         """Update `_open`, the active lock holders and waiters, from the log's next events.
 
-        Return whether there were any new events.
+        Return the number of events.
         """
         op = self._shared.start_operation()
         entries = self._shared.event_log.entries(op, after=self._position, limit=EVENTS_PER_READ)
@@ -87,7 +95,7 @@ class SessionReconciler:
                 self._open[event.resource, event.id] = event
             elif event.kind in END_EVENTS:
                 self._open.pop((event.resource, event.id), None)
-        return bool(entries)
+        return len(entries)
 
 
 def record_session_end(

@@ -56,6 +56,9 @@ class OwnClaim:
     wakeups: WakeupRegistry
     ends_at: float = 0.0
     """When the lease or queue position expires, on the monotonic clock."""
+    seen_at: float = 0.0
+    """When the node was last known to exist, on the monotonic clock."""
+    is_gone: bool = False
     reported: bool = False
     """Whether the caller that requested the lock has been told that it holds the lock."""
 
@@ -170,7 +173,8 @@ class SharedStoreState:
             own_claim = OwnClaim(resource, claim, self.wakeups)
         with self._mutex:
             own_claim.claim, own_claim.stale = claim, False
-            own_claim.ends_at = clock.monotonic() + claim.record.lasts_ms / 1000
+            own_claim.seen_at = clock.monotonic()
+            own_claim.ends_at = own_claim.seen_at + claim.record.lasts_ms / 1000
             self._own_claims[claim.record.id] = own_claim
         return own_claim
 
@@ -218,6 +222,13 @@ class SharedStoreState:
                 for own_claim in list(self._own_claims.values())
                 if own_claim.ends_at < late
             ]
+
+    def holders_seen_before(self, at: float) -> list[OwnClaim]:
+        """Return this process's holders whose node was last seen before `at`, oldest first."""
+        with self._mutex:
+            claims = list(self._own_claims.values())
+        quiet = (each for each in claims if each.reported and each.seen_at < at)
+        return sorted(quiet, key=lambda each: each.seen_at)
 
     @property
     def needs_cleanup(self) -> bool:

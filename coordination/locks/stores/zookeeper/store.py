@@ -30,6 +30,7 @@ from coordination.locks.core.types import (
 from coordination.locks.stores.session_loss import report_session_lost
 from coordination.locks.stores.zookeeper import lock_info, release, renewal, wait_queue
 from coordination.locks.stores.zookeeper.acquisition import AcquireOperation
+from coordination.locks.stores.zookeeper.deleted_nodes import check_quiet_holders
 from coordination.locks.stores.zookeeper.event_log import RawEvent
 from coordination.locks.stores.zookeeper.event_nodes import LockLogEvent
 from coordination.locks.stores.zookeeper.heartbeat import send_heartbeat
@@ -214,6 +215,11 @@ class ZooKeeperLocks:
         """Return every resource that has a holder or a waiter."""
         return lock_info.live_resources(self._shared, self._shared.start_operation())
 
+    def in_use(self, resources: Sequence[Resource]) -> list[Resource]:
+        """Return those of `resources` that have a holder or a waiter."""
+        queues = lock_info.read_queues(self._shared, self._shared.start_operation(), resources)
+        return [queue.resource for queue in queues if queue.names]
+
     def info_with_expired(self, resource: Resource) -> LockInfo:
         """Like `info()`, but include expired holders and waiters that have no expiry event yet."""
         return lock_info.info(
@@ -285,4 +291,5 @@ class ZooKeeperLocks:
             shared.drop_claim(id_)
             release.serve_soon(shared, own_claim.resource, claim.record.mode if claim else None)
         shared.delete_expired_results(op)
+        check_quiet_holders(shared, op)
         return self._tick_s() if shared.needs_cleanup else None

@@ -144,7 +144,7 @@ def test_missing_argument_raises_in_the_caller() -> None:
         (lambda: tasks.acquire("a", op_id="1", ttl=-1), "invalid_argument", "ttl must be more"),
         (lambda: tasks.acquire("a", op_id="1", using="x"), "invalid_argument", "store"),
         (lambda: tasks.acquire("a", op_id="1", using=["x"]), "invalid_argument", "store"),
-        (lambda: tasks.release("a"), "invalid_argument", "missing a required argument: 'grant'"),
+        (lambda: tasks.release("a"), "invalid_argument", "argument: 'grant'"),
         (lambda: tasks.release("a", grant="b", tll=1), "invalid_argument", "argument 'tll'"),
         (lambda: tasks.release("a", grant="foreign"), "not_owner", "not held by grant 'foreign'"),
         (lambda: tasks.renew("a", grant="foreign"), "not_owner", "not held by grant 'foreign'"),

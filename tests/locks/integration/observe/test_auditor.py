@@ -123,6 +123,8 @@ def test_verdict_is_unproven_for_a_while_after_lost_events(own: OwnRedis) -> Non
     own.client().flushall()
     importer = an_importer()
     importer.step()
+    assert audit().reason == "a data loss in redis is unacknowledged"
+    run_sql("UPDATE concord_loss SET acknowledged_at = now()")
     during = audit()
     use("a")
     drain(importer.step)
@@ -146,15 +148,16 @@ def _forget_the_holder(own: OwnRedis) -> None:
     held(lock("a", owner="second", renew=False).acquire())
 
 
-def _set_tokens_back(*, by: int) -> None:
+def _set_tokens_back(*, by: int, since: int = 3) -> None:
     use("a", 2)
     drain(an_importer().step)
     first = Event.objects.get(name="redis lock a", version=1)
     run_sql(
         "UPDATE concord_event SET data = jsonb_set(data, '{token}', to_jsonb(%s::bigint))"
-        " WHERE name = %s AND version = 3",
+        " WHERE name = %s AND version >= %s",
         first.data["token"] - by,
         first.name,
+        since,
     )
 
 
@@ -181,6 +184,7 @@ PLANTED: dict[LockViolationKind, Callable[[OwnRedis], None]] = {
     LockViolationKind.TOKEN_REPEATED: _token_again,
     LockViolationKind.TOKEN_FELL: _token_falls,
     LockViolationKind.AFTER_LOSS: _renewed_after_loss,
+    LockViolationKind.STRAYED: lambda _: _set_tokens_back(by=1, since=4),
 }
 
 

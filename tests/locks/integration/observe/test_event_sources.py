@@ -2,34 +2,39 @@
 
 from __future__ import annotations
 
+import json
 import secrets
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 
 import pytest
 from django.conf import settings as django_settings
 from pytest_django import Settings
 
-from coordination import lock, registry, semaphore
-from coordination.locks.core.types import Resource, ResourceKind
-from coordination.locks.observe.auditor import LockAuditor
+from coordination import barrier, lock, registry, semaphore
+from coordination.locks.core.types import LockRequest, Resource, ResourceKind
 from coordination.locks.observe.reconciler import LockReconciler
 from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusal
 from coordination.locks.observe.replay import replay_lock_history
 from coordination.locks.stores.backends import event_sources, lock_store
 from coordination.locks.stores.event_source import LockEventSource
-from coordination.locks.stores.zookeeper import event_log
+from coordination.locks.stores.redis.store import keys_of
+from coordination.locks.stores.zookeeper import deleted_nodes, event_log
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from coordination.locks.stores.zookeeper.wait_queue import ClaimQueue
+from coordination.observing.guarantee_checks.store_comparer import CATCH_UPS
+from coordination.observing.losses.tables import LossReport
 from coordination.observing.polling_loop import drain
-from coordination.observing.records import Intervention, Verdict
+from coordination.observing.records import Intervention, Verdict, Violation
 from coordination.observing.tables import Cursor, Event
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks
-from tests.support.locks.observers import an_importer, observe, record, use
+from tests.support.locks.observers import an_auditor, an_importer, an_observer, observe, record, use
 from tests.support.locks.sqlite_locks import look, sidecar
 from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.locks.zookeeper_store import client_of, other_process
 from tests.support.observing.observer_steps import run_sql
+from tests.support.threads import at_once
 from tests.support.unusual_arguments import unusual_names
 from tests.support.waiting import pass_time, until
 
@@ -213,7 +218,7 @@ def test_imported_history_passes_the_audit(alias: str) -> None:
     observe()
     assert record("s", kind="semaphore").holders[0]["limit"] == 2
 
-    drain(LockAuditor("default", stores=[alias]).step)
+    drain(an_auditor().step)
     verdict = Verdict.objects.get(name="mutual_exclusion")
     assert (verdict.state, verdict.checked) == ("HOLDS", 4)
     permits.pop().release()
@@ -344,7 +349,7 @@ def test_expiry_of_a_killed_holder_is_imported(zookeeper: str, location: str) ->
 def audited_violations(alias: str) -> tuple[str, list[str]]:
     """Return the verdict's state, and the kinds of violation that a replay finds."""
     observe()
-    drain(LockAuditor("default", stores=[alias]).step)
+    drain(an_auditor().step)
     replayed = [each["kind"] for each in replay_lock_history("default").findings]
     return Verdict.objects.get(name="mutual_exclusion").state, replayed
 
@@ -394,7 +399,7 @@ def test_waiter_that_leaves_on_its_turn_is_not_a_former_holder(
     locks.release(holder)
     locks.release(waiter)
     observe()
-    drain(LockAuditor("default", stores=[zookeeper]).step)
+    drain(an_auditor().step)
 
     assert (record("a").gap, record("a").waiting, record("a").holding) == (False, 0, 0)
     assert Verdict.objects.get(name="mutual_exclusion").state == "HOLDS"
@@ -436,3 +441,135 @@ def test_unusual_names_get_their_own_records(every_alias):
     for times, name in enumerate(names, 1):
         grants = LockGrant.objects.filter(key=record(name).key)
         assert [each.owner for each in grants] == ["job [7]"] * times
+
+
+def findings(traffic: Callable[[], object] = tuple) -> tuple[list[str], list[dict[str, int]]]:
+    """Compare twice over, with `traffic` unobserved at each pass. Return violations and losses."""
+    auditor = an_auditor()
+    for _ in range(2 * (CATCH_UPS + 2)):
+        observe()
+        traffic()
+        drain(auditor.step)
+    kinds = Violation.objects.values_list("kind", flat=True)
+    return list(kinds), list(LossReport.objects.values_list("lost", flat=True))
+
+
+def audited_holder(alias: str) -> LockRequest:
+    request = make_request("a", ttl_ms=600_000)
+    expect_granted(lock_store(alias).acquire(request, waiter_ttl_ms=0))
+    assert audited_violations(alias) == ("HOLDS", [])
+    return request
+
+
+def damage_holder(alias: str, request: LockRequest, how: str) -> None:
+    """Change the holder's owner, or duplicate or delete the holder, directly in the store."""
+    owner = json.dumps(request.owner).encode()
+    if alias == "redis":
+        call, key = registry.redis_store(alias).call, keys_of(request.resource)[0]
+        data = call("HGET", key, request.id)
+        commands = {
+            "change": ("HSET", key, request.id, data.replace(owner, b'"other"')),
+            "duplicate": ("HSET", key, "copy", data),
+            "delete": ("DEL", key),
+        }
+        call(*commands[how])
+    elif alias == ZOOKEEPER:
+        client, parent = client_of(), f"{registry.zookeeper_store(alias).root}/concord/lock/a"
+        path = f"{parent}/{client.get_children(parent)[0]}"
+        data = client.get(path)[0]
+        if how == "change":
+            client.set(path, data.replace(owner, b'"other"'))
+        elif how == "duplicate":
+            client.create(path[:-10], data, sequence=True)
+        else:
+            client.delete(path)
+    else:
+        run, table, columns = (
+            (look, "claim", "kind, name, bell")
+            if alias == SQLITE
+            else (run_sql, "concord_lock_claim", "lock_id, channel")
+        )
+        columns += ", position, mode, capacity, state, token, since_us, until_us, place, owner"
+        columns += ", context, metadata"
+        statements = {
+            "change": f"UPDATE {table} SET owner = 'other'",
+            "duplicate": f"INSERT INTO {table} (call, {columns}) SELECT 1, {columns} FROM {table}",
+            "delete": f"DELETE FROM {table}",
+        }
+        run(statements[how])
+
+
+@pytest.mark.parametrize("how", ["change", "duplicate"])
+def test_damaged_holder_of_a_busy_lock_is_reported_once(every_alias: str, how: str) -> None:
+    request = audited_holder(every_alias)
+    damage_holder(every_alias, request, how)
+
+    assert findings(lambda: lock_store(every_alias).renew([request])) == (["changed_aside"], [])
+
+
+def test_deleted_holder_is_a_loss(every_alias: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deleted_nodes, "CHECK_EVERY_S", 0)
+    damage_holder(every_alias, audited_holder(every_alias), "delete")
+    if every_alias == ZOOKEEPER:
+        locks = zookeeper_locks()
+        locks.reconcile()
+        until(lambda: "node deleted" in [each.fields.get("reason") for each in locks.events()])
+
+    assert findings(lambda: use("other")) == ([], [{"locks": 1}])
+    assert Verdict.objects.get().state == "UNPROVEN"
+    assert record("a").gap or not record("a").holding
+
+
+def test_token_that_fell_in_sqlite_is_a_loss(sqlite: str) -> None:
+    use("a")
+    look("UPDATE clock SET token = 1")
+    assert findings() == ([], [{"locks": 1}])
+
+
+@pytest.mark.parametrize(
+    ("sql", "uses", "losses"),
+    [
+        ("UPDATE concord_lock SET token = 1", 0, 1),
+        ("TRUNCATE concord_lock, concord_lock_floor", 0, 1),
+        ("UPDATE concord_lock SET version = 2", 1, 1),
+        ("DELETE FROM concord_lock_answer; SELECT concord_lock_tidy(0, 'database test')", 0, 0),
+    ],
+)
+def test_lock_row_that_went_back_is_a_loss(database: str, sql: str, uses: int, losses: int) -> None:
+    use("a", 3)
+    audited_violations(database)
+    for statement in sql.split(";"):
+        run_sql(statement)
+    use("a", uses)
+
+    assert findings() == ([], [{"locks": 1}] * losses)
+    assert LockGrant.objects.count() == 3 + uses
+
+
+def test_healthy_locks_match_their_store(every_alias: str) -> None:
+    store, done = lock_store(every_alias), threading.Event()
+    requests = [make_request(name, ttl_ms=600_000) for name in ("revoked", "forced", "renewed")]
+    for request in (*requests, make_request("expired", ttl_ms=1)):
+        store.acquire(request, waiter_ttl_ms=0)
+    store.request_revoke(requests[0].resource, grace_ms=60_000, actor="ada", reason="slow")
+    lock.force_release("forced", actor="ada", reason="stuck")
+    at_once(*[lambda: barrier("b", parties=2).wait(30)] * 2)
+
+    def work() -> None:
+        while not done.wait(0.02):
+            with semaphore("s", permits=2, wait=30), lock("a", wait=30):
+                pass_time(0.05)
+
+    def compare() -> None:
+        auditor, observer = an_auditor(), an_observer()
+        try:
+            for _ in range(8):
+                store.renew(requests[1:])
+                an_importer().step()
+                observer.step()
+                auditor.step()
+        finally:
+            done.set()
+
+    at_once(work, work, work, compare)
+    assert findings() == ([], [])

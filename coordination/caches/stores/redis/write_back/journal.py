@@ -6,8 +6,10 @@ oldest entries, and removes the entries once they are in the database.
 
 import uuid
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
+from coordination.caches.core.journal_check import ShardCounts, Watermark
 from coordination.caches.stores.redis.store import SHARDS, lua_source
 from coordination.caches.stores.redis.write_back.store import JournalValueStore
 from coordination.exceptions import CoordinationError
@@ -44,14 +46,6 @@ class ShardLeases(NamedTuple):
     """
 
 
-class ShardCounts(NamedTuple):
-    """Entry counts of one journal shard, and the age of its oldest unflushed entry."""
-
-    written: int
-    unflushed: int
-    oldest_ms: int
-
-
 class WriteBackJournal:
     """The log in Redis of one cache's changes that are waiting to be written to the database.
 
@@ -70,9 +64,24 @@ class WriteBackJournal:
     def name(self) -> str:
         """Return the id of the cache's journal, or "" if the journal has no id yet.
 
-        The id is assigned when a flusher, which writes the journal to the database, first runs.
+        The id is assigned when a flusher or the auditor first reads the journal.
         """
         return (self._store.call("HGET", self._leases, "journal") or b"").decode()
+
+    def header(self) -> tuple[str, int, int]:
+        """Return the `name`, `forgotten` and `rewinds` of a `JournalState`."""
+        fields = ("journal", "forgotten", "rewinds")
+        name, forgotten, rewinds = self._store.call("HMGET", self._leases, *fields)
+        return (name or b"").decode(), int(forgotten or 0), int(rewinds or 0)
+
+    def save_forgotten(self, changes: int) -> None:
+        """Save the auditor's total of the changes that Redis has lost without a trace."""
+        self._store.call("HSET", self._leases, "forgotten", changes)
+
+    def report_rewind(self) -> None:
+        """Tell the auditor that a shard's count went back, which the next flush would hide."""
+        with suppress(CoordinationError):  # A full Redis must not stop the flush that frees it.
+            self._store.call("HINCRBY", self._leases, "rewinds", 1)
 
     def acquire_shards(
         self, owner: str, *, lease_ms: int, shards: Collection[int], guest: bool
@@ -106,6 +115,12 @@ class WriteBackJournal:
             for shard, entries in zip(shards, replies, strict=True)
             for _, fields in entries
         ]
+
+    def wait_for_entry(self, shards: Collection[int], *, wait_ms: int) -> None:
+        """Block until one of the shards has an entry, for at most `wait_ms`."""
+        streams = [self._values.journals[shard] for shard in shards]
+        options = ("COUNT", 1, "BLOCK", wait_ms, "STREAMS")
+        self._store.blocking("XREAD", *options, *streams, *[0] * len(streams), block_ms=wait_ms)
 
     def read_from(self, shard: int, number: int, *, limit: int) -> list[JournalEntry]:
         """Return up to `limit` entries of one shard, starting at a sequence number."""
@@ -174,14 +189,11 @@ class WriteBackJournal:
             for entries, end in zip(replies, last_numbers.values(), strict=True)
         )
 
-    def count_entries(self, numbers: Mapping[int, int]) -> list[ShardCounts]:
-        """Return the total and the unflushed number of entries of each journal shard.
-
-        `numbers` maps each shard to the sequence number of its last flushed entry. Each result also
-        has the age of the shard's oldest unflushed entry.
-        """
+    def count_entries(self, watermarks: Mapping[int, Watermark]) -> list[ShardCounts]:
+        """Count the entries of each journal shard, given how far each has been flushed."""
+        journals, written = self._values.journals, self._values.written
         calls = [
-            ((self._values.journals[shard], self._values.written[shard]), (numbers.get(shard, 0),))
+            ((journals[shard], written[shard]), watermarks.get(shard, Watermark())[:2])
             for shard in range(SHARDS)
         ]
         counts = []

@@ -1,0 +1,1 @@
+"""Lets the observer's loops rest while nothing changes, and hurry while a viewer is connected."""

@@ -1,0 +1,1 @@
+"""Notices that a store has lost data, and remembers it until an operator acknowledges it."""

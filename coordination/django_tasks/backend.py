@@ -36,10 +36,12 @@ from coordination.django_tasks.framework import (
 from coordination.django_tasks.message_body import TENANTS_HEADER, import_task, serialize_call
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError
+from coordination.kernel.settings import validators
 from coordination.kernel.suggestions import unknown_message
 from coordination.queues.api import Queue, queue
 from coordination.queues.core.types import ALL_CAPABILITIES, PRIORITY_MAX, Capability
 from coordination.queues.stores.backends import queue_store
+from coordination.security.project_identity import HEADER, own_identity
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -51,7 +53,7 @@ PREFIX: Final = "tasks."
 
 It keeps task queues apart from the project's other queues, so task workers receive only tasks.
 """
-OPTIONS: Final = ("USING",)
+OPTIONS: Final = ("USING", "ACCEPT_FROM")
 DEFAULT_MESSAGE_PRIORITY: Final = 4
 """The message priority of a task with the default priority."""
 
@@ -94,6 +96,13 @@ class QueueBackend(BaseTaskBackend):
         database.
         """
         return queue_store(self.store).database or conf.current().transactions.using
+
+    def accepted_nodes(self) -> Sequence[str]:
+        """Return the patterns of the other projects' nodes whose tasks this project runs."""
+        try:
+            return validators.texts(self.options.get("ACCEPT_FROM") or (), "OPTIONS['ACCEPT_FROM']")
+        except validators.SettingsError as error:
+            raise ImproperlyConfigured(str(error)) from None
 
     def queue(self, name: str) -> Queue:
         """Return the Concord queue for tasks with this `queue_name`."""
@@ -154,6 +163,7 @@ class QueueBackend(BaseTaskBackend):
                 message = unknown_message("option", option, OPTIONS)
                 yield Error(f"{where}['OPTIONS']: {message}", id="concord.E070")
         try:
+            self.accepted_nodes()
             for name in sorted(self.queues) or [DEFAULT_TASK_QUEUE_NAME]:
                 self.queue(name)
         except (CoordinationError, ImproperlyConfigured) as error:
@@ -161,9 +171,9 @@ class QueueBackend(BaseTaskBackend):
 
     def _publish_options(self, task: Task[..., Any]) -> dict[str, Any]:
         """Return the `publish` options for a task's message."""
-        options: dict[str, Any] = {}
+        options: dict[str, Any] = {"headers": {HEADER: own_identity().text()}}
         if schemas := tenants.schemas():
-            options["headers"] = {TENANTS_HEADER: schemas}
+            options["headers"][TENANTS_HEADER] = schemas
         if self.supports_priority:
             options["priority"] = message_priority(task.priority)
         if task.run_after is not None:

@@ -2,26 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Final
 
-import django.db
-from django.db import connections
-
 from coordination import runtime
-from coordination.connections.django_db.deadlines import statement_deadline
-from coordination.connections.django_db.lifecycle import (
-    close_old_connections,
-    return_pooled_connections,
-)
 from coordination.django_tasks import results
 from coordination.django_tasks.tables import TaskRow
+from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.shutdown import background_thread
-
-logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = results.HEARTBEAT_TIMEOUT.total_seconds() / 4
 PRUNE_BATCH, BATCHES_MAX = 1_000, 20
@@ -52,8 +42,8 @@ class ResultMaintainer:
             with self._mutex:
                 del self._running[row.receipt]
 
-    def step(self) -> None:
-        """Send heartbeats and prune results once. Database errors propagate."""
+    def step(self) -> int:
+        """Send heartbeats and prune results once. Return the number of running tasks."""
         with self._mutex:
             running = dict(self._running)
         if running:
@@ -61,20 +51,10 @@ class ResultMaintainer:
         for _ in range(BATCHES_MAX):
             if results.prune(using=self.using, at_most=PRUNE_BATCH) < PRUNE_BATCH:
                 break
+        return len(running)
 
     def _run(self) -> None:
-        while not self._stopped.wait(INTERVAL_S):
-            try:
-                close_old_connections()
-                with statement_deadline(self.using):
-                    self.step()
-            except django.db.Error as error:
-                logger.warning(
-                    "Could not save task heartbeats or prune task results; retrying: %s", error
-                )
-            except Exception:
-                logger.exception(
-                    "Unexpected error while saving task heartbeats or pruning results; retrying."
-                )
-            return_pooled_connections()
-        connections.close_all()
+        if not self._stopped.wait(INTERVAL_S):
+            intervals = PollIntervals(busy_s=INTERVAL_S, idle_s=INTERVAL_S)
+            name = "Saving task heartbeats and pruning results"
+            run_loop(name, self.step, intervals=intervals, stop=self._stopped)

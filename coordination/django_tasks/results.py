@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from traceback import format_exception
 from typing import Any, Final, ParamSpec, TypeVar
 
 from django.db import IntegrityError, connections
@@ -40,13 +39,14 @@ from coordination.kernel.text_sanitizer import storable
 from coordination.runtime.datetimes import for_database, for_orm
 from coordination.runtime.process_identity import identity
 from coordination.security.encryption import decrypt_json
+from coordination.security.tracebacks import traceback_text
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 HEARTBEAT_TIMEOUT: Final = timedelta(seconds=60)
 """A running task without a heartbeat for this long is considered to have lost its worker."""
-ERRORS_MAX, TRACEBACK_MAX = 10, 16_000
+ERRORS_MAX = 10
 RUNNING, READY = TaskResultStatus.RUNNING, TaskResultStatus.READY
 FAILED, SUCCESSFUL = TaskResultStatus.FAILED, TaskResultStatus.SUCCESSFUL
 
@@ -118,7 +118,7 @@ def fail(row: TaskRow, error: BaseException, *, is_final: bool, using: str) -> b
     The task becomes FAILED if `is_final`, and otherwise READY for a retry. The row is not updated
     if a later attempt has started, the task has succeeded, or the row was deleted.
     """
-    _add_error(row, type(error), "".join(format_exception(error)))
+    _add_error(row, type(error), traceback_text(error))
     _end_attempt(row, timezone.now(), is_final=is_final)
     row.forget_at = _prune_at()
     rows = TaskRow.objects.using(using).filter(pk=row.pk, receipt=row.receipt)
@@ -227,9 +227,7 @@ def _end_attempt(row: TaskRow, at: datetime, *, is_final: bool) -> None:
     row.status, row.finished_at = (FAILED, at) if is_final else (READY, None)
 
 
-def _add_error(row: TaskRow, kind: type[BaseException], text: str) -> None:
-    # Some databases cannot store NUL or lone surrogates.
-    traceback = text[-TRACEBACK_MAX:].replace("\x00", "").encode(errors="replace").decode()
+def _add_error(row: TaskRow, kind: type[BaseException], traceback: str) -> None:
     error = {
         "exception_class_path": f"{kind.__module__}.{kind.__qualname__}",
         "traceback": traceback,

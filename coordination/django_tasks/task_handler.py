@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ from coordination.django_tasks.framework import (
 )
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import TENANTS_HEADER, is_call, task_of
+from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.json_values import json_value
 from coordination.queues.api import Delivery
@@ -37,14 +39,17 @@ UNKNOWN_TASK_DELAY_S: Final = 60
 
 The task's code may be missing only because a deployment is in progress.
 """
+FOREIGN_TASK_DELAY_S: Final = 10
+"""The same for a task of another project, whose own worker may receive the next attempt."""
 
 
 class TaskHandler:
     """Runs the task in each delivered message. All threads of a worker share one instance."""
 
-    def __init__(self, maintainer: ResultMaintainer) -> None:
+    def __init__(self, maintainer: ResultMaintainer, accepted_nodes: Sequence[str] = ()) -> None:
         """Create a handler that uses `maintainer` to send the heartbeats of running tasks."""
         self._maintainer, self._using = maintainer, maintainer.using
+        self._accepted = accepted_nodes
 
     def __call__(self, delivery: Delivery) -> None:
         """Run the task in a delivered message.
@@ -60,6 +65,9 @@ class TaskHandler:
             return
         last = is_last_attempt(delivery.queue.declared, delivery.attempts)
         try:
+            if sender := foreign_sender(delivery, using=self._using, accepted=self._accepted):
+                _hand_back(delivery, sender)
+                return
             row = results.start_attempt(
                 delivery.id, call, receipt=delivery.receipt, is_last=last, using=self._using
             )
@@ -123,6 +131,17 @@ class TaskHandler:
             raise logged
         except RuntimeError:  # Django's receiver logs the exception that is being handled
             _send_finished(row, task)
+
+
+def _hand_back(delivery: Delivery, sender: str) -> None:
+    """Leave a task to its own project. If that never receives it, it becomes a dead letter."""
+    error = (
+        f"node {conf.current().node!r} did not run this task, because another project enqueued it: "
+        f"{sender}. Give each project its own store or PREFIX, or list the sender in the option "
+        "ACCEPT_FROM in TASKS."
+    )
+    logger.error("%r: %s", delivery, error)
+    delivery.nack(delay=FOREIGN_TASK_DELAY_S * delivery.attempts, error=error)
 
 
 def _call_task(

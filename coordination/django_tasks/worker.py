@@ -8,6 +8,7 @@ from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.task_handler import TaskHandler
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.workers.heartbeat import send_heartbeats_until
+from coordination.workers.neighbours import announce_until
 from coordination.workers.types import ProcessKind
 
 
@@ -17,7 +18,7 @@ def run_worker(backend: QueueBackend, names: Sequence[str], *, concurrency: int)
     Running tasks finish first. An error that stops one queue stops all of them and is re-raised.
     """
     maintainer = ResultMaintainer(backend.database)
-    handler, running = TaskHandler(maintainer), list[Future[None]]()
+    handler, running = TaskHandler(maintainer, backend.accepted_nodes()), list[Future[None]]()
     with stop_on_signal() as stop, maintainer.running(), ThreadPoolExecutor(len(names)) as pool:
         for name in names:
             run = backend.queue(name).run
@@ -25,6 +26,7 @@ def run_worker(backend: QueueBackend, names: Sequence[str], *, concurrency: int)
             # Stop every queue: a worker that served only some of them would still look healthy.
             future.add_done_callback(lambda _: stop.set())
             running.append(future)
+        announce_until(stop, [backend.store])
         send_heartbeats_until(stop, ProcessKind.PERFORM)
     for future in running:
         future.result()

@@ -87,6 +87,7 @@ def posted_selection(
     `scope` is `messages` for the queue's own messages, `dead_letters` for the messages that failed
     in it, or `held_dead_letters` for the dead letters that a dead-letter queue holds. `ids` limits
     the selection to those messages, and `last_seq` to the messages up to that sequence number.
+    With `matching`, the text of a filter, only the `previewed` dead letters are selected.
     The admin passes the `record` whose dead-letter queue its page names.
 
     Raises CoordinationError if, for example, the list of ids is empty.
@@ -107,6 +108,7 @@ def posted_selection(
         ids=ids,
         last_seq=posted_number(form, "last_seq"),
         previewed=form.get("previewed", ""),
+        matching=None if scope == "messages" else form.get("matching"),
     )
 
 

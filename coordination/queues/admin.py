@@ -79,6 +79,13 @@ MESSAGE = AdminColumns(
             "moved": _("moved"),
         }
     },
+    readers={
+        "error": lambda row: _readable(row.error),
+        "life": lambda row: [
+            step | {"error": _readable(step["error"])} if step.get("error") else step
+            for step in row.life
+        ],
+    },
 )
 BULK_OPERATION = AdminColumns(
     {
@@ -205,6 +212,9 @@ class MessageRecordAdmin(InterventionAdmin):
     search_fields = ("message", "key")
     ordering = ("-id",)
 
+    def failure_key(self, row: Any) -> tuple[str, ...]:
+        return "message", f"{row.key.partition(' ')[0]} {row.message}"
+
     def audit_target(self, row: Any) -> tuple[str, dict[str, str]]:
         store, _space, name = row.key.partition(" ")
         return name, {"store": store, "message_id": row.message}
@@ -236,3 +246,10 @@ class QueueSweepAdmin(ReadOnlyAdmin):
         return _("{count} of at most {limit}").format(
             count=f"{row.done:,}", limit=f"{row.at_most:,}"
         )
+
+
+def _readable(error: str) -> str:
+    # The admin is imported at start-up, and the stores only on first use.
+    from coordination.queues.stores.message_encryption import readable_error
+
+    return readable_error(error)

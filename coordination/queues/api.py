@@ -20,6 +20,7 @@ from coordination.queues.bulk.steps import ProgressCallback, audit_metadata, pic
 from coordination.queues.client import acknowledgements, aio, op_ids, options
 from coordination.queues.client.consumer import run_consumer
 from coordination.queues.client.delivery import Delivery, decode_body
+from coordination.queues.client.handler_failures import capture_failure
 from coordination.queues.client.lease_renewal import confirm_leases
 from coordination.queues.client.message import (
     Message,
@@ -256,6 +257,7 @@ class Queue:
         failed = acknowledgements.for_nack(
             self.declared, _receipts_of(items), delay=delay, error=error
         )
+        capture_failure(error, items)
         self._settle(items, failed)
 
     def reject(self, deliveries: Receipts, *, error: object = "") -> None:
@@ -263,9 +265,9 @@ class Queue:
         that are no longer valid.
         """
         items = _as_list(deliveries)
-        self._settle(
-            items, acknowledgements.for_reject(self.declared, _receipts_of(items), error=error)
-        )
+        rejected = acknowledgements.for_reject(self.declared, _receipts_of(items), error=error)
+        capture_failure(error, items, is_rejected=True)
+        self._settle(items, rejected)
 
     def extend(self, deliveries: Receipts, *, seconds: Seconds | None = None) -> None:
         """Extend the leases of these messages to `seconds` from now.

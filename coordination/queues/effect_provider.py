@@ -7,9 +7,9 @@ messages it will publish on commit.
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from coordination import queues
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.capacity_holds import HoldState
-from coordination.queues.api import Queue, queue
 from coordination.queues.core import declarations
 from coordination.queues.participants import NAME, message_id
 from coordination.queues.stores import defaults
@@ -24,14 +24,16 @@ from coordination.transactions.participants.effect_providers import (
 class QueueEffects:
     """Implements `tx.publish()` for transactions, and manages the capacity reserved in queues."""
 
+    client_module = "coordination.queues.api"
+
     def stage(
         self, effects: StagedEffects, name_or_queue: Any, body: Any, options: Mapping[str, Any]
     ) -> str:
         """Add a message to those that the transaction will publish on commit, and return its id."""
         message = {**options, "body": body}
         using = message.pop("using", None)
-        is_queue = isinstance(name_or_queue, Queue)
-        target: Queue = name_or_queue if is_queue else queue(name_or_queue, using=using)
+        is_queue = isinstance(name_or_queue, queues.Queue)
+        target = name_or_queue if is_queue else queues.queue(name_or_queue, using=using)
         if is_queue and using is not None:
             raise InvalidArgument(
                 "using= cannot be combined with a Queue object, which already has a store. "
@@ -70,7 +72,7 @@ class QueueEffects:
         return holds.cancel(declaration, [], branch=branch) is HoldState.CANCELLED
 
 
-def _declared_options(target: Queue) -> dict[str, Any]:
+def _declared_options(target: "queues.Queue") -> dict[str, Any]:
     """Return the options that the caller passed for `target`, as keyword arguments of `queue()`."""
     options = target.given
     if "visibility_ms" in options:

@@ -6,9 +6,10 @@ operation to the messages in the queue at that time. The remaining steps (see `b
 even if the requesting process dies.
 """
 
+import json
 import logging
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
@@ -28,12 +29,12 @@ from coordination.queues.bulk.auditing import queue_intervention
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.client.options import check_count
 from coordination.queues.core.types import (
-    BATCH_MAX,
     Capability,
-    MessageState,
+    MessageKey,
     PeekedMessage,
     QueueStats,
 )
+from coordination.queues.stores.declaration_cache import get_declaration
 
 logger = logging.getLogger(__name__)
 
@@ -82,6 +83,8 @@ class BulkRequest:
 
     With None, the operation covers the messages that are in the queue when it starts.
     """
+    chosen: Sequence[MessageKey] = ()
+    """If not empty, the only messages to affect."""
 
 
 # Reading
@@ -105,15 +108,21 @@ def capabilities(ref: QueueRef) -> frozenset[Capability]:
 def find_message(ref: QueueRef, message: str) -> PeekedMessage | None:
     """Return the message with this id, including its body, or None if it is not found.
 
-    Only the first 1,000 messages in each state (ready, delayed, in flight) are searched. Raises
-    NotSupportedByStore if the store cannot peek, and StoreUnavailable or OutcomeUnknown if the
-    store does not respond.
+    Raises NotSupportedByStore if the store cannot peek and the queue is no dead-letter queue, and
+    StoreUnavailable or OutcomeUnknown if the store does not respond.
     """
-    for state in MessageState:
-        for peeked in ref.queue.peek(BATCH_MAX, state=state):
-            if peeked.id == message:
-                return peeked
-    return None
+    holder = ref.queue
+    if Capability.PEEK not in holder.store.capabilities and not source_queues(ref):
+        holder.require(Capability.PEEK)
+    return holder.store.find(holder.declared, message)
+
+
+def source_queues(ref: QueueRef) -> list[str]:
+    """Return the names of the queues that have this queue as their dead-letter queue."""
+    store = ref.queue.store
+    return [
+        name for name in store.names() if get_declaration(store, name, {}).dead_letter == ref.name
+    ]
 
 
 # Pausing
@@ -224,6 +233,11 @@ def _start_bulk(request: BulkRequest, *, actor: str, reason: str, within_s: floa
     store = request.place.queue.store
     cursor = None if request.last_seq is None else store.first_cursor(request.last_seq)
     initial = {"state": BulkState.RUNNING, "cursor": cursor, "actor": actor, "reason": reason}
+    if request.chosen:
+        # A cursor that selects nothing. That of a store without sequence numbers is a count.
+        nothing = store.first_cursor(0) if Capability.PEEK in store.capabilities else "0"
+        chosen = json.dumps(sorted(request.chosen)[: request.at_most])
+        initial |= {"cursor": nothing, "chosen": chosen, "chosen_cursor": ""}
     with translate_timeouts(using):
         row, created = QueueSweep.objects.using(using).get_or_create(
             op=request.op, defaults=fields | initial

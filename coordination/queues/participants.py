@@ -11,15 +11,13 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from coordination import conf, registry
+from coordination import conf, queues, registry
 from coordination.connections.django_db.database import ConnectionLost
 from coordination.exceptions import InvalidArgument, QueueFull, QueuePaused, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.values import DATABASE
 from coordination.kernel.suggestions import unknown_message
-from coordination.queues.api import Queue
-from coordination.queues.api import queue as queue_of
 from coordination.queues.client.message import build_message, encode_message
 from coordination.queues.client.tracing import with_trace_context
 from coordination.queues.core import declarations as queue_declarations
@@ -64,7 +62,7 @@ def route(args: Mapping[str, Any]) -> ParticipantRoute:
         raise InvalidArgument(
             f"A transaction can publish at most {BATCH_MAX} messages to one queue, not {len(raw)}."
         )
-    target = queue_of(args["queue"], using=args.get("using"), **args.get("declared", {}))
+    target = queues.queue(args["queue"], using=args.get("using"), **args.get("declared", {}))
     alias = target.store.alias
     return ParticipantRoute(
         using=registry.settings_of(alias).using
@@ -157,7 +155,7 @@ def on_committed(
     target.wake(queue, len(messages))
 
 
-def _encode(raw: object, target: Queue) -> dict[str, Any]:
+def _encode(raw: object, target: "queues.Queue") -> dict[str, Any]:
     """Validate a message and return its `OutgoingMessage` fields, without the default values."""
     if not isinstance(raw, Mapping) or "body" not in raw:
         raise InvalidArgument(

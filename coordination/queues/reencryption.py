@@ -10,6 +10,7 @@ from django.db import connections
 from coordination import conf, registry
 from coordination.connections.django_db.introspection import has_table
 from coordination.exceptions import NotSupportedByStore
+from coordination.kernel.settings.values import RABBITMQ
 from coordination.queues.outbox.reencryption import scan_outbox
 from coordination.queues.stores import move_permits, sql_reencryption
 from coordination.queues.stores.backends import queue_store
@@ -40,7 +41,12 @@ def locations() -> list[ValueLocation]:
             scans[f"queues in store {alias}"] = partial(_if_migrated, store, _message_scan(store))
             permits = partial(_scan_permits, store)
             scans[f"move permits in store {alias}"] = partial(_if_migrated, store, permits)
-    return [ValueLocation(name=name, scan=scan) for name, scan in scans.items()]
+    stores = conf.current().stores.values()
+    opaque = {f"queues in store {each.alias}" for each in stores if each.backend == RABBITMQ}
+    return [
+        ValueLocation(name=name, scan=scan, is_sampled=name not in opaque)
+        for name, scan in scans.items()
+    ]
 
 
 def _message_scan(store: QueueStore) -> Scan:

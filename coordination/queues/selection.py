@@ -1,13 +1,12 @@
 """Select messages for an operator's action, export them, and redrive, move or purge them.
 
-The messages of a `Selection` are fixed before the operator confirms: either by a list of ids, or by
-the sequence number of the queue's newest message at that time. An export and an action with the
-same selection therefore cover the same messages, and neither includes a message that arrived later.
+The messages of a `Selection` are fixed before the operator confirms: by a list of ids or sequence
+numbers, or by the sequence number of the queue's newest message at that time. An export and an
+action with the same selection therefore cover the same messages, and no later one.
 """
 
 import hashlib
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from itertools import accumulate, pairwise
@@ -24,19 +23,15 @@ from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import (
     BATCH_MAX,
     Capability,
-    MessageState,
+    MessageKey,
     PeekedMessage,
     ScannedMessage,
 )
 from coordination.queues.operations import BULK_ACTIONS, BulkRequest, QueueRef
-from coordination.queues.stores.declaration_cache import get_declaration
+from coordination.security.redaction import redact_text
 
-SCAN_MAX: Final = 20_000
-"""The maximum length of a queue whose messages may be read one by one.
-
-A longer queue cannot be exported, and its dead letters cannot be filtered by the queue in which
-they failed.
-"""
+SCAN_MAX: Final = 250_000
+"""The maximum number of a queue's messages that are listed, for a filter or an export."""
 PICK_MAX: Final = BATCH_MAX
 """The maximum number of messages that one action moves or deletes individually, by id."""
 _PREVIEW_SALT: Final = "coordination.queues.selection"
@@ -63,8 +58,10 @@ class Selection:
     message before its transaction commits: a message with a lower number can still appear after the
     preview. `apply` uses this list to detect such a message, and raises InvalidArgument.
     """
+    matching: str | None = None
+    """If not None, only the `previewed` messages are included: those that matched this filter."""
 
-    def includes(self, message: PeekedMessage) -> bool:
+    def includes(self, message: ScannedMessage) -> bool:
         """Return whether a message matches the selection's ids, source and dead-letter filters.
 
         The selection's `last_seq` (its highest message sequence number) is not checked here, so the
@@ -86,11 +83,6 @@ class SelectionPreview:
     count: int
     """The number of selected messages that are ready or delayed."""
     has_delayed: bool = False
-    remaining: int = 0
-    """The number of matching messages that this action leaves out.
-
-    One action moves or deletes at most `PICK_MAX` messages by id.
-    """
     can_export: bool = False
 
 
@@ -130,12 +122,12 @@ class SelectionResult:
 class _Survey:
     """The result of scanning a queue: its selected messages, and whether it has any others."""
 
-    seqs: Sequence[int]
-    """The sequence numbers of the selected messages in every state, in ascending order."""
+    selected: Sequence[ScannedMessage]
+    """The selected messages in every state, in order of arrival."""
     waiting: Sequence[ScannedMessage]
     """The selected messages that are ready or delayed, in order of arrival."""
     has_others: bool
-    """Whether the queue also holds messages that are not selected."""
+    """Whether the queue may also hold messages that are not selected."""
 
 
 def preview(selection: Selection, verb: BulkAction) -> SelectionPreview:
@@ -146,6 +138,9 @@ def preview(selection: Selection, verb: BulkAction) -> SelectionPreview:
     is not possible, and StoreUnavailable or OutcomeUnknown if the store does not respond.
     """
     _require_support(selection, verb)
+    if selection.matching is not None:
+        count = len(_previewed(selection)[0])
+        return SelectionPreview(selection=selection, count=count, can_export=True)
     queue = selection.queue.queue
     stats = queue.stats()
     if Capability.PEEK in queue.store.capabilities:
@@ -167,27 +162,39 @@ def preview(selection: Selection, verb: BulkAction) -> SelectionPreview:
         return whole
     survey = _survey(selection)
     if is_transactional:
-        selection = replace(selection, previewed=_encode_seqs(survey.seqs))
-    count, remaining = len(survey.waiting), 0
+        selection = replace(selection, previewed=encode_previewed(selection.queue, survey.selected))
     if verb is BulkAction.REDRIVE:
-        count = sum(_count_by_source(selection, survey).values())
-    elif survey.has_others and count > PICK_MAX:
-        selection = replace(selection, last_seq=survey.waiting[PICK_MAX - 1].seq)
-        count, remaining = PICK_MAX, count - PICK_MAX
-    return replace(whole, selection=selection, count=count, remaining=remaining)
+        count = sum(map(len, _by_source(selection, survey).values()))
+    else:
+        count = len(survey.waiting)
+    return replace(whole, selection=selection, count=count)
 
 
-def export(selection: Selection) -> Iterator[ScannedMessage]:
-    """Yield the selected messages with their bodies, in no particular order, and change nothing.
+def export(selection: Selection) -> Iterator[PeekedMessage]:
+    """Yield the selected messages with their bodies, in order of arrival, and change nothing.
 
     Messages in flight are included, because they may return to the queue and then be deleted by a
     purge of the same selection. Raises the same errors as `preview`.
     """
     queue = selection.queue.queue
-    queue.require(Capability.PEEK)
-    if selection.last_seq is None:
-        selection = replace(selection, last_seq=queue.store.last_seq(queue.declared))
-    return (each for each in _scan(selection, bodies=True) if selection.includes(each.message))
+    if selection.matching is None:
+        queue.require(Capability.PEEK)
+        if queue.stats().held > SCAN_MAX:
+            raise InvalidArgument(
+                f"Queue {queue.name!r} holds more than {SCAN_MAX:,} messages, which is too many to "
+                "export. Move the messages to another queue to keep them."
+            )
+    messages = queue.store.read(queue.declared, _keys(_survey(selection).selected))
+    if Capability.PEEK in queue.store.capabilities:
+        return messages
+    # Another reader hides messages for a moment, and a purge after this export would delete them.
+    found, expected = list(messages), len(_previewed(selection)[0])
+    if len(found) < expected:
+        raise InvalidArgument(
+            f"Only {len(found):,} of {expected:,} messages of queue {queue.name!r} could be read, "
+            "so nothing was exported. Start the action again."
+        )
+    return iter(found)
 
 
 def apply(
@@ -202,8 +209,8 @@ def apply(
 ) -> SelectionResult:
     """Redrive, move or purge at most `at_most` messages of a selection that `preview` returned.
 
-    A selection that covers the whole queue runs as a bulk operation, and raises the errors of
-    `operations.start_bulk`. Otherwise the messages are handled one by one, until the first error.
+    Selected ids are handled one by one, until the first error. Any other selection runs as a bulk
+    operation, and raises the errors of `operations.start_bulk`.
     Raises InvalidArgument if the selection now includes a message that the preview did not count.
     """
     ref = selection.queue
@@ -216,6 +223,7 @@ def apply(
         "to": to,
         "source": selection.source,
         "ids": selection.ids,
+        "filter": redact_text(selection.matching or ""),
     }
     with queue_intervention(
         BULK_ACTIONS[verb], ref.store, ref.name, actor=actor, reason=reason, **details
@@ -233,14 +241,17 @@ def _apply(
 ) -> SelectionResult:
     require_actor(actor)
     require_reason(reason)
-    verb, at_most = request.verb, request.at_most
+    verb = request.verb
     _require_support(selection, verb)
     if selection.ids:
         return _pick_each(selection, request, actor=actor, reason=reason)
     survey = None
-    if selection.previewed and selection.last_seq is not None:
+    if selection.matching is not None:
         survey = _survey(selection)
-        _require_previewed(selection, survey)
+    elif selection.previewed and selection.last_seq is not None:
+        survey = _survey(selection)
+        if not _previewed(selection)[0].issuperset(each.seq for each in survey.selected):
+            raise _not_counted(selection)
     elif selection.dead_letters and _can_scan(selection, operations.stats(selection.queue).held):
         survey = _survey(selection)
     else:
@@ -248,8 +259,9 @@ def _apply(
     if verb is BulkAction.REDRIVE:
         return _redrive_by_source(selection, survey, request, actor=actor, reason=reason)
     if survey is not None and survey.has_others:
-        ids = tuple(each.message.id for each in survey.waiting[: min(at_most, PICK_MAX)])
-        return _pick_each(replace(selection, ids=ids), request, actor=actor, reason=reason)
+        if not survey.waiting:
+            return SelectionResult()
+        request = replace(request, chosen=_keys(survey.waiting))
     return SelectionResult(bulk=(operations.start_bulk(request, actor=actor, reason=reason),))
 
 
@@ -272,83 +284,66 @@ def _can_scan(selection: Selection, length: int) -> bool:
     return selection.last_seq is not None and length <= SCAN_MAX
 
 
-def _scan(selection: Selection, *, bodies: bool) -> Iterator[ScannedMessage]:
-    """Yield each message of the queue once, up to the sequence number `selection.last_seq`."""
-    assert selection.last_seq is not None
-    queue = selection.queue.queue
-    seen: set[int] = set()
-    cursor = None
-    while True:
-        page, cursor = queue.store.scan(
-            queue.declared, last_seq=selection.last_seq, cursor=cursor, bodies=bodies
-        )
-        yield from (each for each in page if each.seq not in seen)
-        seen.update(each.seq for each in page)
-        if len(seen) > 2 * SCAN_MAX:  # with a margin for messages that arrived during `preview`
-            raise InvalidArgument(
-                f"Queue {queue.name!r} holds more than {SCAN_MAX:,} messages, which is too many to "
-                "read for an export or a preview. If you wanted a copy before a purge, move the "
-                "messages to another queue instead: that empties this queue and keeps them."
-            )
-        if cursor is None:
-            return
-
-
 def _survey(selection: Selection) -> _Survey:
-    scanned = sorted(_scan(selection, bodies=False), key=lambda each: each.seq)
-    selected = [each for each in scanned if selection.includes(each.message)]
+    queue, last_seq = selection.queue.queue, selection.last_seq
+    found = queue.store.scan(queue.declared)
+    if is_filtered := selection.matching is not None:
+        seqs, newest_us = _previewed(selection)
+        found = (each for each in found if each.seq in seqs and each.published_us <= newest_us)
+    elif last_seq is not None:
+        found = (each for each in found if each.seq <= last_seq)
+    scanned = sorted({each.seq: each for each in found}.values())
+    selected = [each for each in scanned if selection.includes(each)]
     return _Survey(
-        seqs=[each.seq for each in selected],
-        waiting=[each for each in selected if each.message.state is not MessageState.IN_FLIGHT],
-        has_others=len(selected) < len(scanned),
+        selected=selected,
+        waiting=[each for each in selected if not each.in_flight],
+        has_others=is_filtered or len(selected) < len(scanned),
     )
 
 
-def _encode_seqs(seqs: Sequence[int]) -> str:
-    """Encode ascending sequence numbers as a short signed string for the confirmation form.
+def _keys(messages: Iterable[ScannedMessage]) -> list[MessageKey]:
+    return [(each.seq, each.id) for each in messages]
 
-    The string holds the differences between consecutive numbers, which compress well.
+
+def encode_previewed(queue: QueueRef, messages: Sequence[ScannedMessage]) -> str:
+    """Encode a set of messages as a short signed string for the confirmation form.
+
+    The string holds the differences between their sequence numbers, which compress well. It also
+    holds the last time of publication, because a store that lost its data uses the numbers again.
     """
+    seqs = sorted(each.seq for each in messages)
     gaps = [after - before for before, after in pairwise([0, *seqs])]
-    return signing.dumps(gaps, salt=_PREVIEW_SALT, compress=True)
+    newest_us = max((each.published_us for each in messages), default=0)
+    return signing.dumps([gaps, newest_us], salt=f"{_PREVIEW_SALT} {queue}", compress=True)
 
 
-def _require_previewed(selection: Selection, survey: _Survey) -> None:
-    """Raise InvalidArgument if the selection now includes a message that `preview` did not count.
-
-    `survey` is the result of scanning the queue again after the operator confirmed.
-    """
+def _previewed(selection: Selection) -> tuple[set[int], int]:
+    """Decode the result of `encode_previewed`. Raises InvalidArgument."""
     try:
-        previewed = set(accumulate(signing.loads(selection.previewed, salt=_PREVIEW_SALT)))
-    except signing.BadSignature:
-        previewed = set()
-    if not previewed.issuperset(survey.seqs):
-        raise InvalidArgument(
-            f"Queue {selection.queue.name!r} now holds messages that were not counted for this "
-            "confirmation, so nothing was changed. Start the action again to see the current count."
+        gaps, newest_us = signing.loads(
+            selection.previewed, salt=f"{_PREVIEW_SALT} {selection.queue}"
         )
+    except signing.BadSignature:
+        raise _not_counted(selection) from None
+    return set(accumulate(gaps)), newest_us
+
+
+def _not_counted(selection: Selection) -> InvalidArgument:
+    return InvalidArgument(
+        f"Queue {selection.queue.name!r} now holds messages that were not counted for this "
+        "confirmation, so nothing was changed. Start the action again to see the current count."
+    )
 
 
 def _sources(selection: Selection) -> list[str]:
     """Return the names of the queues whose dead letters the selection may include."""
-    return [selection.source] if selection.source else _declared_sources(selection.queue)
+    return [selection.source] if selection.source else operations.source_queues(selection.queue)
 
 
-def _declared_sources(dead_letters: QueueRef) -> list[str]:
-    """Return the names of the queues that have this queue as their dead-letter queue."""
-    return [name for name in dead_letters.queue.store.names() if _is_source(name, dead_letters)]
-
-
-def _is_source(name: str, dead_letters: QueueRef) -> bool:
-    return get_declaration(dead_letters.queue.store, name, {}).dead_letter == dead_letters.name
-
-
-def _count_by_source(selection: Selection, survey: _Survey) -> dict[str, int]:
-    """Count the selected dead letters that can be redriven, by the queue in which they failed."""
-    counts = Counter(each.message.source for each in survey.waiting)
-    return {
-        name: count for name, count in counts.items() if name and _is_source(name, selection.queue)
-    }
+def _by_source(selection: Selection, survey: _Survey) -> dict[str, list[MessageKey]]:
+    """Return the selected dead letters that can be redriven, by the queue in which they failed."""
+    found = {each.source for each in survey.waiting}.intersection(_sources(selection))
+    return {name: _keys(each for each in survey.waiting if each.source == name) for name in found}
 
 
 def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
@@ -363,7 +358,7 @@ def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
     if verb is BulkAction.REDRIVE or not selection.dead_letters:
         return
     if name.endswith(DEAD_LETTER_SUFFIX) and (
-        not selection.source or _declared_sources(selection.queue) == [selection.source]
+        not selection.source or operations.source_queues(selection.queue) == [selection.source]
     ):
         return
     raise InvalidArgument(
@@ -378,15 +373,14 @@ def _redrive_by_source(
     selection: Selection, survey: _Survey | None, request: BulkRequest, *, actor: str, reason: str
 ) -> SelectionResult:
     """Start one bulk redrive for each queue that the selected dead letters came from."""
-    if survey is None:
-        counts = dict.fromkeys(_sources(selection), request.at_most)
-    else:
-        counts = _count_by_source(selection, survey)
+    sources = (
+        _by_source(selection, survey) if survey else {name: [] for name in _sources(selection)}
+    )
     started: list[QueueSweep] = []
-    for name, count in sorted(counts.items()):
+    for name, keys in sorted(sources.items()):
         # An operation that is running, or is resumed later, may still reach its own limit.
         used = sum(each.done if each.state == BulkState.DONE else each.at_most for each in started)
-        at_most = min(count, request.at_most - used)
+        at_most = min(len(keys) or request.at_most, request.at_most - used)
         if at_most <= 0:
             break
         own = replace(
@@ -394,6 +388,7 @@ def _redrive_by_source(
             op=hashlib.sha256(f"{request.op} {name}".encode()).hexdigest()[:32],
             place=replace(selection.queue, name=name),
             at_most=at_most,
+            chosen=() if selection.matching is None else keys,
         )
         try:
             started.append(operations.start_bulk(own, actor=actor, reason=reason))

@@ -5,8 +5,9 @@ from contextlib import AbstractContextManager
 from functools import wraps
 from typing import Any, Final, TypeVar, cast
 
-from coordination.audit.actions import Action
-from coordination.audit.api import RunningIntervention, intervention
+from coordination.audit.actions import FINISH_BULK, Action, EntryStatus
+from coordination.audit.api import RunningIntervention, intervention, record_result
+from coordination.queues.bulk.tables import BulkState, QueueSweep
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 
@@ -24,6 +25,24 @@ def queue_intervention(
     before = {"store": store, **given}
     return intervention(
         action, object="queue", name=name, actor=actor, reason=reason, before=before
+    )
+
+
+def record_end(row: QueueSweep) -> None:
+    """Record the final count of a bulk operation that outlasted its operator's request.
+
+    The audit log is append-only, so the entry of the request keeps the count of its own time.
+    """
+    record_result(
+        FINISH_BULK,
+        EntryStatus.DONE if row.state == BulkState.DONE else EntryStatus.FAILED,
+        before={"store": row.store, "op": row.op, "verb": row.verb, "at_most": row.at_most},
+        after={"state": row.state, "messages": row.done},
+        object="queue",
+        name=row.queue,
+        actor=row.actor,
+        reason=row.reason,
+        error=row.error,
     )
 
 

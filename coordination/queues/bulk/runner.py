@@ -10,19 +10,19 @@ identify those messages, so on RabbitMQ a step with an unknown outcome stops the
 then shows how far the operation got.
 """
 
-import logging
+import json
 import threading
-from datetime import timedelta
+from datetime import datetime, timedelta
+from functools import lru_cache
+from typing import Any
 
-from django.db import DatabaseError, InterfaceError
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone
 
 from coordination import conf
-from coordination.connections.django_db.deadlines import statement_deadline
-from coordination.connections.django_db.lifecycle import close_old_connections
 from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
+from coordination.connections.postgresql.due_poller import DuePoller
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -32,18 +32,18 @@ from coordination.exceptions import (
 )
 from coordination.failpoints import hit
 from coordination.kernel.text_sanitizer import note_text
+from coordination.observing.polling_loop import DueWork, run_when_due
+from coordination.queues.bulk.auditing import record_end
 from coordination.queues.bulk.steps import STEP_SIZE
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.client.op_ids import for_step
-from coordination.queues.core.types import BulkStepResult, Capability
+from coordination.queues.core.types import BulkStepResult, Capability, MessageKey
 from coordination.queues.observe import sampler
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import get_declaration
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.clock import monotonic
 from coordination.runtime.retry import pause_ms
-
-logger = logging.getLogger(__name__)
 
 IDLE_S = 1.0
 BACKOFF_MS, BACKOFF_MS_MAX = 1_000, 30_000
@@ -52,6 +52,10 @@ ABANDONED_AFTER = timedelta(seconds=60)
 
 No store call has a timeout this long.
 """
+NEXT_DUE = """
+SELECT least(min(due_at) FILTER (WHERE steps > 0),
+    min(stepped_at) FILTER (WHERE stepping) + interval '{abandoned_s} s')
+FROM concord_queue_sweep WHERE state = 'running'"""
 ERROR_LENGTH_MAX = 500
 ABANDONED_ERROR = (
     "The process died during a step of up to {size} messages, and it is unknown how many of "
@@ -90,25 +94,17 @@ def advance_all() -> int:
     # operator confirmed the operation.
     outcomes = [_step(op) for op in due.order_by("due_at").values_list("op", flat=True)[:100]]
     for row in (each.row for each in outcomes if each is not None and each.finished):
+        record_end(row)
         sampler.resample(using, row.store, {row.queue, row.to})
     _stop_abandoned(using)
     return sum(each is not None and each.error is None for each in outcomes)
 
 
-def run(stop: threading.Event) -> None:
+def run(stop: threading.Event, poller: DuePoller | None = None) -> None:
     """Run bulk operations until `stop` is set, retrying through outages."""
-    while not stop.is_set():
-        try:
-            with statement_deadline(_using()):
-                succeeded = advance_all()
-        except (DatabaseError, InterfaceError) as error:
-            succeeded = 0
-            logger.warning(
-                "could not run bulk queue operations; will retry: %s", str(error).strip()
-            )
-        close_old_connections()
-        if not succeeded:
-            stop.wait(IDLE_S)
+    sql = NEXT_DUE.format(abandoned_s=ABANDONED_AFTER.total_seconds())
+    work = DueWork(sql=sql, poll_s=IDLE_S, batch=1)
+    run_when_due("Running bulk queue operations", advance_all, work, poller=poller, stop=stop)
 
 
 class _BulkStepOutcome:
@@ -143,51 +139,63 @@ def _step(op: str) -> _BulkStepOutcome | None:
         row.stepping, row.stepped_at = False, Now()
         if row.state != BulkState.RUNNING:
             row.ended_at = timezone.now()
+        if row.state in {BulkState.DONE, BulkState.FAILED}:
+            row.chosen = None
         row.save(using=using)
     return _BulkStepOutcome(row, error)
 
 
 def _apply_step(row: QueueSweep, *, repeatable: bool) -> CoordinationError | None:
-    size = min(STEP_SIZE, row.at_most - row.done)
     try:
-        result = _call_store(row, size)
+        result = _call_store(row)
     except CoordinationError as error:
         _record_failure(row, error, repeatable=repeatable)
         return error
-    row.done, row.steps, row.cursor = row.done + result.done, row.steps + 1, result.cursor
+    row.done, row.steps = row.done + result.done, row.steps + 1
+    if row.chosen_cursor is None:
+        row.cursor = result.cursor
+    else:
+        row.chosen_cursor = result.cursor or ""
     row.error, row.failures, row.due_at = "", 0, Now()
     if result.cursor is None or row.done >= row.at_most:
         row.state = BulkState.DONE
     return None
 
 
-def _call_store(row: QueueSweep, size: int) -> BulkStepResult:
-    """Move, redrive or purge the next `size` messages of the bulk operation `row` in its store."""
+def _call_store(row: QueueSweep) -> BulkStepResult:
+    """Move, redrive or purge the next messages of the bulk operation `row` in its store."""
     store = queue_store(row.store)
-    queue = get_declaration(store, row.queue, {})
-    op, metadata = for_step(row.op, row.steps), {"actor": row.actor, "reason": row.reason}
-    if row.verb == BulkAction.PURGE:
-        return store.purge(queue, op=op, limit=size, cursor=row.cursor, metadata=metadata)
+    source, to, failed_in = get_declaration(store, row.queue, {}), None, None
     if row.verb == BulkAction.MOVE:
         to = get_declaration(store, row.to, {})
-        return store.move(queue, to, op=op, limit=size, cursor=row.cursor, metadata=metadata)
-    if queue.dead_letter is None:
-        raise InvalidArgument(
-            f"Queue {row.queue!r} was redeclared without a dead-letter queue, so the redrive "
-            "cannot continue.",
-            name=row.queue,
-            store=row.store,
-        )
-    dead_letters = get_declaration(store, queue.dead_letter, {})
-    return store.move(
-        dead_letters,
-        queue,
-        op=op,
-        limit=size,
-        cursor=row.cursor,
-        dead_letters_of=row.queue,
-        metadata=metadata,
-    )
+    elif row.verb == BulkAction.REDRIVE:
+        if source.dead_letter is None:
+            raise InvalidArgument(
+                f"Queue {row.queue!r} was redeclared without a dead-letter queue, so the redrive "
+                "cannot continue.",
+                name=row.queue,
+                store=row.store,
+            )
+        source, to, failed_in = get_declaration(store, source.dead_letter, {}), source, row.queue
+    step: dict[str, Any] = {
+        "op": for_step(row.op, row.steps),
+        "metadata": {"actor": row.actor, "reason": row.reason},
+    }
+    if row.chosen_cursor is not None:
+        step |= {"limit": STEP_SIZE, "cursor": row.chosen_cursor or None}
+        keys = _chosen(row.op, row.began_at)
+        return store.transfer(source, keys, to=to, dead_letters_of=failed_in, **step)
+    step |= {"limit": min(STEP_SIZE, row.at_most - row.done), "cursor": row.cursor}
+    if to is None:
+        return store.purge(source, **step)
+    return store.move(source, to, dead_letters_of=failed_in, **step)
+
+
+@lru_cache(maxsize=4)
+def _chosen(op: str, began_at: datetime) -> list[MessageKey]:
+    """Return an operation's chosen messages, which are too many to load again for each step."""
+    row = QueueSweep.objects.using(_using()).get(op=op, began_at=began_at)
+    return [(seq, id_) for seq, id_ in json.loads(row.chosen or "[]")]
 
 
 def _record_failure(row: QueueSweep, error: CoordinationError, *, repeatable: bool) -> None:

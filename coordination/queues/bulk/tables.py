@@ -35,6 +35,11 @@ class BulkState(StrEnum):
     """The bulk operation failed permanently and will not be retried."""
 
 
+class _WithoutChosen(models.Manager["QueueSweep"]):
+    def get_queryset(self) -> models.QuerySet[QueueSweep]:
+        return super().get_queryset().defer("chosen")  # it can hold megabytes
+
+
 class QueueSweep(models.Model):
     """A bulk move, redrive or purge that an operator requested, and its progress.
 
@@ -56,6 +61,11 @@ class QueueSweep(models.Model):
     steps = models.IntegerField(default=0)
     # The store's position for the next step. It excludes messages published after the first step.
     cursor = models.TextField(null=True)
+    # If the operation covers only chosen messages: a JSON list of their sequence numbers and ids,
+    # kept until the operation is over, and the position in place of `cursor`. `cursor` then selects
+    # no message, because a process of an earlier release would apply it to the whole queue.
+    chosen = models.TextField(null=True)
+    chosen_cursor = models.TextField(null=True)
     state = models.TextField(choices=[(state.value, state.value) for state in BulkState])
     # The error of the last step, if it failed.
     error = models.TextField(default="")
@@ -69,6 +79,8 @@ class QueueSweep(models.Model):
     stepped_at = models.DateTimeField(db_default=Now())
     due_at = models.DateTimeField(db_default=Now())
     ended_at = models.DateTimeField(null=True)
+
+    objects = _WithoutChosen()
 
     class Meta:
         db_table = "concord_queue_sweep"

@@ -24,6 +24,7 @@ from coordination.queues.core.types import (
 from coordination.queues.stores.message_encryption import binding, encrypt_error
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.retry import retry_if_unknown
+from coordination.security.tracebacks import error_text
 
 
 def check_receipt_count(receipts: list[str]) -> list[str]:
@@ -59,7 +60,7 @@ def for_nack(
         retry_rules.after_failure(
             declared,
             receipt,
-            error=_error_text(error),
+            error=error_text(error),
             delay_ms=delay_ms,
             base_ms=settings.backoff_ms,
             cap_ms=settings.backoff_max_ms,
@@ -79,7 +80,7 @@ def for_reject(
     """
     cap_ms = conf.current().queues.backoff_max_ms
     rejections = [
-        retry_rules.after_rejection(declared, receipt, error=_error_text(error), cap_ms=cap_ms)
+        retry_rules.after_rejection(declared, receipt, error=error_text(error), cap_ms=cap_ms)
         for receipt in receipts
     ]
     return _with_encrypted_errors(declared, rejections, error)
@@ -177,14 +178,3 @@ def _with_encrypted_errors(
     exception = type(error).__name__ if isinstance(error, BaseException) else ""
     stored = encrypt_error(failures[0].error, exception=exception, queues=binding(declared.name))
     return [each._replace(error=stored) for each in failures]
-
-
-def _error_text(error: object) -> str:
-    try:
-        text = str(error)
-    except Exception as failure:  # noqa: BLE001  the attempt has failed all the same
-        text = f"str() of the error raised {type(failure).__name__}"
-    if isinstance(error, BaseException):
-        text = f"{type(error).__name__}: {text}"
-    # Not every store accepts a lone surrogate.
-    return text[: retry_rules.ERROR_LENGTH_MAX].encode(errors="replace").decode()

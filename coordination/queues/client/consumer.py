@@ -39,6 +39,7 @@ from coordination.kernel.callables import require_sync_function
 from coordination.queues.client import acknowledgements, op_ids
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_call import call_handler
+from coordination.queues.client.handler_failures import capture_failure
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer, confirm_leases
 from coordination.queues.client.prefetch_buffer import STOP_CHECK_S, PrefetchBuffer
 from coordination.queues.client.queue_handle import QueueHandle
@@ -52,7 +53,6 @@ from coordination.queues.core.types import Declaration
 from coordination.queues.stores.protocol import PrefetchingStore
 from coordination.runtime import clock
 from coordination.runtime.shutdown import stop_on_signal
-from coordination.security import encryption
 
 logger = logging.getLogger(__name__)
 
@@ -315,10 +315,10 @@ class QueueConsumer:
                     what="handler",
                     after_database_use=self._close_old_connections,
                 )
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001 - it fails the attempt
             # Catch SystemExit too: in a thread it would not end the process, and would go
             # unreported.
-            logger.warning("%r failed", delivery, exc_info=encryption.for_logging(error))
+            capture_failure(error, [delivery])
             if not delivery.settled:
                 nack = acknowledgements.for_nack(
                     self._queue.declared, [delivery.receipt], delay=None, error=error

@@ -7,6 +7,8 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
+from django.db import connections
+
 from coordination import runtime
 from coordination.exceptions import CoordinationError, StaleReceipt
 from coordination.queues.client import acknowledgements
@@ -61,6 +63,7 @@ class MessageLeaseRenewer:
                 logger.warning("%s: could not renew leases; will retry: %s", self._queue, error)
             except Exception:
                 logger.exception("unexpected error while renewing message leases; will retry")
+        connections.close_all()  # a SQLite store uses Django's connection
 
     def _interval_s(self) -> float:
         try:

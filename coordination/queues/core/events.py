@@ -17,6 +17,11 @@ from coordination.kernel.timestamps import checked_us
 
 OBJECT: Final = "queue"
 """The value of the event table's `object` column for queue events."""
+CHECKSUM: Final = "checksum"
+"""The key under which an event that `concord reencrypt` rewrote keeps its original checksum.
+
+A changed checksum would tell the importer that the store has lost events.
+"""
 
 
 @dataclass(slots=True)

@@ -30,8 +30,8 @@ class QueueCounts:
     be delivered.
     """
     exact: bool = True
-    """False if the queue is too large to count message by message in one atomic step. `held` then
-    relies on a running count that the store maintains.
+    """False if the queue is too large to count message by message in one atomic step. `held` is
+    then only an estimate.
     """
     version: int = 0
     """The number of events that the queue has had; 0 if the store does not number them."""
@@ -77,3 +77,18 @@ class QueueCounts:
             "placed": self.deliverable,
             "missing": self.missing,
         }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueDepth:
+    """The number of ready messages on a broker that has no totals and no atomic count."""
+
+    at_us: int
+    ready: int
+    received_before: int
+    received: int
+    """How many deliveries the consumers had ever received, just after `ready` was read."""
+    prefetched_max: int | None
+    """The most messages that consumers may hold without having counted them; None if unknown."""
+    untracked_until_us: int
+    """Until this time, Concord may have removed messages without counting them, as in a purge."""

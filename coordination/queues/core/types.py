@@ -221,16 +221,27 @@ class PeekedMessage:
 
 
 class ScannedMessage(NamedTuple):
-    """A message that a store's `scan` returned."""
+    """A message without its body, as a store's `scan` lists it. It is a tuple for speed."""
 
     seq: int
-    """The message's sequence number, which ascends in order of arrival in the queue."""
-    message: PeekedMessage
+    """The message's sequence number, which ascends in order of arrival in the queue.
+
+    A message that leaves the queue and returns gets a new one. RabbitMQ has no such numbers, so
+    there it is an unordered hash with the same property.
+    """
+    id: str
+    in_flight: bool
+    published_us: int
+    source: str
+    """For a dead letter, the queue in which it failed."""
+    error: str
+    """The error as it is stored, which may be encrypted."""
 
 
-ScanPage = tuple[list[ScannedMessage], str | None]
-"""One page of `QueueStore.scan`: its messages, and the next page's cursor (None after the last)."""
-SCAN_PAGE_SIZE = 200
+MessageKey = tuple[int, str]
+"""The `seq` and `id` of a `ScannedMessage`, which identify one stay of a message in a queue."""
+READ_PAGE_SIZE = 500
+"""The number of messages that one request reads with their bodies."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,19 +16,20 @@ from coordination.connections.django_db.query_plans import with_index_lookups
 from coordination.kernel.events import StoreEvent
 from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
 from coordination.observing.dropped_events import count_dropped
+from coordination.observing.guarantee_checks.comparisons import Comparison
 from coordination.observing.guarantee_checks.queries import (
     CREATE_CURSOR,
-    PERIOD_S,
     READ_EVIDENCE,
     READ_POSITIONS,
-    SAVE_VERDICT,
     flag_violated_records,
     oldest_unsequenced_query,
 )
+from coordination.observing.guarantee_checks.verdicts import save_verdict
 from coordination.observing.guarantee_checks.violations import ViolationRow, save_violations
+from coordination.observing.losses.reports import Loss, record_loss
 from coordination.observing.storage.reading import read_events
 from coordination.observing.verdict_state import VerdictState
-from coordination.queues.core.events import OBJECT
+from coordination.queues.core.events import OBJECT, queue_key
 from coordination.queues.observe.checker import MessageAuditState, QueueAuditState
 from coordination.queues.observe.projection import message_ids_of
 
@@ -49,6 +50,10 @@ FROM concord_cursor WHERE name LIKE 'queue:%'
 """
 READ_PUBLISHED_TOTAL: Final = """
 SELECT coalesce(sum((state->>'published')::bigint), 0)::bigint FROM concord_queue_watch
+"""
+READ_USED_QUEUES: Final = """
+SELECT key FROM concord_queue_watch WHERE starts_with(key, %s)
+    AND (state @? '$.totals.*.* ? (@ > 0)' OR state @? '$.depth.arrived ? (@ > 0)')
 """
 READ_QUEUE_STATES: Final = "SELECT key, state FROM concord_queue_watch WHERE key = ANY(%s::text[])"
 # The LIMIT keeps PostgreSQL from turning the lookup into a join, whose order it could reverse.
@@ -122,6 +127,8 @@ class QueueAuditResult:
     since: datetime | None
     evidence: Mapping[str, Any]
     violations: Sequence[ViolationRow]
+    losses: Sequence[Loss]
+    comparisons: Sequence[Comparison]
     gaps: Sequence[str]
     """Keys of the queues for which this audit pass found that events were lost."""
 
@@ -175,6 +182,12 @@ class QueueAuditRepository:
             messages += len(message_ids_of(event))
         return until, events
 
+    def used_queues(self, store: str) -> set[str]:
+        """Return the names of a store's queues that are known to have had messages."""
+        prefix = queue_key(store, "")
+        rows = database.run(self._using, Statement(READ_USED_QUEUES, (prefix,)))[0].rows
+        return {key.removeprefix(prefix) for (key,) in rows}
+
     def load_states(self, keys: Iterable[str]) -> dict[str, QueueAuditState]:
         """Load the auditor's saved state for each queue in `keys`.
 
@@ -227,9 +240,15 @@ class QueueAuditRepository:
         message states, the violations and the verdict. Raises CursorMoved if another auditor
         advanced that position first.
         """
-        values = (
-            *(VERDICT, result.state.value, result.reason, result.checked),
-            *(result.since, PERIOD_S, json.dumps(result.evidence)),
+        verdict = save_verdict(
+            VERDICT,
+            result.state,
+            result.reason,
+            comparisons=result.comparisons,
+            now=position.now,
+            checked=result.checked,
+            since=result.since,
+            evidence=result.evidence,
         )
         run_if_cursor_unchanged(
             self._using,
@@ -238,7 +257,8 @@ class QueueAuditRepository:
             *_save_message_states(states, messages),
             *save_violations(VERDICT, result.violations),
             *([Statement(RECORD_GAPS, (list(result.gaps),))] if result.gaps else []),
-            Statement(SAVE_VERDICT, values),
+            *map(record_loss, result.losses),
+            verdict,
         )
         database.run(self._using, flag_violated_records("concord_queue_record", VERDICT))
 

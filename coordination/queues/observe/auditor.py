@@ -12,31 +12,44 @@ verdict is too old.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
+from datetime import datetime
+from functools import cached_property, partial
 from typing import Any, Final
 
 from coordination import failpoints
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import from_us
 from coordination.kernel.violations import Finding
+from coordination.observing.guarantee_checks.comparisons import as_repeated, resume_comparisons
+from coordination.observing.guarantee_checks.verdicts import is_settled
 from coordination.observing.guarantee_checks.violations import violation_from_finding
-from coordination.queues.core.events import queue_key, queue_key_of_event
+from coordination.observing.idle.rest import Rest
+from coordination.observing.losses.monitor import has_moved
+from coordination.observing.losses.reports import Loss, LossKind
+from coordination.queues.core.events import OBJECT, queue_key, queue_key_of_event
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.observe import checker, verdict
 from coordination.queues.observe.audit_repository import (
+    VERDICT,
     QueueAuditPosition,
     QueueAuditRepository,
     QueueAuditResult,
 )
 from coordination.queues.observe.checker import QueueAuditState, QueueCheckCounts
-from coordination.queues.observe.poll_schedule import PollSchedule
+from coordination.queues.observe.continuity import Shortfall
+from coordination.queues.observe.count_progress import CountProgress
+from coordination.queues.observe.poll_schedule import IDLE_S
 from coordination.queues.observe.projection import message_ids_of
 from coordination.queues.observe.verdict import QueueAuditCoverage
-from coordination.queues.stores.protocol import IDS_MAX, MessageCounter
+from coordination.queues.stores.protocol import IDS_MAX, DepthReader, MessageCounter
 from coordination.runtime import clock
 
-QUEUES_MAX: Final = 50
+QUEUES_MAX: Final = 300
 """The maximum number of queues per store whose messages are counted in one audit pass."""
+BATCH_SIZE: Final = 10
+"""The number of queues that are counted before the time budget is checked again."""
 FINDINGS_MAX: Final = 50
 """The maximum number of violations saved per pass: a corrupt store can produce thousands."""
 IDENTIFY_WITHIN_S: Final = 5.0
@@ -49,21 +62,6 @@ EVENTS_OVERDUE_S: Final = 15.0
 
 
 @dataclass
-class _StoreCountProgress:
-    """One auditor's progress in counting the messages in each queue of one store."""
-
-    counter: MessageCounter
-    schedule: PollSchedule = field(default_factory=PollSchedule)
-    pending: set[str] = field(default_factory=set)
-    counted: dict[str, bool] = field(default_factory=dict)
-    """The names of the queues whose messages were counted so far.
-
-    The value is False if the queue was too large to count message by message (`QueueCounts.exact`).
-    """
-    error: str = ""
-
-
-@dataclass
 class _QueueAuditPass:
     """The statistics and violations collected in one audit pass (one `QueueAuditor.step` call)."""
 
@@ -71,6 +69,21 @@ class _QueueAuditPass:
     findings: list[Finding] = field(default_factory=list)
     gaps: set[str] = field(default_factory=set)
     """The keys ("<store> <queue>") of the queues for which events were found to be missing."""
+    losses: list[Loss] = field(default_factory=list)
+
+    def add_loss(self, key: str, kind: LossKind, shortfall: Shortfall) -> None:
+        """Record that the queue `key` has lost messages or changes."""
+        self.losses.append(
+            Loss(
+                store=key.partition(" ")[0],
+                kind=kind,
+                since=from_us(shortfall.since_us) if shortfall.since_us else None,
+                lost={"messages": shortfall.messages},
+                unproven=(VERDICT,),
+                names=((OBJECT, key),),
+                key=f"{OBJECT} {key} {shortfall.since_us}",
+            )
+        )
 
 
 class QueueAuditor:
@@ -83,31 +96,34 @@ class QueueAuditor:
         self,
         using: str,
         *,
-        counters: Sequence[MessageCounter],
+        counters: Sequence[MessageCounter | DepthReader],
         imported: Sequence[str],
-        uncounted: Sequence[str] = (),
         unmonitored: Sequence[str] = (),
     ) -> None:
         """Create an auditor.
 
         Args:
             using: the database alias that holds the events and the audit state.
-            counters: a `MessageCounter` for each store that can count its messages atomically.
+            counters: for each store, the object that counts its messages.
             imported: aliases of the stores whose events the importer copies to the database.
-            uncounted: aliases of the stores that cannot count their messages atomically. The
-                audit's result excludes them.
             unmonitored: aliases of the stores whose events are not read. Only their message
                 counts are checked.
         """
-        self._repository = QueueAuditRepository(using)
-        self._stores = [_StoreCountProgress(counter) for counter in counters]
-        self._imported, self._uncounted, self._unmonitored = imported, uncounted, unmonitored
+        self._using, self._repository = using, QueueAuditRepository(using)
+        self._counters, self._imported, self._unmonitored = counters, imported, unmonitored
+        self._saved_until: int | None = None
+        self._settled: QueueAuditResult | None = None
         self._since: dict[str, tuple[int, float]] = {}
         """When the auditor first saw each mismatch, such as a number of missing events or messages.
 
         Maps the mismatch's name to (its value, the time first seen). A recent mismatch may only
         mean that events are arriving late.
         """
+
+    @cached_property
+    def _stores(self) -> list[CountProgress]:
+        used = self._repository.used_queues
+        return [CountProgress(counter, used(counter.alias)) for counter in self._counters]
 
     def step(self) -> int:
         """Audit the next batch of events, and count the messages of queues due for a recount.
@@ -117,19 +133,18 @@ class QueueAuditor:
         `database.run`.
         """
         position = self._repository.position()
+        if self._saved_until != position.after:  # The last pass failed, or was another auditor's.
+            for store in self._stores:
+                store.checked.clear()
+        self._saved_until = None
         until, events = self._repository.events(position)
         messages = sorted(
             {(queue_key_of_event(e.name), id_) for e in events for id_ in message_ids_of(e)}
         )
-        due = {
-            queue_key(store.counter.alias, name): (store, name)
-            for store in self._stores
-            for name in self._due(store)
-        }
+        active = {queue_key_of_event(e.name) for e in events}
+        due = [self._due(store, active, position.now) for store in self._stores]
         # Load the state before counting, so that no count is older than the saved state.
-        states = self._repository.load_states(
-            due.keys() | {queue_key_of_event(e.name) for e in events}
-        )
+        states = self._repository.load_states(active.union(*due))
         self._repository.load_message_states(states, messages)
         published = position.published - sum(
             queue_state.published for queue_state in states.values()
@@ -140,14 +155,32 @@ class QueueAuditor:
             and position.oldest_unsequenced is None
             and self._all_imported(position)
         )
-        for key, (store, name) in due.items():
-            self._count(store, name, states[key], audit, caught_up=caught_up)
+        for store, keys in zip(self._stores, due, strict=True):
+            queues = [states[key] for key in keys]
+            self._count_queues(store, queues, audit, position.now, caught_up=caught_up)
         published += sum(queue_state.published for queue_state in states.values())
         coverage = self._coverage(position, until, events, published=published)
         result = self._result(position, until, coverage, audit)
         failpoints.hit("queue-audit.commit.before")
         self._repository.save(position, states, messages, result)
+        self._saved_until = until
+        may_rest = is_settled(result.state, result.evidence, result.comparisons, position.now)
+        self._settled = result if may_rest and caught_up else None
         return until - position.after if until < position.feed else 0
+
+    def rest(self) -> Rest | None:
+        """Rest if all queues are idle. Small ones are recounted without a pass."""
+        now, stores = clock.monotonic(), self._stores
+        if self._settled is None or not all(store.schedule.is_idle(now) for store in stores):
+            return None
+        if not all(store.can_recheck() for store in stores):
+            return Rest(seconds=min(each.schedule.due_in(now) for each in stores), verdict=VERDICT)
+        return Rest(
+            is_unchanged=lambda at: all(store.is_unchanged(at) for store in stores),
+            recheck_s=IDLE_S,
+            verdict=VERDICT,
+            evidence_at=partial(as_repeated, self._settled.comparisons),
+        )
 
     def _all_imported(self, position: QueueAuditPosition) -> bool:
         """Return whether the event importer is up to date with the queue stores that it reads.
@@ -160,55 +193,88 @@ class QueueAuditor:
 
     # Counting.
 
-    def _due(self, store: _StoreCountProgress) -> list[str]:
-        """Return the names of a store's queues whose messages are due to be counted again."""
-        try:
-            names = store.counter.names()
-        except CoordinationError as error:
-            store.error = f"queues of {store.counter.alias} cannot be counted: {error}"
-            return []
-        store.error = ""
-        store.pending = set(names) - store.counted.keys()
-        store.counted = {name: store.counted[name] for name in names if name in store.counted}
-        return store.schedule.due(names, clock.monotonic(), limit=QUEUES_MAX)
+    def _due(self, store: CountProgress, active: set[str], now: datetime) -> list[str]:
+        """Return the keys of a store's queues to count now. The `active` ones have new events."""
+        prefix = queue_key(store.counter.alias, "")
+        names = {key.removeprefix(prefix) for key in active if key.startswith(prefix)}
+        store.used |= names
+        for name in names:  # A store that went back to this count must not look unchanged.
+            store.checked.pop(name, None)
+        return [prefix + name for name in store.due(now, limit=QUEUES_MAX)]
 
-    def _count(
+    def _count_queues(
         self,
-        store: _StoreCountProgress,
-        name: str,
-        queue_state: QueueAuditState,
+        store: CountProgress,
+        queues: Sequence[QueueAuditState],
         audit: _QueueAuditPass,
+        now: datetime,
         *,
         caught_up: bool,
     ) -> None:
-        """Count a queue's messages, and check the count against the queue's totals.
+        """Compare `queues` with their store, until it fails or its time budget is spent."""
+        for index, queue_state in enumerate(queues):
+            name, started = queue_state.key.partition(" ")[2], clock.monotonic()
+            if index % BATCH_SIZE == 0 and not store.budget.allows(started):
+                return
+            try:
+                if isinstance(store.counter, DepthReader):
+                    snapshot = _check_depth(store.counter, name, queue_state, audit)
+                else:
+                    counts = self._count(store.counter, name, queue_state, audit, caught_up)
+                    snapshot = counts.totals, counts.held
+                    (store.too_large.discard if counts.exact else store.too_large.add)(name)
+                    store.checked[name] = counts
+                    if (
+                        counts.version > queue_state.version
+                        or counts.missing != queue_state.missing
+                    ):
+                        del store.checked[name]
+            except CoordinationError as error:
+                store.fail(error)
+                store.schedule.postpone(name, started)
+                return
+            store.record_count(name, started, snapshot)
+            is_used = queue_state.came or queue_state.depth.arrived
+            (store.used.add if is_used else store.used.discard)(name)
+            if snapshot is not None:
+                store.counted[name] = now.timestamp()
+                store.pending.pop(name, None)
+
+    def _count(
+        self,
+        counter: MessageCounter,
+        name: str,
+        queue_state: QueueAuditState,
+        audit: _QueueAuditPass,
+        caught_up: bool,
+    ) -> QueueCounts:
+        """Count a queue's messages, and add any violation or loss to `audit`.
 
         The count must equal the number of messages that ever entered the queue minus the number
-        that left it. Violations are added to `audit`.
+        that left it, and neither number may fall.
         """
-        if store.error:
-            return
-        started = clock.monotonic()
-        try:
-            message_counts = store.counter.count(name)
-            if checker.was_rolled_back(queue_state, message_counts) or self._events_overdue(
-                queue_state, message_counts, caught_up
-            ):
-                audit.gaps.add(queue_state.key)
-                checker.discard_messages(queue_state)
-                queue_state.version = message_counts.version
-            missing_ids = self._missing_ids(store, queue_state, message_counts)
-        except CoordinationError as error:
-            store.error = f"queues of {store.counter.alias} cannot be counted: {error}"
-            return
-        now = clock.monotonic()
-        store.schedule.record_poll(
-            name, now, took_s=now - started, snapshot=(message_counts.totals, message_counts.held)
-        )
-        store.counted[name] = message_counts.exact
-        store.pending.discard(name)
-        if missing_ids is not None:
-            audit.findings += checker.check_counts(queue_state, message_counts, missing_ids)
+        counts, totals = counter.count(name), queue_state.totals
+        missing_ids = self._missing_ids(counter, queue_state, counts)
+        if missing_ids is None:
+            return counts
+        totals.went_back |= checker.was_rolled_back(queue_state, counts)
+        if counts.exact and (deleted := counts.missing - max(0, queue_state.missing)) > 0:
+            audit.add_loss(queue_state.key, LossKind.DELETED, Shortfall(deleted, totals.counted_us))
+        shortfall = totals.compare(counts, caught_up=caught_up)
+        # Moving a store to another server loses nothing, unless messages stay behind.
+        if shortfall and (
+            shortfall.messages
+            or not has_moved(self._using, counter.alias, since_us=shortfall.since_us)
+        ):
+            kind = LossKind.WENT_BACK if counts.total_in else LossKind.DELETED
+            audit.add_loss(queue_state.key, kind, shortfall)
+        if shortfall or self._events_overdue(queue_state, counts, caught_up):
+            audit.gaps.add(queue_state.key)
+            checker.discard_messages(queue_state)
+            queue_state.version = counts.version
+            totals.restart(counts)
+        audit.findings += checker.check_counts(queue_state, counts, missing_ids)
+        return counts
 
     def _events_overdue(
         self, queue_state: QueueAuditState, message_counts: QueueCounts, caught_up: bool
@@ -227,7 +293,7 @@ class QueueAuditor:
         )
 
     def _missing_ids(
-        self, store: _StoreCountProgress, queue_state: QueueAuditState, message_counts: QueueCounts
+        self, counter: MessageCounter, queue_state: QueueAuditState, message_counts: QueueCounts
     ) -> list[str] | None:
         """Identify the messages that a queue has lost, by comparing it with `MessageRecord` rows.
 
@@ -241,18 +307,13 @@ class QueueAuditor:
             or message_counts.missing <= 0
         ):
             return []
-        if (
-            message_counts.missing > IDS_MAX
-            or (ids := store.counter.ids(message_counts.queue)) is None
-        ):
+        if message_counts.missing > IDS_MAX or (ids := counter.ids(message_counts.queue)) is None:
             return []
         absent = sorted(self._repository.message_ids(queue_state.key, limit=IDS_MAX) - ids)
         if len(absent) == message_counts.missing:
             return absent
         # The read model may not yet show a very recent ack or publication.
-        late = self._has_persisted(
-            f"named {queue_state.key}", message_counts.missing, IDENTIFY_WITHIN_S
-        )
+        late = self._has_persisted(f"named {queue_state.key}", queue_state.found, IDENTIFY_WITHIN_S)
         return [] if late else None
 
     def _has_persisted(self, what: str, state: int, seconds: float) -> bool:
@@ -290,8 +351,7 @@ class QueueAuditor:
             too_large=[
                 queue_key(store.counter.alias, name)
                 for store in self._stores
-                for name, exact in store.counted.items()
-                if not exact
+                for name in sorted(store.too_large)
             ],
             published=published,
         )
@@ -305,6 +365,8 @@ class QueueAuditor:
     ) -> QueueAuditResult:
         evidence = self._evidence(position, coverage, audit)
         state, reason = verdict.state_of(coverage, evidence)
+        aliases = (each.alias for each in self._counters)
+        saved = resume_comparisons(position.evidence, aliases, position.now)
         return QueueAuditResult(
             until=until,
             state=state,
@@ -313,6 +375,10 @@ class QueueAuditor:
             since=coverage.now if coverage.published else None,
             evidence=evidence,
             violations=[violation_from_finding(store) for store in audit.findings[:FINDINGS_MAX]],
+            losses=audit.losses,
+            comparisons=[
+                each.comparison(saved[each.counter.alias], position.now) for each in self._stores
+            ],
             gaps=sorted(audit.gaps),
         )
 
@@ -337,10 +403,26 @@ class QueueAuditor:
             "behind": coverage.lag,
             "unimported": coverage.unimported,
             "too_many": list(coverage.too_large),
-            "uncounted": list(self._uncounted),
+            "uncounted": [each.alias for each in self._counters if isinstance(each, DepthReader)],
             "unseen": list(self._unmonitored),
             "stores": dict(coverage.unreadable),
         }
+
+
+def _check_depth(
+    reader: DepthReader, name: str, queue_state: QueueAuditState, audit: _QueueAuditPass
+) -> object:
+    """Add a loss to `audit` if a queue's depth has fallen without a cause.
+
+    Return a value that changes while the queue needs frequent polls, or None if it was not read.
+    """
+    if (depth := reader.depth(name)) is None:
+        return None
+    known = replace(queue_state.depth)  # The scan may fail, and the loss must then be found again.
+    if (shortfall := known.compare(depth)) and not reader.has_untracked_consumer(name):
+        audit.add_loss(queue_state.key, LossKind.DELETED, shortfall)
+    queue_state.depth = known
+    return depth.ready, depth.received, known.short_since_us and depth.at_us
 
 
 def _check_events(

@@ -18,6 +18,7 @@ from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import from_us
 from coordination.kernel.violations import Finding
 from coordination.queues.core.message_counts import QueueCounts
+from coordination.queues.observe.continuity import KnownDepth, KnownTotals
 from coordination.queues.observe.projection import message_ids_of
 
 EVIDENCE_IDS_MAX = 20
@@ -102,6 +103,8 @@ class QueueAuditState:
 
     Per-message state that was saved under an earlier number may be wrong, and is ignored.
     """
+    totals: KnownTotals = field(default_factory=KnownTotals)
+    depth: KnownDepth = field(default_factory=KnownDepth)
     messages: dict[str, MessageAuditState] = field(default_factory=dict)
     """The checker's state of individual messages, by message id.
 
@@ -111,12 +114,18 @@ class QueueAuditState:
 
     def as_json(self) -> dict[str, Any]:
         """Return the queue's audit state as JSON values to save, without `key` and `messages`."""
-        return {column: getattr(self, column) for column in _STORED_FIELDS}
+        limits = {"totals": asdict(self.totals), "depth": asdict(self.depth)}
+        return {column: getattr(self, column) for column in _STORED_FIELDS} | limits
 
     @classmethod
     def from_json(cls, key: str, saved: Mapping[str, Any]) -> QueueAuditState:
         """Rebuild the audit state of the queue `key` from `saved`, a result of `as_json`."""
-        return cls(key, **{column: saved[column] for column in _STORED_FIELDS})
+        return cls(
+            key,
+            totals=KnownTotals(**saved.get("totals", {})),
+            depth=KnownDepth(**saved.get("depth", {})),
+            **{column: saved[column] for column in _STORED_FIELDS},
+        )
 
 
 _STORED_FIELDS = (
@@ -135,6 +144,10 @@ def check_event(
     are missing or this event is unreadable, the per-message state is discarded.
     """
     version, generation = event.data.get("version", 0), event.data.get("era", 0)
+    reuses_number = isinstance(version, int) and 0 < version <= state.version
+    state.totals.add_event(
+        event.kind, len(message_ids_of(event)), event.at_us, reuses_number=reuses_number
+    )
     if not isinstance(version, int) or not isinstance(generation, int):
         version, generation = state.version, state.era
         counts.unreadable += 1

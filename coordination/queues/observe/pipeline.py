@@ -6,8 +6,12 @@ and delete old events.
 
 from __future__ import annotations
 
+from functools import partial
+
 from coordination import conf
 from coordination.observing.committer import EventCommitter
+from coordination.observing.guarantee_checks.queries import backlog_sql
+from coordination.observing.idle.rest import events_of
 from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
 from coordination.observing.work_share import WorkShare
 from coordination.queues.observe.auditor import QueueAuditor
@@ -15,14 +19,15 @@ from coordination.queues.observe.importer import QueueImporter
 from coordination.queues.observe.pruner import QueuePruner
 from coordination.queues.observe.sampler import QueueSampler, aliases
 from coordination.queues.observe.writer import QueueProjection
-from coordination.queues.stores.backends import counters, event_sources, uncounted, unmonitored
+from coordination.queues.stores.backends import counters, depth_readers, event_sources, unmonitored
+
+_DECLARED = "(SELECT count(*) FROM concord_queue)"
+# Shows the activity in stores whose events the observer does not get.
+_SAMPLED = "(SELECT ROW(count(*), sum(ready), sum(published)) FROM concord_queue_record)"
 
 
 def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLoop:
-    importer = QueueImporter(committer, share, event_sources())
-    return ObserverLoop(
-        "queue importer", LoopRole.IMPORTER, importer.step, is_behind=importer.is_behind
-    )
+    return QueueImporter(committer, share, event_sources()).make_loop()
 
 
 def make_sampler() -> QueueSampler:
@@ -34,9 +39,8 @@ def make_auditor() -> QueueAuditor:
     """Return an auditor that checks the queue invariants on all configured stores."""
     return QueueAuditor(
         _using(),
-        counters=counters(),
+        counters=[*counters(), *depth_readers()],
         imported=[source.alias for source in event_sources()],
-        uncounted=uncounted(),
         unmonitored=unmonitored(),
     )
 
@@ -51,9 +55,23 @@ def _using() -> str:
 
 
 def _make_loops(using: str) -> list[ObserverLoop]:
+    sampler, auditor, events = make_sampler(), make_auditor(), events_of("message", "queue")
+    has_events = not (depth_readers() or unmonitored())
     return [
-        ObserverLoop("queue sampler", LoopRole.SAMPLER, make_sampler().step),
-        ObserverLoop("queue auditor", LoopRole.AUDITOR, make_auditor().step),
+        ObserverLoop(
+            "queue sampler",
+            LoopRole.SAMPLER,
+            sampler.step,
+            rest=partial(sampler.rest, has_events=has_events),
+            wakes_on=(events, _DECLARED),
+        ),
+        ObserverLoop(
+            "queue auditor",
+            LoopRole.AUDITOR,
+            auditor.step,
+            rest=auditor.rest,
+            wakes_on=(events, _SAMPLED, backlog_sql("queue")),
+        ),
         ObserverLoop("queue pruner", LoopRole.PRUNER, make_pruner().step),
     ]
 

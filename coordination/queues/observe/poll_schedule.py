@@ -24,6 +24,7 @@ A queue that is slow to count, such as one with a million messages, is thus poll
 class _ScheduledPoll:
     due: float = 0.0
     snapshot: object = None
+    is_busy: bool = True
 
 
 class PollSchedule:
@@ -41,13 +42,25 @@ class PollSchedule:
         waiting = [(poll.due, key) for key, poll in self._polls.items() if poll.due <= now]
         return [key for _, key in sorted(waiting)[:limit]]
 
+    def is_idle(self, now: float) -> bool:
+        """Return whether no queue is due, and none had changed at its last poll."""
+        return not any(poll.is_busy or poll.due <= now for poll in self._polls.values())
+
+    def due_in(self, now: float) -> float:
+        """Return the seconds until the next poll, at most `IDLE_S`."""
+        return min([IDLE_S, *(poll.due - now for poll in self._polls.values())])
+
+    def postpone(self, key: str, now: float) -> None:
+        """Let the other due queues go before a queue whose poll has failed."""
+        self._polls[key].due = now
+
     def record_poll(self, key: str, now: float, *, took_s: float, snapshot: object) -> None:
         """Record that a queue was polled, and schedule its next poll. The next poll comes sooner if
         `snapshot` differs from the previous one, because the queue is then busy.
         """
         poll = self._polls.setdefault(key, _ScheduledPoll())
-        interval_s = IDLE_S if poll.snapshot == snapshot else BUSY_S
-        poll.snapshot = snapshot
+        poll.is_busy, poll.snapshot = poll.snapshot != snapshot, snapshot
+        interval_s = BUSY_S if poll.is_busy else IDLE_S
         # Schedule slightly early, so that a loop with the same period does not skip every other
         # poll.
         poll.due = now + max(interval_s * 0.9, took_s / TIME_SHARE_MAX)

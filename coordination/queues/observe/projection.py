@@ -20,7 +20,6 @@ from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
 from coordination.observing.interventions import intervention
 from coordination.observing.projections import sample_size
-from coordination.queues.core.encrypted_formats import without_ciphertext
 from coordination.queues.core.events import queue_key_of_event
 
 HISTORIES_PER_CALL: Final = 20
@@ -313,7 +312,7 @@ def _error(data: Mapping[str, Any], index: int) -> str:
     packed = _item(data, "errors", index) or data.get("error")
     if not packed:
         return ""
-    return text_sanitizer.storable(without_ciphertext(str(json.loads(packed))))
+    return text_sanitizer.storable(str(json.loads(packed)))
 
 
 def _without_empty(**columns: Any) -> dict[str, Any]:

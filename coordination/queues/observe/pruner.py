@@ -15,6 +15,7 @@ from coordination.observing.polling_loop import JobSequence
 from coordination.observing.storage.compaction import HistoryCompactor
 from coordination.queues.core.events import OBJECT
 from coordination.queues.observe.audit_repository import AUDIT_CURSOR
+from coordination.security import failures
 
 ROWS_MAX: Final = 5_000
 MESSAGE_STATES_MAX: Final = 1_000_000
@@ -44,7 +45,7 @@ class QueuePruner:
         self._excess_id = 0
         history = HistoryCompactor(using, OBJECT, audit_cursor=AUDIT_CURSOR)
         self._jobs = JobSequence(
-            history.prune, history.pack, self._find_excess, self._delete_states
+            history.prune, history.pack, self._find_excess, self._delete_states, failures.prune
         )
 
     def step(self) -> int:

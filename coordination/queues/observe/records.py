@@ -59,7 +59,7 @@ class QueueRecord(models.Model):
     If several queues share the dead-letter queue, the dead letters of all of them are counted.
     """
     oldest_at = models.DateTimeField(null=True)
-    """When the oldest ready message was published; null if there is none or it is unknown."""
+    """Since when the oldest message has been ready; null if there is none or it is unknown."""
     publishing_paused = models.BooleanField(db_default=False)
     consuming_paused = models.BooleanField(db_default=False)
     max_length = models.BigIntegerField(null=True)
@@ -142,7 +142,7 @@ class QueueBucket(models.Model):
 
     An interval without a row was not sampled. Counts are null if the store keeps no totals. They
     are also null in the first interval after a break in sampling, because it is unknown when during
-    the break the messages were processed.
+    the break the messages were processed. In both cases, `died` has the new dead letters, if any.
     """
 
     key = models.TextField()

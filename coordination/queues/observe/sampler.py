@@ -3,8 +3,8 @@
 The totals are cumulative counters (published, acked and so on). Their increase since the previous
 sample is added to the row of the current time interval (`QueueBucket`), so rates are exact even if
 events were lost. After a long break in sampling the increase is dropped, because it is unknown in
-which interval it happened. Any number of samplers may run, because a sample older than the saved
-one is ignored.
+which interval it happened. New dead letters are the exception, because health must see them. Any
+number of samplers may run, because a sample older than the saved one is ignored.
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.kernel.settings.values import ZOOKEEPER
+from coordination.observing.idle.rest import Rest
 from coordination.queues.core import declarations
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.types import Declaration, QueueStats
-from coordination.queues.observe.poll_schedule import PollSchedule
+from coordination.queues.observe.poll_schedule import BUSY_S, IDLE_S, PollSchedule
 from coordination.queues.observe.records import QueueRecord
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.protocol import QueueStore
@@ -68,6 +69,10 @@ _TYPES: Final = {
     "extra": "jsonb",
     **dict.fromkeys(_TOTALS, "bigint"),
 }
+# The new dead letters that are still waiting. RabbitMQ has this one total, in `extra`.
+_UNSEEN_DEAD_LETTERS: Final = """nullif(greatest(0, least(x.dead,
+    coalesce(x.died, (x.extra->>'died')::bigint, 0)
+    - coalesce(was.died, (was.extra->>'died')::bigint, 0))), 0)"""
 
 
 def _increase_sql(column: str) -> str:
@@ -76,10 +81,12 @@ def _increase_sql(column: str) -> str:
     """
     expression = "published + {0}.moved_in + {0}.redriven" if column == "came" else column
     new, old = (f"{name}.{expression.format(name)}" for name in ("x", "was"))
-    return (
-        f"CASE WHEN was.seen_at > clock_timestamp() - interval '{SAMPLE_GAP_MAX_S} s' "
+    present = "x.died IS NOT NULL AND " if column == "died" else ""
+    increase = (
+        f"CASE WHEN {present}was.seen_at > clock_timestamp() - interval '{SAMPLE_GAP_MAX_S} s' "
         f"THEN greatest(0, {new} - ({old})) END"
     )
+    return f"coalesce({increase}, {_UNSEEN_DEAD_LETTERS})" if column == "died" else increase
 
 
 _NEWER: Final = (
@@ -90,6 +97,9 @@ _NEWER: Final = (
     " AND NOT coalesce((x.published < was.published OR x.delivered < was.delivered"
     " OR x.acked < was.acked) AND x.sampled_at < was.sampled_at + interval '1 s', false)"
 )
+# A redriven or delayed message was published long ago, but has only just become ready.
+_READY_SINCE: Final = """CASE WHEN x.oldest_at IS NOT NULL THEN least(x.sampled_at,
+    greatest(x.oldest_at, coalesce(was.oldest_at, was.sampled_at))) END AS oldest_at"""
 SAVE: Final = f"""
 WITH given AS (
     SELECT * FROM jsonb_to_recordset(%s::jsonb)
@@ -98,7 +108,8 @@ WITH given AS (
     SELECT r.* FROM concord_queue_record r WHERE r.key IN (SELECT key FROM given)
     ORDER BY r.key FOR UPDATE
 ), newer AS (
-    SELECT x.* FROM given x LEFT JOIN was USING (key) WHERE {_NEWER}
+    SELECT {", ".join(f"x.{c}" for c in _TYPES if c != "oldest_at")}, {_READY_SINCE}
+    FROM given x LEFT JOIN was USING (key) WHERE {_NEWER}
 ), saved AS (
     INSERT INTO concord_queue_record AS r ({", ".join(_TYPES)}, seen_at)
     SELECT {", ".join(_TYPES)}, clock_timestamp() FROM newer ORDER BY key
@@ -149,6 +160,14 @@ class QueueSampler:
         Unreachable stores are skipped. Raises the errors of `database.run`.
         """
         return sum(self._sample(sampled) for sampled in self._stores)
+
+    def rest(self, *, has_events: bool) -> Rest | None:
+        """Rest if all queues are idle. Without events, only a step finds a new queue."""
+        now = clock.monotonic()
+        if any(each.backoff.is_active or not each.schedule.is_idle(now) for each in self._stores):
+            return None
+        due_s = min((each.schedule.due_in(now) for each in self._stores), default=IDLE_S)
+        return Rest(seconds=max(BUSY_S, due_s) if has_events else BUSY_S)
 
     def _sample(self, sampled: _SampledStore) -> int:
         if sampled.backoff.is_active:

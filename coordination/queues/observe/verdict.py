@@ -44,7 +44,7 @@ class QueueAuditCoverage:
     pending: int
     """The number of queues whose messages this auditor has not counted yet."""
     too_large: Sequence[str]
-    """Redis queues with too many messages to count in one atomic step."""
+    """Queues with too many messages to count in one atomic step."""
     published: int
     """The total number of messages ever published to the counted queues."""
 
@@ -92,5 +92,8 @@ def state_of(coverage: QueueAuditCoverage, evidence: Mapping[str, Any]) -> tuple
     if gap_at is not None and coverage.now - datetime.fromisoformat(gap_at) <= GAP_REPORTED_FOR:
         return VerdictState.UNPROVEN, f"queue events were lost, most recently at {gap_at}"
     if not coverage.published:
-        return VerdictState.UNPROVEN, "no message has been published yet"
+        reason = "no message has been published yet"
+        if uncounted := ", ".join(evidence.get("uncounted", ())):
+            reason = f"{uncounted} has no totals to balance, and no other store has had a message"
+        return VerdictState.UNPROVEN, reason
     return VerdictState.HOLDS, ""

@@ -9,6 +9,7 @@ import logging
 import threading
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
+from functools import partial
 
 from django.db import DatabaseError, InterfaceError, connections
 from django.db.models import BigIntegerField, Exists, OuterRef, Q, QuerySet
@@ -17,9 +18,9 @@ from django.db.models.functions import Coalesce, Now
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table
-from coordination.connections.django_db.lifecycle import close_old_connections
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.django_db.replicas import is_replica
+from coordination.connections.postgresql.due_poller import DuePoller
 from coordination.exceptions import (
     CoordinationError,
     OutcomeUnknown,
@@ -28,6 +29,7 @@ from coordination.exceptions import (
     Unroutable,
 )
 from coordination.failpoints import hit
+from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.queues.stores.backends import queue_store
@@ -45,6 +47,7 @@ ALL_QUEUES = ""
 IDLE_S = 0.5
 BACKOFF_MS, BACKOFF_MS_MAX = 1_000, 60_000
 ERROR_LENGTH_MAX = 500
+NEXT_DUE = "SELECT min(due_at) FROM concord_outbox WHERE first IS NULL"
 
 
 def relay(using: str, op: str | None = None) -> int:
@@ -94,32 +97,11 @@ def relay_all() -> int:
     return sum(_relay_database(using) for using in connections.settings)
 
 
-def run(stop: threading.Event) -> None:
-    """Publish outbox messages to their queues until `stop` is set, retrying through outages.
-
-    Each database has its own thread, so that a silent one does not delay the others.
-    """
-    threads = [
-        threading.Thread(target=_run_database, args=(using, stop), name=f"outbox of {using}")
-        for using in connections.settings
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-
-
-def _run_database(using: str, stop: threading.Event) -> None:
-    while not stop.is_set():
-        try:
-            relayed = _relay_database(using, stop)
-            close_old_connections()
-        except Exception:
-            logger.exception("could not relay the outbox of database %s; will retry", using)
-            relayed = 0
-        if relayed < BATCH_SIZE:
-            stop.wait(IDLE_S)
-    connections.close_all()
+def run(stop: threading.Event, using: str, poller: DuePoller | None = None) -> None:
+    """Publish the outbox messages of one database to their queues until `stop` is set."""
+    work = DueWork(sql=NEXT_DUE, poll_s=IDLE_S, batch=BATCH_SIZE, table="concord_outbox")
+    step = partial(_relay_database, using, stop)
+    run_when_due(f"Relaying the outbox of {using!r}", step, work, poller=poller, stop=stop)
 
 
 def _relay_database(using: str, stop: threading.Event | None = None) -> int:

@@ -13,7 +13,7 @@ from coordination import conf, registry
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, ZOOKEEPER, StoreSettings
 from coordination.queues.stores.event_source import QueueEventSource
-from coordination.queues.stores.protocol import MessageCounter, QueueHolds, QueueStore
+from coordination.queues.stores.protocol import DepthReader, MessageCounter, QueueHolds, QueueStore
 from coordination.queues.stores.sql_message_counter import SqlMessageCounter
 
 
@@ -112,6 +112,14 @@ def _rabbitmq_holds(store: Any) -> QueueHolds:
     return RabbitMQQueueHolds(store, registry.redis_store(conf.current().default))
 
 
+def _rabbitmq_depths(store: QueueStore) -> DepthReader:
+    from coordination.queues.stores.rabbitmq.depth_reader import RabbitMQDepthReader
+    from coordination.queues.stores.rabbitmq.redis_delivery_state import RedisDeliveryState
+
+    state = RedisDeliveryState(registry.redis_store(conf.current().default), alias=store.alias)
+    return RabbitMQDepthReader(registry.rabbitmq_store(store.alias), state)
+
+
 BACKENDS: Final = {
     "postgresql": QueueStoreFactories(_postgresql, None, SqlMessageCounter, None),
     "sqlite": QueueStoreFactories(_sqlite, _sqlite_holds, SqlMessageCounter, _sqlite_events),
@@ -179,10 +187,14 @@ def event_sources() -> list[QueueEventSource]:
     return result
 
 
-def uncounted() -> list[str]:
-    """Return the aliases of the RabbitMQ stores, which cannot count messages atomically."""
-    stores = conf.current().stores.values()
-    return [store.alias for store in stores if store.backend == RABBITMQ]
+def depth_readers() -> list[DepthReader]:
+    """Return a `DepthReader` for each RabbitMQ store, which cannot count messages atomically."""
+    result: list[DepthReader] = []
+    for settings in conf.current().stores.values():
+        if settings.backend == RABBITMQ:
+            with suppress(NotSupportedByStore, ImportError):
+                result.append(_rabbitmq_depths(queue_store(settings.alias)))
+    return result
 
 
 def unmonitored() -> list[str]:

@@ -8,8 +8,15 @@ cannot be reconstructed.
 from __future__ import annotations
 
 from coordination.observing.event_import import streams
-from coordination.queues.core.events import QueueChange
+from coordination.queues.core.events import CHECKSUM, QueueChange
 
 QueueEventSource = streams.EventSource[QueueChange]
 QueueEventEntry = streams.StreamEntry[QueueChange]
 QueueEventPage = streams.StreamPage[QueueChange]
+
+
+def with_original_checksum(entry: QueueEventEntry) -> QueueEventEntry:
+    """Give a re-encrypted entry the checksum that it had when it was written."""
+    if entry.event is not None:
+        entry.checksum = entry.event.data.pop(CHECKSUM, entry.checksum)
+    return entry

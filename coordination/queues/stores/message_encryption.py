@@ -11,8 +11,11 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
+from django.utils.translation import gettext
+
 from coordination.exceptions import DecryptionFailed
 from coordination.kernel import typed_values
+from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core import encrypted_formats
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.encrypted_formats import BoundCiphertext
@@ -20,10 +23,9 @@ from coordination.queues.core.types import (
     OutgoingMessage,
     PeekedMessage,
     ReservedMessage,
-    ScannedMessage,
-    ScanPage,
 )
 from coordination.queues.stores.move_permits import PermitStore, permitted_origins
+from coordination.queues.stores.result_codes import LEASE_EXPIRED_ERROR
 from coordination.security import encryption
 
 
@@ -82,6 +84,18 @@ def decrypt_error(stored: BoundCiphertext) -> str:
     return encryption.decrypt_text(stored.data, f"queue-error:{stored.queues}")
 
 
+def readable_error(stored: str) -> str:
+    """Return the error text in an event or a record, or why it cannot be decrypted. Not masked."""
+    if stored == LEASE_EXPIRED_ERROR:
+        return gettext("The consumer did not finish in time: its lease expired.")
+    if (parsed := encrypted_formats.parse_error(stored)) is None:
+        return stored
+    try:
+        return storable(decrypt_error(parsed[1]))
+    except DecryptionFailed as error:
+        return f"{parsed[0]} {encryption.placeholder(error)}".lstrip()
+
+
 def decode_for_peek(stored: str) -> Any:
     """Decode a stored JSON body. If it is encrypted, return the ciphertext to decrypt later."""
     return encrypted_formats.parse_body(stored) or typed_values.unwrap(json.loads(stored))
@@ -102,7 +116,7 @@ class MessageDecryptor:
     def reserved(self, message: ReservedMessage) -> ReservedMessage:
         """Return a reserved message, decrypted. Raises DecryptionFailed."""
         if message.error:
-            message = message._replace(error=self._error(message.error))
+            message = message._replace(error=self.error(message.error))
         if (stored := encrypted_formats.parse_body(message.body)) is None:
             return message
         headers, body = self._message(message.id, stored)
@@ -112,13 +126,9 @@ class MessageDecryptor:
         """Decrypt the messages that `peek` read. If one cannot be decrypted, its body says why."""
         return [self._peeked(each) for each in messages]
 
-    def scanned(self, page: ScanPage) -> ScanPage:
-        """Decrypt a page of messages from `scan`. If one cannot be decrypted, its body says why."""
-        return [ScannedMessage(seq, self._peeked(each)) for seq, each in page[0]], page[1]
-
     def _peeked(self, message: PeekedMessage) -> PeekedMessage:
         if message.error:
-            message = replace(message, error=self._error(message.error))
+            message = replace(message, error=self.error(message.error))
         if not isinstance(message.body, BoundCiphertext):
             return message
         try:
@@ -141,7 +151,7 @@ class MessageDecryptor:
             )
         return clear
 
-    def _error(self, text: str) -> str:
+    def error(self, text: str) -> str:
         """Decrypt the error text of a message's failed attempt.
 
         If that fails, return only the unencrypted part, so that the message can still be delivered.

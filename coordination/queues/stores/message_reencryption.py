@@ -6,16 +6,11 @@ from coordination.queues.stores import message_encryption
 from coordination.queues.stores.result_codes import LEASE_EXPIRED_ERROR, decode_error, encode_error
 from coordination.security import encryption
 from coordination.security.reencryption import ScannedBatch
+from coordination.security.value_visits import ValueRewrite
 
 
-class MessageRewrite:
-    """Re-encrypts a stored message's headers, body and error text with the current key.
-
-    This class saves nothing. The caller must save all the re-encrypted values of one stored record
-    together, or none of them.
-
-    The methods return a value unchanged if it needs no rewrite or cannot be decrypted.
-    """
+class MessageRewrite(ValueRewrite):
+    """Re-encrypts a stored message's headers, body and error text with the current key."""
 
     def __init__(self, batch: ScannedBatch, queue: str, *, source: str = "") -> None:
         """Start re-encrypting a message of `queue`.
@@ -23,15 +18,8 @@ class MessageRewrite:
         `batch` collects the counts that `concord reencrypt` reports. For a dead letter, `source` is
         the queue in which the message failed, and to which it may be redriven.
         """
-        self._batch = batch
+        super().__init__(batch)
         self._queues = message_encryption.binding(*filter(None, (queue, source)))
-        self._key_id = encryption.current_key_id()
-        self._old_keys: list[str | None] = []
-
-    @property
-    def has_changes(self) -> bool:
-        """Whether any value was re-encrypted, so that the message must be saved."""
-        return bool(self._old_keys)
 
     def message(self, id_: str, headers: str, body: str) -> tuple[str, str]:
         """Return the message's headers and body, re-encrypted with the current key."""
@@ -41,53 +29,41 @@ class MessageRewrite:
             try:
                 clear = message_encryption.decrypt_message(id_, stored)
             except DecryptionFailed:
-                self._count_unreadable(old_key)
+                self.count_unreadable(old_key)
                 return headers, body
-        if not self._needs_rewrite(old_key):
+        if not self.needs_rewrite(old_key):
             return headers, body
-        if self._key_id is None:
+        if self.key_id is None:
             return clear
-        return "{}", message_encryption.encrypt_message(self._key_id, id_, *clear, queues)
+        return "{}", message_encryption.encrypt_message(self.key_id, id_, *clear, queues)
 
     def error(self, encoded: str) -> str:
         """Return the message's error text, re-encrypted with the current key.
 
         Both `encoded` and the result are a line of JSON, or empty.
         """
-        text, exception, queues, old_key = decode_error(encoded), "", self._queues, None
-        if (parsed := encrypted_formats.parse_error(text)) is not None:
-            exception, stored = parsed
-            queues, old_key = stored.queues, encryption.key_id_of_text(stored.data)
-            try:
-                text = message_encryption.decrypt_error(stored)
-            except DecryptionFailed:
-                self._count_unreadable(old_key)
-                return encoded
-        elif text in ("", LEASE_EXPIRED_ERROR) or text.startswith(DecryptionFailed.__name__):
-            return encoded  # Concord's own texts hold no data
-        if not self._needs_rewrite(old_key):
-            return encoded
-        return encode_error(
-            message_encryption.encrypt_error(text, exception=exception, queues=queues)
-        )
+        return rewrite_encoded_error(self, encoded, self._queues)
 
-    def count(self, *, is_saved: bool) -> None:
-        """Add the re-encrypted values to the batch's counts of values per encryption key.
 
-        They count under the current key if the caller saved them, and otherwise under their old
-        keys.
-        """
-        if is_saved:
-            self._batch.rewritten += len(self._old_keys)
-        self._batch.by_key.update(self._key_id if is_saved else each for each in self._old_keys)
+def rewrite_encoded_error(change: ValueRewrite, encoded: str, queues: str) -> str:
+    """Like `rewrite_error`, for a line of JSON."""
+    text = decode_error(encoded)
+    return encoded if (new := rewrite_error(change, text, queues)) == text else encode_error(new)
 
-    def _needs_rewrite(self, old_key: str | None) -> bool:
-        if old_key == self._key_id:
-            self._batch.by_key[old_key] += 1
-            return False
-        self._old_keys.append(old_key)
-        return True
 
-    def _count_unreadable(self, key_id: str | None) -> None:
-        self._batch.unreadable += 1
-        self._batch.by_key[key_id] += 1
+def rewrite_error(change: ValueRewrite, stored: str, queues: str) -> str:
+    """Return an error text with the current key. A clear one gets bound to `queues`."""
+    text, exception, old_key = stored, "", None
+    if (parsed := encrypted_formats.parse_error(stored)) is not None:
+        exception, bound = parsed
+        queues, old_key = bound.queues, encryption.key_id_of_text(bound.data)
+        try:
+            text = message_encryption.decrypt_error(bound)
+        except DecryptionFailed:
+            change.count_unreadable(old_key)
+            return stored
+    elif text in ("", LEASE_EXPIRED_ERROR) or text.startswith(DecryptionFailed.__name__):
+        return stored  # Concord's own texts hold no data
+    if not change.needs_rewrite(old_key):
+        return stored
+    return message_encryption.encrypt_error(text, exception=exception, queues=queues)

@@ -38,7 +38,8 @@ def permit_move(store: PermitStore, source: str, target: str) -> None:
         return
     saved = store.permits(target).get(source, "")
     if encryption.key_id_of_text(saved) != key_id or not is_valid(saved, source, target):
-        permit = encryption.encrypt_text(key_id, "", _context(source, target))
+        # Only the context matters, but not every OpenSSL can read an empty text.
+        permit = encryption.encrypt_text(key_id, "permit", _context(source, target))
         store.save_permit(target, source, permit)
 
 

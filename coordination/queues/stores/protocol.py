@@ -5,24 +5,25 @@ Every operation is one atomic step, and can be retried safely with the same `op`
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol, runtime_checkable
 
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
-from coordination.queues.core.message_counts import QueueCounts
+from coordination.queues.core.message_counts import QueueCounts, QueueDepth
 from coordination.queues.core.types import (
     BulkStepResult,
     Capability,
     Declaration,
+    MessageKey,
     MessageState,
     OutgoingMessage,
     PeekedMessage,
     PublishResult,
     QueueStats,
     ReserveResult,
-    ScanPage,
+    ScannedMessage,
     Settlement,
 )
 from coordination.queues.stores.move_permits import PermitStore
@@ -163,14 +164,36 @@ class QueueStore(PermitStore, Protocol):
         ones.
         """
 
-    def scan(
-        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
-    ) -> ScanPage:
-        """Return a page of messages in any state, and the next page's cursor (None after the last).
+    def scan(self, queue: Declaration, *, after_seq: int = 0) -> Iterator[ScannedMessage]:
+        """Yield the messages in any state, in no particular order, without reserving them.
 
-        Only messages with a sequence number up to `last_seq` are included, and none is reserved. A
-        message that stays in the queue during the whole scan appears on at least one page. Without
-        `bodies`, the bodies and headers are left empty.
+        A message that stays in the queue during the whole scan is yielded at least once, if its
+        sequence number is above `after_seq`. RabbitMQ yields only the head of a long queue, and
+        withholds those messages from consumers meanwhile, so it scans only dead letters.
+        """
+
+    def read(self, queue: Declaration, keys: Sequence[MessageKey]) -> Iterator[PeekedMessage]:
+        """Yield those of the scanned messages that are still in the queue, whole and decrypted."""
+
+    def find(self, queue: Declaration, message: str) -> PeekedMessage | None:
+        """Return the message with this id, decrypted, or None if it is not found."""
+
+    def transfer(
+        self,
+        source: Declaration,
+        keys: Sequence[MessageKey],
+        *,
+        to: Declaration | None,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None,
+        metadata: Mapping[str, str],
+    ) -> BulkStepResult:
+        """Run one step of moving exactly the messages `keys` to `to`, or of deleting them.
+
+        A message that has left the queue or is in flight is skipped. Every step gets the same
+        `keys`, in ascending order. `move` describes the other arguments.
         """
 
     def first_cursor(self, last_seq: int) -> str:
@@ -338,3 +361,19 @@ class MessageCounter(Protocol):
 
     def ids(self, queue: str) -> set[str] | None:
         """Return the ids of all messages in a queue, or None if there are more than `IDS_MAX`."""
+
+
+@runtime_checkable
+class DepthReader(Protocol):
+    """Takes the place of `MessageCounter` for a store that cannot count a queue atomically."""
+
+    alias: str
+
+    def names(self) -> list[str]:
+        """Return the names of the store's queues."""
+
+    def depth(self, queue: str) -> QueueDepth | None:
+        """Read a queue's depth, or return None if the broker's replies contradict each other."""
+
+    def has_untracked_consumer(self, queue: str) -> bool:
+        """Return whether an earlier release has consumed from the queue. This scans the store."""

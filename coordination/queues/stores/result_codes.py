@@ -1,12 +1,13 @@
 """Converts the result strings of store operations, such as "full", to values and exceptions."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from coordination.exceptions import NotSupportedByStore, QueueFull, QueuePaused
 from coordination.queues.core.types import (
     BulkStepResult,
     Declaration,
+    MessageKey,
     OutgoingMessage,
     PublishResult,
 )
@@ -65,6 +66,22 @@ def parse_step_result(result: str, *, to: Declaration, store: str) -> BulkStepRe
         raise queue_full(to, store=store)
     done, _, cursor = result.partition(" ")
     return BulkStepResult(int(done), cursor or None)
+
+
+def step_through(
+    keys: Sequence[MessageKey],
+    limit: int,
+    cursor: str | None,
+    step: Callable[[Sequence[MessageKey]], BulkStepResult],
+) -> BulkStepResult:
+    """Run `step` on the next `limit` keys of a `QueueStore.transfer`, whose cursor is an index.
+
+    `step` returns a cursor only if the target queue had no room for all, so they are tried again.
+    """
+    start = int(cursor or 0)
+    done, unfinished = step(keys[start : start + limit])
+    following = start if unfinished else start + limit
+    return BulkStepResult(done, str(following) if following < len(keys) else None)
 
 
 def parse_pick_result(

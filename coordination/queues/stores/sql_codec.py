@@ -10,7 +10,6 @@ from coordination.kernel.timestamps import from_us
 from coordination.queues.core import declarations
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
-    SCAN_PAGE_SIZE,
     Declaration,
     MessageState,
     OutgoingMessage,
@@ -19,7 +18,6 @@ from coordination.queues.core.types import (
     QueueTotals,
     ReservedMessage,
     ScannedMessage,
-    ScanPage,
     SettleAction,
     Settlement,
 )
@@ -55,6 +53,12 @@ TOTAL_COLUMNS = (
     *("published", "acked", "dead", "expired", "purged", "moved_in", "moved_out", "redriven"),
     *("delivered", "lapsed"),
 )
+COUNTED_MAX = 2_000_000
+INSPECTED_MAX = 5_000
+"""How many rows of a queue the auditor checks for an impossible stage. Ready ones come last."""
+_IMPOSSIBLE_STAGE = f"""stage NOT BETWEEN {min(MessageStage)} AND {max(MessageStage)}
+    OR (stage = {MessageStage.IN_FLIGHT}) = (taken_by = '')
+    OR stage IN ({MessageStage.ARRIVED}, {MessageStage.WAITING_FOR_GROUP}) AND grp = ''"""
 _TOTALS = ", ".join(f"coalesce(sum({column}), 0) AS {column}" for column in TOTAL_COLUMNS)
 
 
@@ -98,8 +102,13 @@ def count_sql(*, name: str, now: str) -> str:
     `decode_counts` decodes the result. The query counts the message rows instead of reading a
     running count, because the auditor must check how many messages really exist.
     """
+    messages = _rows_of("concord_queue_message", name)
     return f"""
-SELECT {now}, (SELECT count(*) FROM {_rows_of("concord_queue_message", name)}), {_TOTALS}
+SELECT {now}, (SELECT count(*) FROM (SELECT 1 FROM {messages} LIMIT {COUNTED_MAX + 1}) m),
+    (SELECT count(*) FROM (SELECT stage, grp, taken_by FROM {messages}
+        ORDER BY stage DESC, sort DESC, seq DESC LIMIT {INSPECTED_MAX}) m
+        WHERE {_IMPOSSIBLE_STAGE}),
+    {_TOTALS}
 FROM {_rows_of("concord_queue_tally", name)}"""  # noqa: S608
 
 
@@ -239,27 +248,18 @@ def decode_peeked(row: Sequence[Any], state: MessageState) -> PeekedMessage:
     )
 
 
-def scan_columns(*, bodies: bool) -> str:
-    """Return the SQL column list for scanning a queue's messages, which `decode_scanned` decodes.
-
-    Without `bodies`, empty placeholders replace the headers and the body.
-    """
-    peeked = PEEK_COLUMNS if bodies else PEEK_COLUMNS.replace("m.headers, m.body", "'{}', 'null'")
-    return f"m.seq, m.stage, {peeked}"
+def decode_with_stage(row: Sequence[Any]) -> PeekedMessage:
+    """Decode a database row with the message's stage, followed by the `PEEK_COLUMNS`."""
+    return decode_peeked(row[1:], _STATES.get(MessageStage(int(row[0])), MessageState.READY))
 
 
-def decode_scanned(rows: Sequence[Sequence[Any]]) -> ScanPage:
-    """Decode a page of message rows, and return the messages and the next page's cursor.
-
-    The rows must have the columns from `scan_columns`, and be ordered by sequence number.
-    """
-    messages = [
-        ScannedMessage(
-            int(seq), decode_peeked(rest, _STATES.get(MessageStage(int(stage)), MessageState.READY))
-        )
-        for seq, stage, *rest in rows
+def decode_scanned(rows: Sequence[Sequence[Any]]) -> list[ScannedMessage]:
+    """Decode the rows of the query `SCAN`."""
+    in_flight = MessageStage.IN_FLIGHT.value
+    return [
+        ScannedMessage(int(seq), id_, int(stage) == in_flight, int(at), source, decode_error(error))
+        for seq, id_, stage, at, source, error in rows
     ]
-    return messages, str(messages[-1].seq) if len(messages) == SCAN_PAGE_SIZE else None
 
 
 def decode_stats(row: Sequence[Any], queue: Declaration, *, store: str) -> QueueStats:
@@ -287,14 +287,15 @@ def decode_stats(row: Sequence[Any], queue: Declaration, *, store: str) -> Queue
 
 def decode_counts(row: Sequence[Any], queue: str, *, store: str) -> QueueCounts:
     """Convert the row of `count_sql` to `QueueCounts`."""
-    now, held, *totals = row
+    now, held, misplaced, *totals = row
     return QueueCounts(
         store=store,
         queue=queue,
         at_us=int(now),
         totals=_decode_totals(totals),
         held=int(held),
-        deliverable=int(held),  # Every row has a stage, and every stage leads to delivery.
+        deliverable=int(held) - int(misplaced),
+        exact=int(held) <= COUNTED_MAX,
     )
 
 

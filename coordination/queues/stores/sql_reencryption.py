@@ -10,6 +10,7 @@ from django.db.models.functions import Left, StrIndex, Substr
 from coordination.connections.django_db.orm_isolation import retry_read_committed
 from coordination.queues.core.encrypted_formats import BODY_PREFIX, ERROR_TAG
 from coordination.queues.stores.message_reencryption import MessageRewrite
+from coordination.queues.stores.result_codes import LEASE_EXPIRED_ERROR, encode_error
 from coordination.queues.stores.tables import QueueMessage, QueueRow
 from coordination.security.reencryption import ScannedBatch
 
@@ -70,7 +71,12 @@ def _count_keys(messages: QuerySet[QueueMessage]) -> Counter[str | None]:
         counts[body_key] += number
         if error_key is not None:
             counts[error_key] += number
-    return counts
+    clear_errors = messages.exclude(
+        Q(error__in=("", encode_error(LEASE_EXPIRED_ERROR)))
+        | Q(error__startswith='"DecryptionFailed')
+        | Q(error__contains=f"{ERROR_TAG}1:")
+    )
+    return counts + Counter({None: clear_errors.count()})
 
 
 def _key_after(column: str, tag: str) -> Case:

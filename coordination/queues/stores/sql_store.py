@@ -1,7 +1,8 @@
 """The steps and statements that the PostgreSQL and SQLite queue stores share."""
 
+import json
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.kernel.settings.values import StoreSettings
@@ -9,14 +10,15 @@ from coordination.queues.core import op_id_digests
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
     ALL_CAPABILITIES,
-    SCAN_PAGE_SIZE,
+    READ_PAGE_SIZE,
     BulkStepResult,
     Declaration,
+    MessageKey,
     MessageState,
     OutgoingMessage,
     PeekedMessage,
     PublishResult,
-    ScanPage,
+    ScannedMessage,
 )
 from coordination.queues.stores import move_permits, result_codes, sql_codec
 from coordination.queues.stores.message_encryption import MessageDecryptor
@@ -35,10 +37,17 @@ PEEK = f"""
 SELECT {sql_codec.PEEK_COLUMNS} FROM concord_queue_message m
 WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND {{}}
 ORDER BY m.stage, m.sort, m.seq LIMIT $2"""  # noqa: S608
-SCAN = """
-SELECT {} FROM concord_queue_message m
-WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND m.seq > $2 AND m.seq <= $3
-ORDER BY m.seq LIMIT $4"""
+_MESSAGES = (
+    "concord_queue_message m WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1)"
+)
+# No index is ordered by seq, so the primary key alone finds the end of the page.
+SCAN = f"""
+SELECT m.seq, m.message, m.stage, m.published_us, m.source, m.error
+FROM {_MESSAGES} AND m.seq > $2 AND m.seq <= (
+    SELECT max(seq) FROM (SELECT m.seq FROM {_MESSAGES} AND m.seq > $2 ORDER BY m.seq LIMIT $3) p)
+"""  # noqa: S608
+SCAN_PAGE_SIZE = 20_000
+READ = f"SELECT m.stage, {sql_codec.PEEK_COLUMNS} FROM {_MESSAGES} AND {{}} ORDER BY m.seq"  # noqa: S608
 
 
 class MessageTransfer(NamedTuple):
@@ -60,6 +69,8 @@ class SqlQueues(ABC):
     """
 
     capabilities = ALL_CAPABILITIES
+    json_integers: str
+    """A query for the items of the JSON array `{}`."""
 
     def __init__(self, settings: StoreSettings, *, default_deadline_ms: int) -> None:
         limits: Mapping[str, Any] = settings.options
@@ -88,12 +99,50 @@ class SqlQueues(ABC):
         peeked = [sql_codec.decode_peeked(row, state) for row in rows]
         return MessageDecryptor(self, queue.name).peeked(peeked)
 
-    def scan(
-        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
-    ) -> ScanPage:
-        sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
-        rows = self._read_queue(queue, sql, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
-        return MessageDecryptor(self, queue.name).scanned(sql_codec.decode_scanned(rows))
+    def scan(self, queue: Declaration, *, after_seq: int = 0) -> Iterator[ScannedMessage]:
+        while True:
+            rows = self._read_queue(queue, SCAN, after_seq, SCAN_PAGE_SIZE)
+            page = sql_codec.decode_scanned(rows)
+            yield from page
+            if len(page) < SCAN_PAGE_SIZE:
+                return
+            after_seq = max(page).seq
+
+    def read(self, queue: Declaration, keys: Sequence[MessageKey]) -> Iterator[PeekedMessage]:
+        for start in range(0, len(keys), READ_PAGE_SIZE):
+            seqs = [seq for seq, _ in keys[start : start + READ_PAGE_SIZE]]
+            where = f"m.seq BETWEEN $2 AND $3 AND m.seq + 0 IN ({self.json_integers.format('$4')})"
+            yield from self._read(queue, where, min(seqs), max(seqs), json.dumps(seqs))
+
+    def find(self, queue: Declaration, message: str) -> PeekedMessage | None:
+        return next(iter(self._read(queue, "m.message = $2", message)), None)
+
+    def _read(self, queue: Declaration, where: str, *params: str | int) -> list[PeekedMessage]:
+        rows = self._read_queue(queue, READ.format(where), *params)
+        return MessageDecryptor(self, queue.name).peeked(map(sql_codec.decode_with_stage, rows))
+
+    def transfer(
+        self,
+        source: Declaration,
+        keys: Sequence[MessageKey],
+        *,
+        to: Declaration | None,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None,
+        metadata: Mapping[str, str],
+    ) -> BulkStepResult:
+        if to is not None and dead_letters_of is None:
+            move_permits.permit_move(self, source.name, to.name)
+        transfer = MessageTransfer(source, to, op, dead_letters_of, metadata, None)
+
+        def step(only: Sequence[MessageKey]) -> BulkStepResult:
+            # One more than can be found, so that only a full target leaves a cursor.
+            result = self._bulk_step(transfer, len(only) + 1, str(only[-1][0]), only)
+            return result_codes.parse_step_result(result, to=to or source, store=self.alias)
+
+        return result_codes.step_through(keys, limit, cursor, step)
 
     def first_cursor(self, last_seq: int) -> str:
         return str(last_seq)
@@ -181,8 +230,14 @@ class SqlQueues(ABC):
         """Insert the messages, and save the result under `op` with `suffix` appended."""
 
     @abstractmethod
-    def _bulk_step(self, transfer: MessageTransfer, limit: int, cursor: str | None) -> str:
-        """Run one step of a move, redrive or purge."""
+    def _bulk_step(
+        self,
+        transfer: MessageTransfer,
+        limit: int,
+        cursor: str | None,
+        only: Sequence[MessageKey] = (),
+    ) -> str:
+        """Run one step of a move, redrive or purge, limited to the messages `only` if given."""
 
     @abstractmethod
     def _pick(self, transfer: MessageTransfer, message: str) -> str:
@@ -192,6 +247,8 @@ class SqlQueues(ABC):
     def _run(self, sql: str, *params: str | int) -> Sequence[Sequence[Any]]:
         """Run a statement with the parameters $1, $2 and so on, and return its rows."""
 
-    def _read_queue(self, queue: Declaration, sql: str, *params: int) -> Sequence[Sequence[Any]]:
+    def _read_queue(
+        self, queue: Declaration, sql: str, *params: str | int
+    ) -> Sequence[Sequence[Any]]:
         """Run a query whose parameter $1 is the queue's name."""
         return self._run(sql, queue.name, *params)

@@ -57,7 +57,7 @@ def apply(preview, verb, **options):
 
 
 def exported(preview):
-    return {each.message.id: each.message for each in selection.export(preview.selection)}
+    return {each.id: each for each in selection.export(preview.selection)}
 
 
 def ready_ids(q):
@@ -156,16 +156,14 @@ def wait_for_lengths(q, **expected):
 
 @readable
 @pytest.mark.parametrize("verb", [PURGE, MOVE, REDRIVE])
-def test_other_messages_of_a_shared_dead_letter_queue_are_kept(using, verb, monkeypatch):
-    monkeypatch.setattr(selection, "PICK_MAX", 2)
+def test_other_messages_of_a_shared_dead_letter_queue_are_kept(using, verb):
     errors = make(using, dead_letter=None)
     mine, other = (make(using, dead_letter=errors.name) for _ in range(2))
     kept = {*dead_letter(other, 2), errors.publish("a live message")}
-    own = dead_letter(mine, 3)
+    covered = dead_letter(mine, 3)
     preview = selection.preview(dead_letters_of(mine), verb)
-    covered = own if verb is REDRIVE else own[:2]
-    kept |= {*dead_letter(mine, 1), *own[len(covered) :]}
-    assert (preview.count, preview.remaining) == (len(covered), 3 - len(covered))
+    kept |= {*dead_letter(mine, 1)}
+    assert preview.count == 3
     assert exported(preview).keys() == set(covered)
     assert apply(preview, verb, to=make(using).name if verb is MOVE else "").done == len(covered)
     assert ready_ids(errors) == kept

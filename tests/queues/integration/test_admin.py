@@ -11,7 +11,6 @@ from django.test import Client
 from django.urls import reverse
 
 from coordination import queue
-from coordination.queues import selection
 from coordination.queues.api import Queue
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.observe.records import QueueRecord
@@ -148,17 +147,14 @@ def test_each_purge_deletes_only_what_it_names(q: Queue, action: str, left: tupl
     assert (q.stats().ready, q.stats().dead) == left
 
 
-def test_purging_dead_letters_keeps_other_messages_of_their_queue(
-    q: Queue, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(selection, "PICK_MAX", 2)
+def test_purging_dead_letters_keeps_other_messages_of_their_queue(q: Queue) -> None:
     mine, other = (queue(f"{q.name}:{i}", using="redis", dead_letter=q.name) for i in range(2))
-    kept = {q.publish("live"), *dead_letter(other, 1), dead_letter(mine, 3)[-1]}
+    kept = {q.publish("live"), *dead_letter(other, 1)}
+    dead_letter(mine, 2)
     row, by = record(mine.name, dead=5, dead_letter=q.name), signed_in(queue_operator())
     page = act(by, LIST, "purge_dead_letters", row.pk)
     result = submit_confirmation(by, reverse(LIST), page, reason=REASON)
     assert {each.id for each in q.peek(10)} == kept
-    assert "Repeat the action for the 1 other dead letter." in page
     assert "2 dead letters were deleted." in result.text
 
 

@@ -507,18 +507,18 @@ END $$;
 
 
 -- Run one step of a bulk move, redrive or purge, on up to p_limit messages that are not in flight.
--- It has nothing to do with the sweeper process.
--- Called by QueueStore.move() and QueueStore.purge().
+-- Called by QueueStore.move(), QueueStore.purge() and QueueStore.transfer().
 --
 --   p_last     the cursor: the highest seq to include, or NULL for all messages that exist now
 --   p_died_in  for a redrive, the queue whose dead letters to move; otherwise ''
 --   p_to       the target queue, or '' to delete the messages
 --   p_wait_ms  how long to wait for locks, which a publisher's transaction may hold
+--   p_only     the only messages to include, as {"<seq>": "<id>"}, or NULL
 --
 -- Returns 'full', or "<number of messages> <cursor>". The cursor is empty after the last step.
-CREATE OR REPLACE FUNCTION concord_queue_sweep(
+CREATE OR REPLACE FUNCTION concord_queue_bulk_step(
     p_node text, p_queue text, p_op text, p_kept_ms bigint, p_limit int, p_last bigint,
-    p_died_in text, p_said jsonb, p_to text, p_bound int, p_wait_ms int
+    p_died_in text, p_said jsonb, p_to text, p_bound int, p_wait_ms int, p_only jsonb
 ) RETURNS text LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
 SET plan_cache_mode = force_generic_plan AS $$
@@ -551,7 +551,13 @@ BEGIN
         IF v_limit <= 0 THEN RETURN 'full'; END IF;
     END IF;
     IF v_last IS NULL THEN v_last := pg_sequence_last_value('concord_queue_seq'); END IF;
-    IF v_redriven THEN
+    IF p_only IS NOT NULL THEN
+        v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
+            WHERE m.queue_id = q.id AND m.stage < 4 AND m.seq <= v_last
+                AND m.seq >= (SELECT min(k::bigint) FROM jsonb_object_keys(p_only) k)
+                AND m.message = p_only ->> m.seq::text
+            ORDER BY m.seq LIMIT v_limit FOR UPDATE SKIP LOCKED);
+    ELSIF v_redriven THEN
         v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
             WHERE m.queue_id + 0 = q.id AND m.source = p_died_in AND m.source > ''
                 AND m.taken_by = '' AND m.seq <= v_last
@@ -602,7 +608,19 @@ BEGIN
 END $$;
 
 
--- Move or delete the one message p_message. p_died_in and p_to are as in concord_queue_sweep.
+-- Run concord_queue_bulk_step on all messages.
+-- Called by processes of earlier releases.
+CREATE OR REPLACE FUNCTION concord_queue_sweep(
+    p_node text, p_queue text, p_op text, p_kept_ms bigint, p_limit int, p_last bigint,
+    p_died_in text, p_said jsonb, p_to text, p_bound int, p_wait_ms int
+) RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN concord_queue_bulk_step(p_node, p_queue, p_op, p_kept_ms, p_limit, p_last, p_died_in,
+        p_said, p_to, p_bound, p_wait_ms, NULL);
+END $$;
+
+
+-- Move or delete the one message p_message. p_died_in and p_to are as in concord_queue_bulk_step.
 -- Called by QueueStore.pick().
 --
 -- Returns '1', 'full', or '0' if the message is missing, locked or in flight.
@@ -985,7 +1003,7 @@ END $$;
 
 
 -- Return the number of messages that a queue holds, in any stage, from its totals.
--- Called by concord_queue_publish, concord_queue_sweep and concord_queue_pick to check max_length.
+-- Called by concord_queue_publish, concord_queue_bulk_step and concord_queue_pick to check max_length.
 CREATE OR REPLACE FUNCTION concord_queue_held(p_id bigint) RETURNS bigint LANGUAGE plpgsql AS $$
 BEGIN
     RETURN (SELECT coalesce(sum(published + moved_in + redriven
@@ -995,7 +1013,7 @@ END $$;
 
 
 -- Return the number of expired messages that are not in flight and have not been deleted yet.
--- Called by concord_queue_publish and concord_queue_sweep, which do not count them for max_length.
+-- Called by concord_queue_publish and concord_queue_bulk_step, which do not count them for max_length.
 CREATE OR REPLACE FUNCTION concord_queue_expired(p_id bigint, p_now bigint)
 RETURNS bigint LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off AS $$

@@ -34,6 +34,7 @@ from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
     RESULT_TTL_MS,
     Declaration,
+    MessageKey,
     OutgoingMessage,
     QueueStats,
     ReserveResult,
@@ -71,6 +72,8 @@ COUNT_ROWS = sql_codec.count_sql(name="$1", now="concord_now_us()")
 
 class PostgreSQLQueues(SqlQueues):
     """The queues of one PostgreSQL store. `QueueStore` documents the operations."""
+
+    json_integers = "SELECT json_array_elements_text({}::json)::bigint"
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         super().__init__(settings, default_deadline_ms=DEADLINE_MS)
@@ -220,9 +223,16 @@ class PostgreSQLQueues(SqlQueues):
         """Return the highest sequence number in the queue."""
         return int(str(self._run(LAST_SEQ, queue.name)[0][0]))
 
-    def _bulk_step(self, transfer: MessageTransfer, limit: int, cursor: str | None) -> str:
+    def _bulk_step(
+        self,
+        transfer: MessageTransfer,
+        limit: int,
+        cursor: str | None,
+        only: Sequence[MessageKey] = (),
+    ) -> str:
         wait_ms = self._wait_ms(transfer.deadline_ms)
-        return self._transfer("sweep", transfer, (limit, cursor), wait_ms)
+        ids = json.dumps(dict(only)) if only else None
+        return self._transfer("bulk_step", transfer, (limit, cursor), wait_ms, ids)
 
     def _pick(self, transfer: MessageTransfer, message: str) -> str:
         return self._transfer("pick", transfer, (message,))

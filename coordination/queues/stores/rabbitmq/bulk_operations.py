@@ -1,26 +1,37 @@
-"""Requeues dead letters (redrive) and deletes messages in bulk (purge) on RabbitMQ.
+"""Browses dead letters, requeues them (redrive) and deletes messages (purge) on RabbitMQ.
 
-Both work from the head of the queue, and handle only as many messages as were ready at the start.
+All work from the head of the queue, and handle only as many messages as were ready at the start.
 Each message stays unacked while it is handled, and is requeued if the step fails.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence, Set
-from contextlib import contextmanager
+import itertools
+import queue as thread_queues
+import time
+from collections.abc import Callable, Iterator, Sequence, Set
+from contextlib import contextmanager, suppress
 
 from coordination.connections.rabbitmq.store import (
     AmqpMessage,
+    Channel,
     ConfirmStatus,
     RabbitMQConnection,
     RabbitMQStore,
     Steps,
 )
-from coordination.queues.core.types import BulkStepResult, Declaration
+from coordination.exceptions import StoreUnavailable
+from coordination.queues.core.types import BATCH_MAX, BulkStepResult, Declaration
 from coordination.queues.stores.rabbitmq import messages, topology
 from coordination.queues.stores.rabbitmq.delivery_state import DeliveryState
 from coordination.queues.stores.rabbitmq.messages import UnackedMessage
 from coordination.queues.stores.rabbitmq.publisher import ConfirmingPublisher
+from coordination.runtime.clock import monotonic
+
+REQUEUE_POLL_S = 0.1
+SMALL_BATCH = 100
+BROWSE_MAX, BROWSE_BYTES_MAX = 25_000, 64 * 2**20
+"""How much of a queue's head is read, because all of it stays unacked until the end."""
 
 
 class RabbitMQBulkOperations:
@@ -33,47 +44,93 @@ class RabbitMQBulkOperations:
         self._publisher = publisher
         self._state = state
 
-    def purge(
+    def browse(self, queue: Declaration, *, until_id: str = "") -> list[UnackedMessage]:
+        """Fetch the messages at the head of the queue, and requeue them.
+
+        AMQP has no other way to read a message. Stop early after the message `until_id`.
+        """
+        length = self._count_ready(queue)
+        held: list[UnackedMessage] = []
+        size = 0
+        # `Empty` means that another consumer has taken the rest.
+        with self._reader(queue) as read, suppress(thread_queues.Empty):
+            while (left := min(length, BROWSE_MAX) - len(held)) and size < BROWSE_BYTES_MAX:
+                fitting = (BROWSE_BYTES_MAX - size) * len(held) // (size + 1)
+                for each in read(min(left, BATCH_MAX, max(fitting, SMALL_BATCH))):
+                    held.append(each)
+                    size += len(each.message.body)
+                if until_id and any(each.id == until_id for each in held):
+                    break
+        # The broker does not confirm a requeue, and the next call would take the queue for shorter.
+        until = monotonic() + self._store.deadline_ms / 1000
+        while self._count_ready(queue) < length and monotonic() < until:
+            time.sleep(REQUEUE_POLL_S)
+        # Each read counts towards the broker's delivery limit, and a copy starts at zero.
+        is_worn = any(messages.needs_republish(each.message) for each in held)
+        cursor = str(len(held)) if is_worn else None
+        while cursor:
+            _, cursor = self.step(
+                queue, queue, lambda _: False, op="", limit=SMALL_BATCH, cursor=cursor
+            )
+        return held
+
+    def _count_ready(self, queue: Declaration) -> int:
+        return self._fetch(queue, 0, None, None)[1]
+
+    @contextmanager
+    def _reader(self, queue: Declaration) -> Iterator[Callable[[int], Iterator[UnackedMessage]]]:
+        """Yield a function that receives a number of messages. All are requeued after the block.
+
+        It starts a consumer, because each `basic.get` waits for a write to the broker's disk.
+        """
+        arrived: thread_queues.SimpleQueue[UnackedMessage] = thread_queues.SimpleQueue()
+        deadline_ms, numbers = self._store.deadline_ms, itertools.count()
+        channel: Channel = topology.run_on_consumer(self._store, queue, RabbitMQConnection.channel)
+        channel.on_delivery = lambda each: arrived.put(
+            UnackedMessage(channel, each, messages.id_of(each))
+        )
+
+        def read(count: int) -> Iterator[UnackedMessage]:
+            def steps(_connection: RabbitMQConnection) -> Steps[None]:
+                channel.set_prefetch(count)
+                yield channel.consume(topology.queue_name(queue.name), f"browse-{next(numbers):03}")
+
+            self._state.announce_removal(queue.name, deadline_ms=deadline_ms, browses=True)
+            topology.run_on_consumer(self._store, queue, steps, needs_queue=True)
+            return (arrived.get(timeout=deadline_ms / 1000) for _ in range(count))
+
+        def close() -> None:
+            channel.send_close()
+
+        try:
+            yield read
+        finally:
+            self._store.call_soon(close)
+
+    def step(
         self,
-        queue: Declaration,
+        source: Declaration,
+        to: Declaration | None,
+        includes: Callable[[UnackedMessage], bool],
         *,
         op: str,
         limit: int,
         cursor: str | None,
-        deadline_ms: int | None,
+        deadline_ms: int | None = None,
     ) -> BulkStepResult:
-        """Delete up to `limit` messages from the head of the queue, as one step of a purge."""
-        with self._unacked_batch(queue, limit, cursor, deadline_ms) as (fetched, left):
-            # If the broker misses the acks, the redelivered messages are dropped.
-            self._state.mark_done(
-                queue.name, [each.id for each in fetched if each.message.id], op=op
-            )
-        return _step_result(len(fetched), fetched, left)
+        """Examine up to `limit` messages at the head of `source`, as one step of an operation.
 
-    def move(
-        self,
-        source: Declaration,
-        to: Declaration,
-        *,
-        limit: int,
-        cursor: str | None,
-        dead_letters_of: str | None,
-        deadline_ms: int | None,
-    ) -> BulkStepResult:
-        """Move up to `limit` messages from the head of `source` to `to`, resetting their attempts.
-
-        With `dead_letters_of`, move only the messages that failed in the queue of that name, and
-        republish the other fetched messages at the end of `source`. Raises QueueFull or Unroutable
-        if nothing was moved.
+        Move those that `includes` accepts to `to` and reset their attempts, or delete them if `to`
+        is None. Republish the others at the end of `source`. Raises QueueFull or Unroutable if
+        nothing was moved.
         """
         with self._unacked_batch(source, limit, cursor, deadline_ms) as (fetched, left):
-            matching = [
-                each
-                for each in fetched
-                if dead_letters_of in (None, messages.source_queue(each.message.headers))
-            ]
-            others = [each for each in fetched if each not in matching]
-            if matching:
+            matching = [each for each in fetched if includes(each)]
+            if to is None:
+                # If the broker misses the acks, the redelivered messages are dropped.
+                ids = [each.id for each in matching if each.message.id]
+                self._state.mark_done(source.name, ids, op=op)
+            elif matching:
                 # Reset the source too, so that a message that returns there starts with no
                 # attempts.
                 for name in (to.name, source.name):
@@ -82,12 +139,14 @@ class RabbitMQBulkOperations:
                     messages.fresh_copy(each.message, each.id, to=to.name) for each in matching
                 ]
                 self._publish(to, copies, deadline_ms)
-            if others:
-                back = [
-                    messages.exact_copy(each.message, each.id, to=source.name) for each in others
-                ]
-                self._publish(source, back, deadline_ms)
+            self._republish(source, [each for each in fetched if not includes(each)], deadline_ms)
         return _step_result(len(matching), fetched, left)
+
+    def _republish(
+        self, queue: Declaration, kept: Sequence[UnackedMessage], deadline_ms: int | None
+    ) -> None:
+        if copies := [messages.exact_copy(each.message, each.id, to=queue.name) for each in kept]:
+            self._publish(queue, copies, deadline_ms)
 
     def _publish(
         self, queue: Declaration, copies: Sequence[AmqpMessage], deadline_ms: int | None
@@ -106,7 +165,14 @@ class RabbitMQBulkOperations:
         operation has left to examine, including these. The yielded messages are acked when the
         block succeeds, and requeued when it fails.
         """
+        self._state.announce_removal(queue.name, deadline_ms=deadline_ms or self._store.deadline_ms)
         fetched, left = self._fetch(queue, limit, cursor, deadline_ms)
+        if left and not fetched and self._state.may_be_browsed(queue.name):
+            raise StoreUnavailable(
+                f"The dashboard is reading the messages of queue {queue.name!r}. Try again later.",
+                name=queue.name,
+                store=self._store.alias,
+            )
         done: list[UnackedMessage] = []
         try:
             # After a lost connection, the broker offers messages that a consumer still processes.

@@ -21,6 +21,7 @@ from coordination.failpoints import hit
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
 from coordination.queues.core.types import RESULT_TTL_MS, Declaration, OutgoingMessage
 from coordination.queues.stores.rabbitmq.redis_delivery_state import (
+    key_stem,
     pin_key,
     record_key,
     script_source,
@@ -129,4 +130,4 @@ class RabbitMQQueueHolds:
         return holds, f"{holds.removesuffix('holds')}ended:{branch}"
 
     def _holds_key(self, name: str) -> str:
-        return f"concord:{{rabbitmq:{self._queues.alias}:{name}}}:holds"
+        return f"{key_stem(self._queues.alias)}:{name}}}:holds"

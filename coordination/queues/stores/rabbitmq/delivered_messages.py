@@ -25,6 +25,7 @@ from coordination.connections.rabbitmq.store import (
 from coordination.exceptions import StoreUnavailable
 from coordination.queues.core.types import BATCH_BYTES_MAX, Declaration
 from coordination.queues.stores.rabbitmq import messages, topology
+from coordination.queues.stores.rabbitmq.delivery_state import DeliveryState
 from coordination.queues.stores.rabbitmq.messages import UnackedMessage
 from coordination.runtime import clock, deadlines
 from coordination.runtime.wakeup import WakeupRegistry
@@ -50,7 +51,14 @@ messages.
 class Inbox:
     """The prefetched and leased messages of one queue, shared by all threads of the process."""
 
-    def __init__(self, store: RabbitMQStore, queue: Declaration, wakeups: WakeupRegistry) -> None:
+    def __init__(
+        self,
+        store: RabbitMQStore,
+        queue: Declaration,
+        wakeups: WakeupRegistry,
+        state: DeliveryState,
+    ) -> None:
+        self._state = state
         self.queue = queue
         self._store = store
         self._wakeups = wakeups
@@ -71,6 +79,11 @@ class Inbox:
         self._arrivals = 0
         self._reserved_at = 0.0
         self._requeued_at = 0.0
+
+    @property
+    def prefetch_limit(self) -> int:
+        """The most unacked messages that the broker sends to this process."""
+        return self._credit
 
     # Reserving
 
@@ -96,7 +109,13 @@ class Inbox:
             self._waiters.pop(op, None)
             if waiter_ttl_s and not batch:
                 self._waiters[op] = clock.monotonic() + waiter_ttl_s
-        self.ack(duplicates)
+        if duplicates:
+            try:
+                self._state.announce_removal(self.queue.name, deadline_ms=deadline_ms)
+            except BaseException:
+                self.put_back([*batch, *duplicates])
+                raise
+            self.ack(duplicates)
         return batch
 
     def cancel_wait(self, op: str) -> None:

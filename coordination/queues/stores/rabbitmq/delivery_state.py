@@ -156,6 +156,18 @@ class DeliveryState(PermitStore, Protocol):
     def count_leased(self, queue: str) -> int:
         """Return the number of messages that any process has leased. This scans the store."""
 
+    def announce_removal(self, queue: str, *, deadline_ms: int, browses: bool = False) -> None:
+        """Tell the auditor that messages are removed within `deadline_ms` without an attempt.
+
+        With `browses`, they are only read and then requeued.
+        """
+
+    def may_be_browsed(self, queue: str) -> bool:
+        """Return whether a reader may hold the queue's messages, and will requeue them."""
+
+    def count_died(self, queue: str) -> int:
+        """Return the total number of dead letters that `mark_done` has recorded."""
+
     def first_digest(
         self, queue: str, op: str, content: str, result_ttl_ms: int, *, deadline_ms: int | None
     ) -> str:
@@ -173,6 +185,7 @@ class DeliveryState(PermitStore, Protocol):
         op: str,
         max_attempts: int,
         lease_ms: int,
+        prefetch: int = 0,
         deadline_ms: int | None,
     ) -> list[AttemptStart]:
         """Count a delivery attempt for each message, and lease the message for `lease_ms`.
@@ -205,7 +218,7 @@ class DeliveryState(PermitStore, Protocol):
     def in_flight(self, queue: str, ids: Sequence[str]) -> list[bool]:
         """Return whether each message is leased, even by a consumer that lost its connection."""
 
-    def mark_done(self, queue: str, ids: Sequence[str], *, op: str) -> None:
+    def mark_done(self, queue: str, ids: Sequence[str], *, op: str, died: bool = False) -> None:
         """Mark messages as completed or moved to another queue, so redeliveries are dropped."""
 
     def reset_attempts(self, queue: str, ids: Sequence[str]) -> None:

@@ -1,5 +1,6 @@
 """The AMQP format of messages: the body unchanged, and all metadata in `concord-*` headers."""
 
+import json
 import logging
 import re
 from collections.abc import Mapping
@@ -9,7 +10,17 @@ from secrets import token_hex
 from typing import Any, NamedTuple
 
 from coordination.connections.rabbitmq.store import AmqpDelivery, AmqpMessage, Channel
-from coordination.queues.core.types import Declaration, OutgoingMessage, ReservedMessage
+from coordination.kernel import typed_values
+from coordination.kernel.timestamps import from_us
+from coordination.queues.core.types import (
+    Declaration,
+    MessageState,
+    OutgoingMessage,
+    PeekedMessage,
+    ReservedMessage,
+    ScannedMessage,
+)
+from coordination.queues.stores.message_encryption import decode_for_peek
 from coordination.queues.stores.rabbitmq import topology
 from coordination.runtime import clock
 
@@ -127,9 +138,9 @@ def source_queue(headers: Mapping[str, Any]) -> str:
     if SOURCE in headers:
         return str(headers[SOURCE])
     for death in headers.get("x-death") or ():
-        queue = str(death.get("queue", ""))
-        if queue.startswith(prefix := topology.queue_name("")):
-            return queue.removeprefix(prefix)
+        # The broker's name may start with the store's prefix.
+        if queue := str(death.get("queue", "")).partition(topology.queue_name(""))[2]:
+            return queue
     return ""
 
 
@@ -149,6 +160,42 @@ def to_reserved(
         suspect=suspect,
         source=source_queue(headers),
         error=error or str(headers.get(ERROR, "")),
+    )
+
+
+def seq_of(unacked: UnackedMessage) -> int:
+    """Return the hash that stands in for a sequence number. Only `exact_copy` preserves it."""
+    identity = f"{unacked.id} {copy_id_of(unacked.message)}"
+    return int.from_bytes(blake2b(identity.encode(), digest_size=7).digest())
+
+
+def to_scanned(unacked: UnackedMessage) -> ScannedMessage:
+    """Convert an AMQP message to a `ScannedMessage`."""
+    headers = unacked.message.headers
+    at, error = int(headers.get(AT, 0)), str(headers.get(ERROR, ""))
+    return ScannedMessage(seq_of(unacked), unacked.id, False, at, source_queue(headers), error)
+
+
+def to_peeked(unacked: UnackedMessage) -> PeekedMessage:
+    """Convert an AMQP message to a `PeekedMessage`, which may still be encrypted."""
+    scanned, raw = to_scanned(unacked), unacked.message.body
+    text = raw if isinstance(raw, str) else raw.decode(errors="backslashreplace")
+    try:
+        body = decode_for_peek(text)
+        headers = typed_values.unwrap(json.loads(unacked.message.headers.get(HEADERS, "{}")))
+    except (TypeError, ValueError):  # another program's message
+        body, headers = text, {}
+    return PeekedMessage(
+        id=unacked.id,
+        state=MessageState.READY,
+        body=body,
+        headers=headers,
+        attempts=0,
+        priority=0,
+        group=None,
+        published_at=from_us(scanned.published_us),
+        source=scanned.source or None,
+        error=scanned.error or None,
     )
 
 

@@ -140,7 +140,7 @@ class Redelivery:
         try:
             (verdict,) = self._publisher.send(queue, [envelope], deadline_ms=deadline_ms)
             if verdict is ConfirmStatus.CONFIRMED:
-                self._state.mark_done(queue.name, [unacked.id], op=op)
+                self._state.mark_done(queue.name, [unacked.id], op=op, died=True)
         except BaseException:
             inbox.give_back([unacked])
             raise

@@ -5,13 +5,15 @@ Each message has one small Redis hash, and each operation is one Lua script.
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 from coordination import conf
 from coordination.connections.redis.hash_scan import field_pairs
 from coordination.connections.redis.store import RedisStore
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.queues.core import declarations
 from coordination.queues.core.types import Declaration
 from coordination.queues.stores.rabbitmq.delivery_state import (
@@ -29,6 +31,19 @@ _GRACE_MS = 500
 
 RabbitMQ needs this time to move the message from the delay queue back to its own queue.
 """
+_REMOVAL_GRACE_MS = {"untracked": 5_000, "browsed": 30_000}
+"""How long after an operation's deadline the broker may take to process its acks and requeues."""
+
+
+class Outflow(NamedTuple):
+    """What is known about the messages that have left a queue. See `outflow.lua`."""
+
+    at_us: int
+    received: int
+    prefetch: int
+    died: int
+    untracked_until_us: int
+    browsed_until_us: int
 
 
 class RedisDeliveryState:
@@ -50,6 +65,7 @@ class RedisDeliveryState:
             "in_flight",
             "mark_done",
             "count_delayed",
+            "outflow",
         )
         self._scripts = {name: store.script(script_source(name)) for name in names}
 
@@ -57,7 +73,7 @@ class RedisDeliveryState:
         self, queue: Declaration, *, replace: bool, deadline_ms: int | None = None
     ) -> Declaration:
         # Add the name first. If the declaration then fails, the next caller completes it.
-        names = f"concord:{{rabbitmq:{self._alias}}}:names"
+        names = f"{key_stem(self._alias)}}}:names"
         self._store.call("SADD", names, queue.name, deadline_ms=deadline_ms)
         text = json.dumps(declarations.to_fields(queue))
         keys, args = (self._key(queue.name, "is"),), (text, int(replace))
@@ -65,7 +81,7 @@ class RedisDeliveryState:
         return declarations.from_fields(queue.name, json.loads(reply))
 
     def names(self) -> list[str]:
-        reply = self._store.call("SMEMBERS", f"concord:{{rabbitmq:{self._alias}}}:names")
+        reply = self._store.call("SMEMBERS", f"{key_stem(self._alias)}}}:names")
         return sorted(name.decode() for name in reply)
 
     def first_digest(
@@ -87,14 +103,16 @@ class RedisDeliveryState:
         op: str,
         max_attempts: int,
         lease_ms: int,
+        prefetch: int = 0,
         deadline_ms: int | None,
     ) -> list[AttemptStart]:
         args: list[str | int] = [op, max_attempts, ATTEMPTS_TTL_MS, lease_ms]
         for each in messages:
             args += each
+        records = self._records(queue, [each.id for each in messages])
         reply = self._scripts["begin_attempt"](
-            [self._key(queue, "delayed"), *self._records(queue, [each.id for each in messages])],
-            args,
+            [self._key(queue, "delayed"), *records, self._key(queue, "outflow")],
+            [*args, prefetch],
             deadline_ms=deadline_ms,
         )
         return [_attempt_start(*each) for each in reply]
@@ -139,9 +157,10 @@ class RedisDeliveryState:
         reply = self._scripts["in_flight"](self._records(queue, ids), []) if ids else ()
         return [each == 1 for each in reply]
 
-    def mark_done(self, queue: str, ids: Sequence[str], *, op: str) -> None:
+    def mark_done(self, queue: str, ids: Sequence[str], *, op: str, died: bool = False) -> None:
         if ids:
-            self._scripts["mark_done"](self._records(queue, ids), [op, conf.current().op_id_ttl_ms])
+            keys = [self._key(queue, "outflow"), *self._records(queue, ids)]
+            self._scripts["mark_done"](keys, [op, conf.current().op_id_ttl_ms, int(died)])
 
     def reset_attempts(self, queue: str, ids: Sequence[str]) -> None:
         self._store.call("DEL", *self._records(queue, ids))
@@ -150,12 +169,47 @@ class RedisDeliveryState:
         return int(self._scripts["count_delayed"]([self._key(queue, "delayed")], [_GRACE_MS]))
 
     def count_leased(self, queue: str) -> int:
+        return sum(sum(self._scripts["in_flight"](page, ())) for page in self._scan(queue))
+
+    def announce_removal(self, queue: str, *, deadline_ms: int, browses: bool = False) -> None:
+        field = "browsed" if browses else "untracked"
+        keys, args = [self._key(queue, "outflow")], (field, deadline_ms + _REMOVAL_GRACE_MS[field])
+        try:
+            self._scripts["outflow"](keys, args, deadline_ms=deadline_ms)
+        except OutcomeUnknown as error:  # No message has been removed yet.
+            raise StoreUnavailable(str(error), name=queue, store=self._alias) from error
+
+    def may_be_browsed(self, queue: str) -> bool:
+        outflow = self.outflow(queue)
+        return outflow.at_us < outflow.browsed_until_us
+
+    def count_died(self, queue: str) -> int:
+        return self.outflow(queue).died
+
+    def outflow(self, queue: str) -> Outflow:
+        """Return how many deliveries the consumers have received, and how reliable that is."""
+        return Outflow(*self._scripts["outflow"]([self._key(queue, "outflow")], []))
+
+    def dead_letter_queue(self, queue: str) -> str | None:
+        """Return the name of a queue's dead-letter queue, without declaring either."""
+        text = self._store.call("GET", self._key(queue, "is"))
+        return declarations.from_fields(queue, json.loads(text)).dead_letter if text else None
+
+    def has_uncounted_delivery(self, queue: str) -> bool:
+        """Return whether an earlier release wrote one of the queue's delivery records."""
+        return any(
+            (attempts or done) and not is_counted
+            for page in self._scan(queue)
+            for attempts, done, is_counted in self._store.pipeline(
+                [("HMGET", key, "n", "done", "c") for key in page]
+            )
+        )
+
+    def _scan(self, queue: str) -> Iterator[list[bytes]]:
         pattern = re.sub(r"[?\[\]]", r"\\\g<0>", record_key(self._alias, queue, "")) + "*"
-        leased = 0
         for page in self._store.keys(pattern):
             if records := [key for key in page if not key.endswith(pin_key("").encode())]:
-                leased += sum(self._scripts["in_flight"](records, ()))
-        return leased
+                yield records
 
     def permits(self, queue: str) -> dict[str, str]:
         pairs = field_pairs(self._store.call("HGETALL", self._key(queue, "permits")))
@@ -165,15 +219,25 @@ class RedisDeliveryState:
         self._store.call("HSET", self._key(queue, "permits"), source, permit)
 
     def _key(self, queue: str, suffix: str) -> str:
-        return f"concord:{{rabbitmq:{self._alias}:{queue}}}:{suffix}"
+        return f"{key_stem(self._alias)}:{queue}}}:{suffix}"
 
     def _records(self, queue: str, ids: Sequence[str]) -> list[str]:
         return [record_key(self._alias, queue, each) for each in ids]
 
 
+@conf.cached
+def key_stem(alias: str) -> str:
+    """Return the start of a RabbitMQ store's Redis keys, which ends inside their hash tag.
+
+    It includes that store's prefix, because the Redis store may have none.
+    """
+    store = conf.current().stores.get(alias)
+    return f"concord:{{rabbitmq:{alias}" + (f"@{store.prefix}" if store and store.prefix else "")
+
+
 def record_key(alias: str, queue: str, id_: str) -> str:
     """Return the key of the Redis hash that holds one RabbitMQ message's delivery state."""
-    return f"concord:{{rabbitmq:{alias}:{queue}}}:message:{id_}"
+    return f"{key_stem(alias)}:{queue}}}:message:{id_}"
 
 
 def pin_key(record: str) -> str:

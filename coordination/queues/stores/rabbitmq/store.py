@@ -13,7 +13,7 @@ the copy is confirmed. A crash in between can duplicate the message, but cannot 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 from types import MappingProxyType
@@ -32,15 +32,19 @@ from coordination.queues.core.types import (
     BulkStepResult,
     Capability,
     Declaration,
+    MessageKey,
     OutgoingMessage,
+    PeekedMessage,
     PublishResult,
     QueueStats,
     ReservedMessage,
     ReserveResult,
+    ScannedMessage,
     SettleAction,
     Settlement,
 )
 from coordination.queues.stores import defaults
+from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.rabbitmq import messages, topology
 from coordination.queues.stores.rabbitmq.bulk_operations import RabbitMQBulkOperations
 from coordination.queues.stores.rabbitmq.delivered_messages import Inbox
@@ -279,14 +283,56 @@ class RabbitMQQueues(UnsupportedOperations):
         other fetched messages are republished at the back of `source`.
         """
         self._requeue_prefetched(source, deadline_ms)
-        return self._bulk.move(
+        return self._bulk.step(
             source,
             to,
+            lambda each: dead_letters_of in (None, messages.source_queue(each.message.headers)),
+            op=op,
             limit=limit,
             cursor=cursor,
-            dead_letters_of=dead_letters_of,
             deadline_ms=deadline_ms,
         )
+
+    def transfer(
+        self,
+        source: Declaration,
+        keys: Sequence[MessageKey],
+        *,
+        to: Declaration | None,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None,
+        metadata: Mapping[str, str],
+    ) -> BulkStepResult:
+        """Run one step on the messages `keys`. Others are republished at the back of `source`."""
+        self._requeue_prefetched(source, None)
+        seqs = dict(keys)
+        return self._bulk.step(
+            source,
+            to,
+            lambda each: messages.seq_of(each) in seqs,
+            op=op,
+            limit=limit,
+            cursor=cursor,
+        )
+
+    def scan(self, queue: Declaration, *, after_seq: int = 0) -> Iterator[ScannedMessage]:
+        return map(messages.to_scanned, self._browse(queue))
+
+    def read(self, queue: Declaration, keys: Sequence[MessageKey]) -> Iterator[PeekedMessage]:
+        seqs = dict(keys)
+        found = (each for each in self._browse(queue) if messages.seq_of(each) in seqs)
+        return iter(MessageDecryptor(self, queue.name).peeked(map(messages.to_peeked, found)))
+
+    def find(self, queue: Declaration, message: str) -> PeekedMessage | None:
+        found = (each for each in self._browse(queue, until_id=message) if each.id == message)
+        peeked = MessageDecryptor(self, queue.name).peeked(map(messages.to_peeked, found))
+        return next(iter(peeked), None)
+
+    def _browse(self, queue: Declaration, *, until_id: str = "") -> list[UnackedMessage]:
+        self._requeue_prefetched(queue, None)
+        return self._bulk.browse(queue, until_id=until_id)
 
     def purge(
         self,
@@ -300,7 +346,9 @@ class RabbitMQQueues(UnsupportedOperations):
     ) -> BulkStepResult:
         """Run one step of a purge. Messages that are waiting for a retry are not deleted."""
         self._requeue_prefetched(queue, deadline_ms)
-        return self._bulk.purge(queue, op=op, limit=limit, cursor=cursor, deadline_ms=deadline_ms)
+        return self._bulk.step(
+            queue, None, lambda _: True, op=op, limit=limit, cursor=cursor, deadline_ms=deadline_ms
+        )
 
     def stats(self, queue: Declaration) -> QueueStats:
         """Return the queue's statistics. `ready` comes from the broker, and `in_flight` counts only
@@ -308,7 +356,7 @@ class RabbitMQQueues(UnsupportedOperations):
         """
         ready, in_flight = self._count(queue)
         delayed = self._state.count_delayed(queue.name)
-        dead = 0
+        dead, died = 0, self._state.count_died(queue.name)
         if queue.dead_letter is not None:
             dead = sum(self._count(declarations.for_dead_letters(queue), dead_letters=True))
         return QueueStats(
@@ -320,7 +368,7 @@ class RabbitMQQueues(UnsupportedOperations):
             in_flight=in_flight,
             dead=dead,
             declaration=queue,
-            extra=MappingProxyType({"in_flight": "counts this process only"}),
+            extra=MappingProxyType({"in_flight": "counts this process only", "died": died}),
         )
 
     def names(self) -> list[str]:
@@ -382,6 +430,7 @@ class RabbitMQQueues(UnsupportedOperations):
                 op=op,
                 max_attempts=max_attempts,
                 lease_ms=queue.visibility_ms,
+                prefetch=inbox.prefetch_limit,
                 deadline_ms=deadline_ms,
             )
         except BaseException as error:
@@ -469,7 +518,9 @@ class RabbitMQQueues(UnsupportedOperations):
         with self._mutex:
             inbox = self._inboxes.get(queue.name)
             if inbox is None:
-                inbox = self._inboxes[queue.name] = Inbox(self._store, queue, self._wakeups)
+                inbox = self._inboxes[queue.name] = Inbox(
+                    self._store, queue, self._wakeups, self._state
+                )
             elif known:
                 inbox.queue = queue
             return inbox

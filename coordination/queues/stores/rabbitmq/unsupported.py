@@ -11,7 +11,6 @@ from coordination.queues.core.types import (
     Declaration,
     MessageState,
     PeekedMessage,
-    ScanPage,
 )
 
 
@@ -26,12 +25,6 @@ class UnsupportedOperations:
 
     def last_seq(self, queue: Declaration) -> int:
         """Raise NotSupportedByStore: RabbitMQ gives messages no sequence numbers."""
-        raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
-
-    def scan(
-        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
-    ) -> ScanPage:
-        """Raise NotSupportedByStore: RabbitMQ cannot list messages without delivering them."""
         raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
 
     def first_cursor(self, last_seq: int) -> str:

@@ -18,7 +18,6 @@ from coordination.queues.core.types import (
     QueueTotals,
     ReservedMessage,
     ScannedMessage,
-    ScanPage,
     SettleAction,
     Settlement,
 )
@@ -189,14 +188,17 @@ def decode_peeked(reply: Sequence[bytes], state: MessageState) -> Iterator[Peeke
         )
 
 
-def decode_scanned(reply: Sequence[bytes]) -> ScanPage:
-    """Decode the reply of `scan.lua`: a cursor, then six values per message."""
-    messages = [
-        ScannedMessage(int(reply[at]), peeked)
-        for at in range(1, len(reply), 6)
-        for peeked in decode_peeked(reply[at + 2 : at + 6], MessageState(reply[at + 1].decode()))
-    ]
-    return messages, None if reply[0] == b"0" else reply[0].decode()
+def decode_read(reply: Sequence[bytes]) -> Iterator[PeekedMessage]:
+    """Decode the reply of `read.lua`, which has five values per message."""
+    for at in range(0, len(reply), 5):
+        yield from decode_peeked(reply[at + 1 : at + 5], MessageState(reply[at].decode()))
+
+
+def decode_scanned(page: bytes) -> Iterator[ScannedMessage]:
+    """Decode a page of `scan.lua`, which has six lines per message."""
+    lines = iter(page.decode().split("\n"))
+    for seq, id_, lease, at, source, error in zip(*[lines] * 6, strict=False):
+        yield ScannedMessage(int(seq), id_, bool(lease), int(at), source, decode_error(error))
 
 
 def decode_stats(reply: Sequence[Any], queue: Declaration, *, store: str) -> QueueStats:

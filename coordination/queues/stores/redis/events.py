@@ -12,7 +12,11 @@ from coordination.connections.redis.store import RedisStore
 from coordination.observing.event_import.redis_streams import read_streams
 from coordination.observing.event_import.streams import StreamEntry, entry_checksum
 from coordination.queues.core.events import QueueChange, parse_event
-from coordination.queues.stores.event_source import QueueEventEntry, QueueEventPage
+from coordination.queues.stores.event_source import (
+    QueueEventEntry,
+    QueueEventPage,
+    with_original_checksum,
+)
 from coordination.queues.stores.redis.keys import SHARDS, events_key
 
 STREAM_LENGTH = 20_000
@@ -51,7 +55,7 @@ def _id_of(position: int) -> str:
 def _stream_entry(id_: bytes, packed: bytes) -> QueueEventEntry:
     stamp, _, number = id_.partition(b"-")
     position = int(stamp) << NUMBER_BITS | int(number)
-    return StreamEntry(position, entry_checksum(packed), _event(packed))
+    return with_original_checksum(StreamEntry(position, entry_checksum(packed), _event(packed)))
 
 
 def _event(packed: bytes) -> QueueChange | None:

@@ -75,14 +75,14 @@ def _decode_counts(reply: Sequence[Any], *, store: str, queue: str) -> QueueCoun
     exact = counted == b"1"
     blocks = fifo + held if exact else sum(reported)
     # A block head without its lines is lost, and lines without a head are never delivered.
-    intact = not exact or ready + in_flight == lines
+    unmatched = abs(ready + in_flight - lines)
     return QueueCounts(
         store=store,
         queue=queue,
         at_us=int(now),
         totals=codec.decode_totals(config),
         held=single + blocks,
-        deliverable=placed + (blocks if intact else blocks - abs(ready + in_flight - lines)),
+        deliverable=placed + blocks - unmatched,
         exact=exact,
         version=int(config.get("v", 0)),
     )

@@ -19,7 +19,7 @@ SCRIPT_NAMES = (
         "peek",
         "move",
     ),
-    *("purge", "pick_message", "pause", "stats", "scan"),
+    *("purge", "pick_message", "pause", "stats", "scan", "read"),
 )
 
 

@@ -6,7 +6,7 @@ one. A batch is one script call and one event.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -19,18 +19,20 @@ from coordination.queues.core import declarations, op_id_digests
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import (
     ALL_CAPABILITIES,
+    BATCH_MAX,
+    READ_PAGE_SIZE,
     RESULT_TTL_MS,
-    SCAN_PAGE_SIZE,
     BulkStepResult,
     Capability,
     Declaration,
+    MessageKey,
     MessageState,
     OutgoingMessage,
     PeekedMessage,
     PublishResult,
     QueueStats,
     ReserveResult,
-    ScanPage,
+    ScannedMessage,
     SettleAction,
     Settlement,
 )
@@ -188,12 +190,47 @@ class RedisQueues:
     def last_seq(self, queue: Declaration) -> int:
         return int(self._store.call("HGET", keys_of(queue.name)[0], "s") or 0)
 
-    def scan(
-        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
-    ) -> ScanPage:
-        args = (last_seq, cursor or "", SCAN_PAGE_SIZE, int(bodies))
-        page = codec.decode_scanned(self._run("scan", queue, "", *args))
-        return MessageDecryptor(self, queue.name).scanned(page)
+    def scan(self, queue: Declaration, *, after_seq: int = 0) -> Iterator[ScannedMessage]:
+        last_seq, cursor = self.last_seq(queue), b""
+        while cursor != b"0":
+            cursor, page = self._run("scan", queue, "", last_seq, cursor, BATCH_MAX, after_seq)
+            yield from codec.decode_scanned(page)
+
+    def read(self, queue: Declaration, keys: Sequence[MessageKey]) -> Iterator[PeekedMessage]:
+        for start in range(0, len(keys), READ_PAGE_SIZE):
+            yield from self._read(queue, [id_ for _, id_ in keys[start : start + READ_PAGE_SIZE]])
+
+    def find(self, queue: Declaration, message: str) -> PeekedMessage | None:
+        """Return a message. One that is still in a block is found only near the queue's head."""
+        if found := self._read(queue, [message]):
+            return found[0]
+        heads = (self.peek(queue, state=state, limit=BATCH_MAX) for state in MessageState)
+        return next((each for head in heads for each in head if each.id == message), None)
+
+    def _read(self, queue: Declaration, ids: Sequence[str]) -> list[PeekedMessage]:
+        found = codec.decode_read(self._run("read", queue, "", *ids))
+        return MessageDecryptor(self, queue.name).peeked(found)
+
+    def transfer(
+        self,
+        source: Declaration,
+        keys: Sequence[MessageKey],
+        *,
+        to: Declaration | None,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None,
+        metadata: Mapping[str, str],
+    ) -> BulkStepResult:
+        def step(only: Sequence[MessageKey]) -> BulkStepResult:
+            listed = "=" + " ".join(f"{seq} {id_}" for seq, id_ in only)
+            common: dict[str, Any] = {"op": op, "limit": limit, "metadata": metadata}
+            if to is None:
+                return self.purge(source, cursor=listed, **common)
+            return self.move(source, to, cursor=listed, dead_letters_of=dead_letters_of, **common)
+
+        return result_codes.step_through(keys, limit, cursor, step)
 
     def first_cursor(self, last_seq: int) -> str:
         """Return a cursor for the function `walk` in `messages.lua`."""

@@ -5,6 +5,7 @@ Each call handles one batch of messages, or a single message chosen by id.
 
 from collections.abc import Mapping, Sequence
 
+from coordination.queues.core.types import MessageKey
 from coordination.queues.stores.sqlite.transaction import QueueTransaction, Row
 from coordination.queues.stores.tables import MessageStage
 
@@ -15,11 +16,12 @@ DEAD_LETTERS_OF = (
 LAST_SEQ = "SELECT last_seq FROM concord_queue WHERE id = ?"
 
 
-def run_step(
+def run_step(  # noqa: PLR0913
     tx: QueueTransaction,
     *,
     limit: int,
     cursor: str | None,
+    only: Sequence[MessageKey],
     metadata: Mapping[str, str],
     result_ttl_ms: int,
     dead_letters_of: str | None = None,
@@ -39,7 +41,15 @@ def run_step(
         if limit <= 0:
             return "full"
     last = int(cursor) if cursor else tx.db.execute(LAST_SEQ, (tx.id,)).fetchone()[0]
-    if dead_letters_of is not None:
+    if only:
+        ids = dict(only)
+        found = tx.rows(
+            "queue_id = ? AND stage < ? AND seq BETWEEN ? AND ? "
+            f"AND seq + 0 IN ({','.join('?' * len(ids))}) ORDER BY seq",
+            *(tx.id, MessageStage.IN_FLIGHT, only[0][0], last, *ids),
+        )
+        rows = [row for row in found if row["message"] == ids[row["seq"]]][:limit]
+    elif dead_letters_of is not None:
         rows = tx.rows(DEAD_LETTERS_OF, tx.id, dead_letters_of, last, limit)
     else:
         rows = tx.rows(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import replace
 
 import django.db
 from django.db import connections, transaction
@@ -13,7 +14,7 @@ from coordination.kernel.settings.values import StoreSettings
 from coordination.kernel.timestamps import from_us
 from coordination.observing.event_import.streams import page_from_rows
 from coordination.queues.core.events import QueueChange
-from coordination.queues.stores.event_source import QueueEventPage
+from coordination.queues.stores.event_source import QueueEventPage, with_original_checksum
 
 SHARD = 0
 
@@ -56,7 +57,8 @@ class SqliteQueueEvents:
                 store=self.alias,
                 reason=str(error),
             ) from error
-        return {SHARD: page_from_rows(rows, _event, first=first, limit=limit)}
+        page = page_from_rows(rows, _event, first=first, limit=limit)
+        return {SHARD: replace(page, entries=[*map(with_original_checksum, page.entries)])}
 
 
 def _event(row: _Row) -> QueueChange | None:

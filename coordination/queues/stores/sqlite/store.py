@@ -30,6 +30,7 @@ from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
     RESULT_TTL_MS,
     Declaration,
+    MessageKey,
     OutgoingMessage,
     QueueStats,
     ReserveResult,
@@ -71,6 +72,8 @@ DELETE FROM concord_queue_event WHERE id <= (SELECT max(id) FROM concord_queue_e
 
 class SqliteQueues(SqlQueues):
     """The queues of one SQLite store. `QueueStore` documents the operations."""
+
+    json_integers = "SELECT value FROM json_each({})"
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         super().__init__(settings, default_deadline_ms=DEADLINE_MS)
@@ -190,9 +193,15 @@ class SqliteQueues(SqlQueues):
         with self._transaction(queue) as tx:
             return int(tx.db.execute(bulk_operations.LAST_SEQ, (tx.id,)).fetchone()[0])
 
-    def _bulk_step(self, transfer: MessageTransfer, limit: int, cursor: str | None) -> str:
+    def _bulk_step(
+        self,
+        transfer: MessageTransfer,
+        limit: int,
+        cursor: str | None,
+        only: Sequence[MessageKey] = (),
+    ) -> str:
         return self._transfer(
-            transfer, partial(bulk_operations.run_step, limit=limit, cursor=cursor)
+            transfer, partial(bulk_operations.run_step, limit=limit, cursor=cursor, only=only)
         )
 
     def _pick(self, transfer: MessageTransfer, message: str) -> str:
@@ -236,7 +245,7 @@ class SqliteQueues(SqlQueues):
         with self.read_transaction() as db:
             return db.execute(sql, _numbered(*params)).fetchall()
 
-    def _read_queue(self, queue: Declaration, sql: str, *params: int) -> list[Any]:
+    def _read_queue(self, queue: Declaration, sql: str, *params: str | int) -> list[Any]:
         with self._transaction(queue) as tx:
             return tx.db.execute(sql, _numbered(queue.name, *params)).fetchall()
 

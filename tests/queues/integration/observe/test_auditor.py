@@ -16,6 +16,7 @@ from pytest_django import Settings
 
 from coordination import queue
 from coordination.exceptions import StaleReceipt
+from coordination.observing.losses.tables import LossReport
 from coordination.observing.records import Verdict, Violation
 from coordination.queues.observe.records import MessageRecord, QueueRecord, WatchedMessage
 from coordination.queues.stores.redis.keys import events_key, shard_of
@@ -149,7 +150,9 @@ def test_lost_events_make_verdict_temporarily_unproven(own: OwnRedis) -> None:
     for _ in range(3):
         work()
     own.client().xtrim(events_key(shard_of("a")), maxlen=2, approximate=False)
-    during = observe_and_audit()
+    observe()
+    LossReport.objects.all().delete()  # Concord's own cap would have left a longer stream.
+    during = audit()
     age("last_gap_at", "2 min")
 
     assert during.state == "UNPROVEN"
@@ -186,7 +189,7 @@ def an_unhurried(auditor: Any) -> Any:
     return auditor
 
 
-def test_flushed_store_is_a_gap_not_a_violation(own: OwnRedis) -> None:
+def test_flushed_store_is_a_loss_not_a_violation(own: OwnRedis) -> None:
     work()
     observe_and_audit()
     own.client().flushall()
@@ -196,10 +199,12 @@ def test_flushed_store_is_a_gap_not_a_violation(own: OwnRedis) -> None:
     assert verdict.state == "UNPROVEN"
     assert not Violation.objects.exists()
     age("last_gap_at", "2 min")
+    assert audit().state == "UNPROVEN"
+    run_sql("UPDATE concord_loss SET acknowledged_at = now()")
     assert audit().state == "HOLDS"
 
 
-def test_restored_store_is_a_gap_not_a_violation(
+def test_restored_store_is_a_loss_not_a_violation(
     own: OwnRedis,
 ) -> None:
     """The restored store has lost some acks, so repeating them is correct."""

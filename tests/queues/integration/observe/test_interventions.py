@@ -93,7 +93,7 @@ def test_single_message_actions_appear_in_its_history(any_store: str) -> None:
     make_sampler().step()
     found = query.queue_detail(f"{any_store} a", now_ms())
     assert found is not None
-    assert (found.related.letters, found.row.missing) == ((), 0)
+    assert (found.related.dead_letters.count, found.row.missing) == (0, 0)
     page = signed_in(viewer()).get(message_url(any_store, ids[1])).content.decode()
     assert "Purged" in page
     assert "by m.keller: the address book was empty" in page

@@ -15,6 +15,7 @@ from coordination.observing.records import Intervention
 from coordination.observing.tables import Event
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.observe.writer import QueueProjection
+from coordination.queues.stores.message_encryption import readable_error
 from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import drained, one
@@ -130,13 +131,14 @@ def test_unstorable_error_text_does_not_stop_the_observer(any_store: str) -> Non
     assert "😀" in message(id_, queue="a").error
 
 
-def test_encrypted_error_is_recorded_as_its_class(any_store: str, settings: Any) -> None:
+def test_encrypted_error_stays_encrypted_in_its_record(any_store: str, settings: Any) -> None:
     use_keys(settings, "a")
     id_ = queue("a").publish(MARKER)
     one(queue("a")).nack(error=ValueError(MARKER))
     observe()
 
-    assert message(id_, queue="a").error == "ValueError [encrypted]"
+    stored = message(id_, queue="a").error
+    assert (readable_error(stored), MARKER in stored) == (f"ValueError: {MARKER}", False)
     assert MARKER not in str(list(Event.objects.values()))
 
 

@@ -173,3 +173,28 @@ def test_rabbitmq_sample_has_no_totals(rabbitmq_queues: str) -> None:
     row = QueueRecord.objects.get(key="rabbitmq seen by sampler [1]?")
     assert (row.dead, row.published) == (1, None)
     assert row.options["max_attempts"] == 2
+    assert buckets(row.key)["died"] == 1
+
+
+def test_dead_letters_count_without_a_recent_sample(any_store: str) -> None:
+    q = queue("a")
+    for total in (6, 12):
+        q.publish_many(range(6))
+        q.reject(q.reserve(batch=6), error="bad")
+        run_sql("UPDATE concord_queue_record SET seen_at = seen_at - interval '5 min'")
+        a_sampler().step()
+        a_sampler().step()
+
+        assert buckets(f"{any_store} a")["died"] == total
+
+
+def test_redriven_message_is_not_old(database_only: str) -> None:
+    q = queue("a")
+    q.publish("x")
+    one(q).reject(error="bad")
+    a_sampler().step()
+    empty_at = record("a").sampled_at
+    q.redrive()
+    a_sampler().step()
+
+    assert record("a").oldest_at >= empty_at

@@ -9,6 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from coordination import queue
+from coordination.observing.losses.tables import LossReport
 from coordination.observing.operations import acknowledge
 from coordination.observing.polling_loop import drain
 from coordination.observing.records import Violation
@@ -186,6 +187,8 @@ def test_verdict_holds_after_acknowledgement_until_the_next_violation(database_o
     delete_row("database", first)
     audit()
     acknowledge([violation().id], actor="m.keller", reason="restored by hand")
+    assert LossReport.objects.get().lost == {"messages": 1}
+    run_sql("UPDATE concord_loss SET acknowledged_at = now()")
     verdict = audit()
 
     assert (verdict.state, verdict.acknowledged, record("a").disputed) == ("HOLDS", 1, "")

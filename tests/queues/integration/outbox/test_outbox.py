@@ -22,10 +22,10 @@ from coordination.management.subcommands import sweep
 from coordination.queues.api import Queue
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
-from coordination.runtime.shutdown import background_thread
 from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
+from tests.support.management.sweep_loops import sweeping
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.outbox import committed_and_killed, make_due, rows
 from tests.support.queues.stores import sqlite_queues
@@ -297,10 +297,9 @@ def test_blocked_database_does_not_delay_the_outbox_of_another(
         killed.setattr(relay, "relay", lambda *_: 0)
         with transaction.atomic(using="bank_a"):
             q.publish("mine")
-    stop = threading.Event()
     with ExitStack() as running, transaction.atomic():
         connections["default"].cursor().execute("LOCK TABLE concord_outbox")
-        running.enter_context(background_thread(lambda: relay.run(stop), name="relay", stop=stop))
+        running.enter_context(sweeping())
         until(lambda: rows("bank_a") == [])
 
 

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from celery import Celery
 from django.db import transaction
 
 from coordination import queue, registry
@@ -25,6 +26,9 @@ from coordination.exceptions import (
     StoreUnavailable,
     Unroutable,
 )
+from coordination.health.probes.broker_check import BrokerConnection
+from coordination.health.probes.store_pings import PINGS
+from coordination.health.write_rejections import is_write_rejection
 from coordination.queues.api import Delivery, Queue
 from coordination.queues.outbox.tables import OutboxMessage
 from tests.support.connections.losing_proxy import LosingProxy
@@ -239,7 +243,12 @@ def test_memory_alarm_blocks_publishing_but_not_acks(
     q = queue(f"test:{secrets.token_hex(4)}", using="rabbitmq")
     q.publish_many(range(5))
     node.control("set_vm_memory_high_watermark", "absolute", "1MB")
+    broker = BrokerConnection(Celery(broker=node.url, set_as_current=False))
+    pings = broker.ping, lambda: PINGS["rabbitmq"]("rabbitmq")
     try:
+        for ping in pings:
+            until(lambda ping=ping: is_write_rejection(error_of(ping)), "health sees the alarm")
+            assert is_write_rejection(error_of(ping))
         for _ in range(3):
             with within(DEADLINE_S), pytest.raises((StoreUnavailable, OutcomeUnknown)):
                 q.publish("more")
@@ -256,6 +265,16 @@ def test_memory_alarm_blocks_publishing_but_not_acks(
             return False
 
     until(publishes)
+    until(lambda: not any(map(error_of, pings)), "health sees the end of the alarm")
+    broker.close()
+
+
+def error_of(ping: Callable[[], None]) -> str:
+    try:
+        ping()
+    except (StoreUnavailable, OutcomeUnknown) as error:
+        return str(error)
+    return ""
 
 
 def test_endless_retries_do_not_reach_the_delivery_limit(

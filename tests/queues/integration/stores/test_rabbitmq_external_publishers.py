@@ -63,6 +63,18 @@ def test_unreadable_properties_do_not_affect_other_messages(q: Queue, node: Node
     assert q.reserve(wait=0.2) == []
 
 
+def test_header_with_a_short_integer_does_not_block_the_queue(q: Queue, node: Node) -> None:
+    assert q.stats().held == 0
+    message = amqp.Message("1")
+    # py-amqp never writes this type: the headers {"a": 1, "b": 2}, as a Java client sends them.
+    message._serialize_properties = lambda: b"\x20\0\0\0\0\x0a\x01as\0\x01\x01bs\0\x02"
+    with node.client() as channel:
+        channel.basic_publish(message, routing_key=f"concord.queue.{q.name}")
+    odd = one(q)
+    assert odd.body == 1
+    odd.ack()
+
+
 def test_poison_message_without_id_is_eventually_dead_lettered(q: Queue, node: Node) -> None:
     brief = queue(f"{q.name}:brief", using="rabbitmq", visibility=0.1, max_attempts=2)
     assert brief.stats().held == 0

@@ -1,11 +1,12 @@
 -- Count an attempt for each delivered message, before its handler starts.
 --
---   KEYS       the queue's set of delayed messages, then each message's record
+--   KEYS       the queue's set of delayed messages, each message's record, then the hash that
+--              outflow.lua reads
 --   ARGV[1]    op id
 --   ARGV[2]    attempts after which a message with an expired lease is dead-lettered; 0 for never
 --   ARGV[3]    the record's time to live, in milliseconds
 --   ARGV[4]    the initial lease, in milliseconds
---   ARGV[5…]   for each message, its id and its copy id
+--   ARGV[5…]   for each message, its id and its copy id, then the process's prefetch limit
 --
 -- A record is a hash with these fields. Times are milliseconds of the server's clock.
 --
@@ -20,12 +21,13 @@
 --   last       when the last of all delayed copies is due
 --   done       the op id that completed the message
 --   dead       present once the message must be dead-lettered
+--   c          present unless an earlier release, which counts no deliveries, wrote the record
 --#key_types 1 zset
 local op, max_attempts, ttl, lease = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 local results, started = {}, false
-for number = 2, #KEYS do
+for number = 2, #KEYS - 1 do
   local key, id, copy = KEYS[number], ARGV[2 * number + 1], ARGV[2 * number + 2]
   local record = redis.call('HMGET', key, 'n', 'op', 'open', 'suspect', 'error', 'done', 'dead',
     'copy', 'until', 'due', 'last')
@@ -58,7 +60,7 @@ for number = 2, #KEYS do
     else
       started, attempts = true, attempts + 1
       redis.call('HSET', key, 'n', attempts, 'op', op, 'open', 1, 'suspect', suspect and 1 or 0,
-        'copy', copy, 'until', now + lease)
+        'copy', copy, 'until', now + lease, 'c', 1)
       redis.call('HDEL', key, 'due')
       redis.call('PEXPIRE', key, ttl + math.max(0, last - now))
       results[#results + 1] = {'begun', attempts, suspect and 1 or 0, error, 0}
@@ -69,5 +71,11 @@ for number = 2, #KEYS do
     end
     redis.call('ZREM', KEYS[1], id)
   end
+end
+-- A failed count must not fail the delivery.
+local outflow, prefetch = KEYS[#KEYS], tonumber(ARGV[#ARGV])
+if type(redis.pcall('HINCRBY', outflow, 'received', #results)) == 'number'
+    and prefetch > tonumber(redis.call('HGET', outflow, 'prefetch') or '0') then
+  redis.call('HSET', outflow, 'prefetch', prefetch)
 end
 return results

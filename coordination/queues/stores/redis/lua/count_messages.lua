@@ -16,11 +16,15 @@ if counted then
             fifo = fifo + string.match(head, SIZE)
         end
     end
+end
+if in_flight <= max_blocks then
     for _, heads in ipairs(redis.call('HVALS', KEYS[15])) do
         for head in string.gmatch(heads, '[^\n]+') do
             held_heads, held = held_heads + 1, held + string.match(head, SIZE)
         end
     end
+else
+    held_heads = redis.call('HLEN', KEYS[16]) - ready_heads  -- Assume that they match.
 end
 return {
     NOW, counted and '1' or '0', redis.call('HLEN', KEYS[2]),

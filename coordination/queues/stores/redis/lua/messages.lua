@@ -233,7 +233,24 @@ end
 --
 -- Return the removed ids and the next step's cursor, or '' when done. The cursor counts skipped
 -- messages by position, so one can be missed if a consumer takes an earlier message.
+--
+-- A cursor can instead be '=' and a list of '<seq> <id> ', to visit only those messages. The
+-- returned cursor is then not empty if the limit was reached before the end of the list.
 local function walk(q, limit, cursor, visit)
+    if string.sub(cursor, 1, 1) == '=' then
+        local taken = {}
+        for seq, id in string.gmatch(cursor, '(%d+) (%S+)') do
+            local raw = redis.call('HGET', q.messages, id)
+            local m = raw and decode_message(raw)
+            if m and m.seq == seq and not redis.call('ZSCORE', q.inflight, id) then
+                if #taken == limit then return taken, '=' end
+                local removed, unblocked = visit(id, m)
+                if removed then table.insert(taken, id) end
+                wake(q.waiters, unblocked)
+            end
+        end
+        return taken, ''
+    end
     local places = {q.ready, q.delayed, q.grouped}
     local last, phase, skipped, group = string.match(cursor, '^(%d+):(%d):(%d+):(.*)$')
     last = tonumber(last or redis.call('HGET', q.config, 's') or 0)

@@ -1,0 +1,155 @@
+"""Projects that share a store leave each other's tasks alone, and the doctor names them."""
+
+import secrets
+
+import pytest
+from django.core.management import call_command
+from django.db import connections
+
+from coordination import counter
+from coordination.celery_support import senders
+from coordination.counters import tasks as counter_tasks
+from coordination.django_tasks import ownership, task_handler
+from coordination.django_tasks.framework import task_backends
+from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
+from coordination.django_tasks.message_body import serialize_call
+from coordination.django_tasks.tables import TaskRow
+from coordination.doctor import neighbours
+from coordination.security.project_identity import HEADER, ProjectIdentity
+from coordination.workers.neighbours import announce
+from tests.support.connections.own_redis import own_redis
+from tests.support.databases import ALIASES
+from tests.support.deadlines import GENEROUS_S
+from tests.support.django_tasks.task_bodies import add
+from tests.support.django_tasks.task_queues import backend
+from tests.support.queues.consumption import one
+from tests.support.queues.stores import sqlite_queues
+
+__all__ = ["backend", "own_redis", "sqlite_queues"]
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+
+QUEUE_STORES = ["redis", "rabbitmq", "postgresql", "sqlite"]
+
+
+@pytest.fixture
+def become(request, settings, backend, own_redis, monkeypatch):
+    """Yield a function that makes this process a project that uses the store "shared"."""
+    monkeypatch.setattr(task_handler, "FOREIGN_TASK_DELAY_S", 0)
+    monkeypatch.setattr(ownership, "ROW_PAUSES_S", (0,))
+    kind, fixture = getattr(request, "param", "redis"), request.getfixturevalue
+    if kind in ("postgresql", "sqlite"):
+        using = fixture("sqlite_queues") if kind == "sqlite" else "default"
+        shared = {"BACKEND": "database", "USING": using}
+    else:
+        server = {"rabbitmq": "rabbitmq_url", "zookeeper": "zookeeper_hosts"}.get(kind)
+        location = fixture(server) if server else own_redis.url
+        shared = {"BACKEND": kind, "LOCATION": location, "PREFIX": secrets.token_hex(4)}
+    stores = {"redis": own_redis.url, "shared": shared | {"OPTIONS": {"DEADLINE": GENEROUS_S}}}
+
+    def switch(node, using="default"):
+        settings.COORDINATION = {"NODE": node, "STORES": stores, "TRANSACTIONS": {"USING": using}}
+        return backend("shared")
+
+    with connections["bank_a"].schema_editor() as editor:
+        editor.create_model(TaskRow)
+    yield switch
+    with connections["bank_a"].schema_editor() as editor:
+        editor.delete_model(TaskRow)
+
+
+def runs_next_task(*accepted):
+    tasks = task_backends["default"]
+    delivery = one(tasks.queue("default"))
+    task_handler.TaskHandler(ResultMaintainer(tasks.database), accepted)(delivery)
+    if delivery.settled:
+        return False
+    delivery.ack()
+    return True
+
+
+@pytest.mark.parametrize("become", QUEUE_STORES, indirect=True)
+def test_a_task_waits_for_its_own_project(become, caplog):
+    become("production")
+    result = add.enqueue(1)
+    for node in ("staging", "production"):
+        become(node, "bank_a")
+        assert not runs_next_task()
+    assert "node 'production' with another database" in caplog.text
+
+    become("renamed")
+    assert runs_next_task()
+    result.refresh()
+    assert result.return_value == 1
+
+
+def test_an_unclaimed_task_is_a_dead_letter_that_can_be_accepted(become):
+    become("production").queue("default").redeclare(max_attempts=1)
+    add.enqueue(1)
+    queue = become("staging", "bank_a").queue("default")
+    assert not runs_next_task("other")
+    assert queue.redrive() == 1
+    assert runs_next_task("prod*")
+
+
+def test_a_restored_database_keeps_its_tasks_unless_the_node_differs_too(become):
+    become("production")
+    TaskRow.objects.get(pk=add.enqueue(1).id).save(using="bank_a")
+    become("staging", "bank_a")
+    assert not runs_next_task()
+    become("production", "bank_a")
+    assert runs_next_task()
+
+
+def test_a_task_without_a_row_runs_after_a_rename(become):
+    become("production")
+    TaskRow.objects.get(pk=add.enqueue(1).id).delete()
+    become("renamed")
+    assert runs_next_task()
+
+
+def test_a_task_from_a_database_outage_runs_although_its_sender_has_another_address(become):
+    headers = {HEADER: ProjectIdentity("production", address="of a pooler").text()}
+    become("production").queue("default").publish(serialize_call(add, [1], {}), headers=headers)
+    assert runs_next_task()
+
+
+def test_an_earlier_releases_task_without_a_row_runs_only_on_an_unshared_store(become):
+    become("production").queue("default").publish_many([serialize_call(add, [1], {})] * 2)
+    announce("shared")
+    assert runs_next_task()
+    become("staging", "bank_a")
+    assert not runs_next_task()
+
+
+@pytest.mark.parametrize("become", [*QUEUE_STORES, "zookeeper"], indirect=True)
+def test_w138_names_nodes_with_another_database(become):
+    become("production")
+    assert not neighbours.probe("shared").detail
+    for project in [("production",), ("sibling",), ("staging", "bank_a"), ("production", "bank_b")]:
+        become(*project)
+        announce("shared")
+
+    become("production")
+    probe = neighbours.probe("shared")
+    assert probe.detail.endswith("'production', 'sibling', 'staging'")
+    assert "node 'production', 'staging', with" in probe.messages[0].msg
+
+
+@pytest.mark.parametrize("become", ["redis", "postgresql"], indirect=True)
+def test_a_node_without_background_processes_is_found_by_its_events(become):
+    become("web")
+    counter("c", using="shared").add(1)
+    become("production")
+    call_command("concord", "observe", "--once")
+    assert neighbours.probe("shared").detail.endswith(": 'web'")
+
+
+def test_a_celery_message_from_a_namesake_is_reported(become, caplog):
+    become("shop")
+    options = senders.with_sender({})
+    for project in [("shop",), ("other", "bank_a"), ("shop", "bank_a")]:
+        assert "another database address" not in caplog.text
+        become(*project)
+        counter_tasks.counter_add.apply(("c", 1), **options)
+    assert "another database address" in caplog.text

@@ -22,7 +22,7 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.values import HttpCaller
 from coordination.kernel.transaction_ids import branch_gid, is_gid, node_of, parse_branch_gid
 from coordination.transactions import spans
-from coordination.transactions.branches import tcc, witness_rows
+from coordination.transactions.branches import step_failures, tcc, witness_rows
 from coordination.transactions.branches.http import CANCEL, COMMIT, PREPARE, VERSION
 from coordination.transactions.core.types import (
     ActualOutcome,
@@ -61,6 +61,8 @@ class BranchRequest:
 
     phase: str
     work: BranchWork
+    attempt: int
+    """The caller's count, which only labels a traceback."""
 
 
 class MalformedRequest(Exception):
@@ -84,14 +86,21 @@ def handle_request(
         )
         return BranchResponse(status=FORBIDDEN, body={"reason": reason})
     spans.remember({call.work.gid: traceparent})
+    fields: dict[str, Any] = {}
+    token = step_failures.http_request.set((call.attempt, fields))
     try:
-        return _run_phase(call, caller)
+        response = _run_phase(call, caller)
     except (UnknownParticipant, *RETRYABLE) as error:
         logger.info(
             "%s of transaction %s must be retried later: %s", call.phase, call.work.gid, error
         )
         reason = f"{type(error).__name__}: {error}"
-        return BranchResponse(status=NOT_YET, body={"reason": reason}, retry_after_s=RETRY_AFTER_S)
+        response = BranchResponse(
+            status=NOT_YET, body={"reason": reason}, retry_after_s=RETRY_AFTER_S
+        )
+    finally:
+        step_failures.http_request.reset(token)
+    return replace(response, body={**response.body, **fields})
 
 
 def _run_phase(call: BranchRequest, caller: HttpCaller) -> BranchResponse:
@@ -222,4 +231,6 @@ def _parse_body(body: bytes) -> BranchRequest:
         args=tenancy.with_tenant(args),  # this request's tenant, not one that the sender names
         remaining_ms=remaining_ms,
     )
-    return BranchRequest(phase=phase, work=work)
+    attempt = payload.get("attempt")
+    attempt = attempt if type(attempt) is int and 0 < attempt < 2**31 else 1
+    return BranchRequest(phase=phase, work=work, attempt=attempt)

@@ -12,9 +12,11 @@ from coordination.admin_base.operator_actions import (
     ActionResult,
     AdminAction,
     operator_action,
+    posted_number,
 )
 from coordination.audit.actions import Action
 from coordination.transactions import operations
+from coordination.transactions.recovery import manual_steps
 
 _gid = attrgetter("name")
 
@@ -87,6 +89,30 @@ def resolve(attempt: ActionAttempt, outcome: str) -> ActionResult:
         return ActionResult(attempt.text(done, admin=admin))
     level = messages.WARNING if attempt.in_admin else messages.ERROR
     return ActionResult(attempt.text(lost, admin=admin), level=level)
+
+
+def _chosen_branch(attempt: ActionAttempt) -> int:
+    if not (seq := posted_number(attempt.form, "branch")):
+        raise ActionInputError(_("Choose a branch with a pending compensation, confirm or cancel."))
+    return seq
+
+
+@operator_action(
+    Action.MARK_DONE_BY_HAND,
+    _chosen_branch,
+    AdminAction(
+        "done_by_hand",
+        _("Mark as done by hand"),
+        applies=lambda row: row.outcome and not row.ended_at and manual_steps.candidates(row.gid),
+    ),
+    preview=lambda attempt: manual_steps.candidates(attempt.name),
+    confirm=lambda attempt, _seq: attempt.name,
+)
+def mark_done_by_hand(attempt: ActionAttempt, seq: int) -> ActionResult:
+    """End a compensation, confirm or cancel that cannot succeed."""
+    operations.mark_done_by_hand(attempt.name, branch=seq, **attempt.audit)
+    text = _("Branch {seq} is marked as done by hand, and will not be retried.")
+    return ActionResult(attempt.text(text, seq=seq))
 
 
 @operator_action(

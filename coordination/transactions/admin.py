@@ -169,6 +169,7 @@ class TransactionAdmin(InterventionAdmin):
     audit_object = "transaction"
     count_format = ngettext_lazy("{count} transaction", "{count} transactions", "count")
     confirmation_template = "admin/coordination/confirm_transactions.html"
+    form_fields = {"branch": "branch:{row.pk}"}
     list_display = TRANSACTION.pick(
         *("gid", "name", "outcome", "heuristic", "pending", "unfinished"),
         *("created_at", "decided_at", "ended_at", "reason"),
@@ -196,6 +197,9 @@ class TransactionAdmin(InterventionAdmin):
     date_hierarchy = "created_at"
     inlines = (BranchInline,)
 
+    def failure_key(self, row: Any) -> tuple[str, ...]:
+        return "transaction", row.gid
+
     def confirmation_row(self, row: Any) -> dict[str, Any]:
         return {"outcome": TRANSACTION.text(row, "outcome")}
 
@@ -217,3 +221,6 @@ class BranchAdmin(ReadOnlyAdmin):
     )
     search_fields = ("transaction__gid", "participant")
     ordering = ("-id",)
+
+    def failure_key(self, row: Any) -> tuple[str, ...]:
+        return "transaction", row.transaction_id, str(row.seq)

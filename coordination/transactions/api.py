@@ -56,6 +56,7 @@ from coordination.transactions.participants.effect_providers import (
     CounterLike,
     QueueLike,
     StagedEffects,
+    load_clients,
     provider_of,
 )
 from coordination.transactions.stores.backends import identity, store
@@ -89,6 +90,7 @@ class DistributedTransaction:
         self._then = serialize_continuation(then)
         self._register = resolve_register(register, self._protocol)
         process_mailbox()  # may import the Redis client, which must not count against the deadline
+        load_clients()
         self._node = settings.node
         self._enlisted: list[Enlistment] = []
         self._open = True

@@ -20,7 +20,7 @@ from coordination.transactions.core.types import Outcome
 from coordination.transactions.errors import InDoubt
 from coordination.transactions.execution import action_runner
 from coordination.transactions.participants import breakers
-from coordination.transactions.recovery import lost_transactions, open_holds, orphans
+from coordination.transactions.recovery import lost_transactions, manual_steps, open_holds, orphans
 from coordination.transactions.registers import quorum_recovery
 from coordination.transactions.stores.backends import store
 
@@ -162,6 +162,40 @@ def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolu
     )
     action_runner.advance(gid, resend=True)
     return Resolution(gid=gid, outcome=status.outcome, changed=status.decided_now)
+
+
+def mark_done_by_hand(gid: str, *, branch: int, actor: str, reason: str) -> None:
+    """End the compensation, confirm or cancel of branch number `branch` without running it.
+
+    The operator does the step's work instead. After this call Concord never runs the step, and the
+    transaction continues. Only a request that was already sent to an HTTP service may still arrive.
+
+    Raises InvalidArgument if `reason` is missing, or if the step is not pending, is running or has
+    succeeded. Raises OutcomeUnknown if a server failed; the call is then safe to repeat.
+    """
+    with intervention(
+        Action.MARK_DONE_BY_HAND,
+        object="transaction",
+        name=gid,
+        actor=actor,
+        reason=reason,
+        before={"branch": branch},
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        with atomic_blocks.outside_transaction(store().using):
+            snapshots = store().snapshots([gid]) if is_gid(gid) else []
+            chosen = [each for one in snapshots for each in one.branches if each.seq == branch]
+            if not chosen:
+                raise InvalidArgument(
+                    f"transaction {short_repr(gid)} is unknown, or has no branch number "
+                    f"{short_repr(branch)}. `concord resolve GID --explain` lists the numbers."
+                )
+            manual_steps.finish(snapshots[0], chosen[0], actor=actor)
+            _record_action(gid, "done_by_hand", actor=actor, reason=reason, seq=chosen[0].seq)
+            record.after = {"participant": chosen[0].participant, "outcome": snapshots[0].outcome}
+            database.run(store().using, Statement(MAKE_DUE, (gid,)))
+            action_runner.advance(gid)
 
 
 def acknowledge(gid: str, *, actor: str, reason: str) -> int:
@@ -382,8 +416,8 @@ def _finish_from_evidence(
     return OrphanResolution(gid=gid, outcome=outcome, ended=ended, because=because)
 
 
-def _record_action(gid: str, action: str, *, actor: str, reason: str) -> None:
-    data = {"action": action, "reason": reason, "actor": actor}
+def _record_action(gid: str, action: str, *, actor: str, reason: str, **more: int) -> None:
+    data = {"action": action, "reason": reason, "actor": actor, **more}
     store().append_event(gid, "transaction.resolved", data=data, by=actor)
 
 

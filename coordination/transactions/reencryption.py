@@ -1,18 +1,23 @@
 """Lists the columns that hold the encrypted values of transactions, for `concord reencrypt`."""
 
 import time
-from collections.abc import Iterator
 from functools import partial
+from typing import Any
 
 from django.db import connections
 
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
+from coordination.observing.records import Violation
 from coordination.observing.tables import Event
 from coordination.runtime import clock
-from coordination.security.column_scan import EncryptedColumn, Row, ValueSlot
+from coordination.security.clear_errors import hide, hide_all
+from coordination.security.column_scan import EncryptedColumn, Row
+from coordination.security.failures import FailureSite
 from coordination.security.reencryption import ScannedBatch, ValueLocation
+from coordination.security.value_visits import ValueRewrite
+from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.recovery import retention_loop
 from coordination.transactions.stores import encrypted_values
 from coordination.transactions.stores.tables import Barrier, Branch, Transaction, Witness
@@ -32,33 +37,71 @@ def locations() -> list[ValueLocation]:
     for using in retention_loop.databases():
         if connections[using].vendor == "postgresql":
             name = f"prepared branches in database {using}"
-            found.append(ValueLocation(name=name, scan=partial(_scan_prepared, using)))
+            found.append(
+                ValueLocation(name=name, scan=partial(_scan_prepared, using), is_sampled=False)
+            )
         found += [
             EncryptedColumn(
-                rows=rows, column="after_commit", context_fields=("branch_gid",), slots=_tasks
+                rows=rows, column="after_commit", context_fields=("branch_gid",), convert=_tasks
             ).location()
             for rows in (Witness.objects.using(using), Barrier.objects.using(using))
         ]
     return found
 
 
+def reason_locations() -> list[ValueLocation]:
+    """Return the columns with the reasons of no votes and the errors of retried steps."""
+    using = conf.current().transactions.using
+    columns = [
+        EncryptedColumn(
+            rows=Branch.objects.using(using),
+            column=column,
+            context_fields=("transaction_id", "seq", "participant", "attempts"),
+            convert=partial(_branch_reason, column),
+        )
+        for column in ("last_error", "reason")
+    ]
+    records = TransactionRecord.objects.using(using)
+    columns += [
+        EncryptedColumn(rows=rows, column=column, convert=partial(_reasons, column))
+        for rows, column in (
+            (Transaction.objects.using(using), "reason"),
+            (records, "reason"),
+            (records, "branches"),
+            (records, "waits_for"),
+            (Violation.objects.using(using).filter(verdict="atomicity"), "evidence"),
+        )
+    ]
+    return [column.location() for column in columns]
+
+
+def event_data(change: ValueRewrite, event: Row) -> Any:
+    """Return the "data" of an event, which also has a "name" and a "kind", converted."""
+    data = event["data"]
+    if event["kind"] not in ("transaction.begun", "branch.enlisted"):
+        is_by_operator = event["kind"] == "transaction.resolved"
+        return data if is_by_operator else hide_all(change, data)
+    for branch in data.get("branches", ()):
+        branch["args"] = _arguments(change, branch | {"transaction_id": event["name"]})
+    return data
+
+
 def _coordinator_locations(using: str) -> list[ValueLocation]:
-    kinds = ("transaction.begun", "branch.enlisted")
     columns = (
         EncryptedColumn(
             rows=Branch.objects.using(using),
             column="args",
             context_fields=("transaction_id", "participant"),
-            slots=_arguments,
+            convert=_arguments,
         ),
         EncryptedColumn(
-            rows=Transaction.objects.using(using), column="then_signature", slots=_then
+            rows=Transaction.objects.using(using), column="then_signature", convert=_then
         ),
         EncryptedColumn(
-            rows=Event.objects.using(using).filter(object="transaction", kind__in=kinds),
+            rows=Event.objects.using(using).filter(object="transaction"),
             column="data",
-            context_fields=("name",),
-            slots=_event_arguments,
+            context_fields=("name", "kind"),
+            convert=event_data,
         ),
     )
     return [column.location() for column in columns]
@@ -82,18 +125,31 @@ def _prepared(using: str) -> set[str]:
     return {gid for (gid,) in database.run(using, Statement(PREPARED))[0].rows}
 
 
-def _arguments(row: Row) -> Iterator[ValueSlot]:
-    yield row, "args", encrypted_values.arguments_context(row["transaction_id"], row["participant"])
+def _arguments(change: ValueRewrite, row: Row) -> Any:
+    context = encrypted_values.arguments_context(row["transaction_id"], row["participant"])
+    return change.json(row["args"], context)
 
 
-def _then(row: Row) -> Iterator[ValueSlot]:
-    yield row, "then_signature", encrypted_values.then_context(row["pk"])
+def _then(change: ValueRewrite, row: Row) -> Any:
+    return change.json(row["then_signature"], encrypted_values.then_context(row["pk"]))
 
 
-def _tasks(row: Row) -> Iterator[ValueSlot]:
-    yield row, "after_commit", encrypted_values.after_commit_context(row["branch_gid"])
+def _tasks(change: ValueRewrite, row: Row) -> Any:
+    return change.json(
+        row["after_commit"], encrypted_values.after_commit_context(row["branch_gid"])
+    )
 
 
-def _event_arguments(row: Row) -> Iterator[ValueSlot]:
-    for branch in row["data"]["branches"]:
-        yield branch, "args", encrypted_values.arguments_context(row["name"], branch["participant"])
+def _reasons(column: str, change: ValueRewrite, row: Row) -> Any:
+    return hide_all(change, row[column], column)
+
+
+def _branch_reason(column: str, change: ValueRewrite, row: Row) -> str:
+    site = FailureSite(
+        object="transaction",
+        name=row["transaction_id"],
+        part=str(row["seq"]),
+        step=row["participant"],
+        attempt=max(1, row["attempts"]),
+    )
+    return hide(change, row[column], site)

@@ -132,7 +132,7 @@ def _waits_response(explanation: Explanation) -> dict[str, Any] | None:
     return {
         "next": explanation.next,
         "who": explanation.who,
-        "blocks": list(explanation.blocks),
+        "blocks": explanation.causes,
         "since": explanation.since_ms / 1000,
         "retry": None if retry_ms is None else retry_ms / 1000,
         "stuck": explanation.stuck,

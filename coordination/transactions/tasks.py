@@ -5,7 +5,12 @@ from typing import Any
 
 from celery import current_app
 
-from coordination.celery_support.json_tasks import call_for_response, internal_task, json_task
+from coordination.celery_support.json_tasks import (
+    SIGNED_ID,
+    call_for_response,
+    internal_task,
+    json_task,
+)
 from coordination.transactions import spans, task_handlers
 from coordination.transactions.core.types import Phase
 from coordination.transactions.execution import peer_reports, worker
@@ -32,7 +37,9 @@ def _branch_task(phase: Phase) -> Any:
         request = current_app.tasks[TASKS[phase]].request
         spans.remember((request.headers or {}).get(spans.MESSAGE_HEADER))
         redelivered = bool((request.delivery_info or {}).get("redelivered"))
-        return worker.handle_message(phase, gid, seqs, more, redelivered=redelivered)
+        return worker.handle_message(
+            phase, gid, seqs, more, redelivered=redelivered, message_id=request.get(SIGNED_ID, "")
+        )
 
     return branches
 

@@ -3,13 +3,10 @@
 The description is stored in clear as a vote's reason or a branch's error.
 """
 
-import logging
 import re
 
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.security import encryption
-
-logger = logging.getLogger(__name__)
 
 _CLASSES_WITHOUT_VALUES = ("08", "25", "40", "53", "55", "57", "CC")
 """The SQLSTATE classes for connections, conflicts, limits, timeouts and Concord's own errors."""
@@ -20,7 +17,7 @@ def describe_without_values(error: Exception) -> str:
     """Describe a participant's exception without revealing the participant's arguments.
 
     Return the class name and the details that cannot quote an argument, such as a constraint's
-    name. If the exception's message has to be left out, log its traceback.
+    name.
     """
     name = type(error).__name__
     if isinstance(error, CoordinationError) and not isinstance(error, InvalidArgument):
@@ -31,7 +28,6 @@ def describe_without_values(error: Exception) -> str:
     if sqlstate.startswith(_CLASSES_WITHOUT_VALUES):
         return f"{name}: {summary}"
     hidden = encryption.for_logging(error)
-    logger.warning("A participant raised %s.", name, exc_info=hidden)
     if sqlstate.startswith("23") and (constraint := _CONSTRAINT.search(summary)):
         return f"{name}: {constraint[0]}"
     return f"{hidden}, SQLSTATE {sqlstate}" if sqlstate else str(hidden)

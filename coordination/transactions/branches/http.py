@@ -18,6 +18,7 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import branch_gid
 from coordination.runtime import deadlines
 from coordination.transactions import spans
+from coordination.transactions.branches import step_failures
 from coordination.transactions.core.types import (
     ActualOutcome,
     BranchBallot,
@@ -54,9 +55,7 @@ def prepare(work: BranchWork) -> BranchBallot:
         reason = f"DecryptionFailed: {work.decryption_error}"
         return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
     hit("branch.prepare.before")
-    response = http_client.call(
-        work.participant, request_body(work, PREPARE), remaining_ms=work.remaining_ms
-    )
+    response = _call(work, PREPARE, work.remaining_ms)
     hit("branch.prepare.after")
     if not response.accepted:
         reason = response.reason[:REASON_CHARS_MAX] or f"{work.participant} refused"
@@ -76,7 +75,7 @@ def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
     """Send commit or cancel to the service. Raises RetryLater if it did not respond."""
     committed = outcome is Outcome.COMMITTED
     phase = COMMIT if committed else CANCEL
-    response = http_client.call(work.participant, request_body(work, phase), remaining_ms=None)
+    response = _call(work, phase, None)
     if response.accepted:
         return BranchResult(seq=work.seq, actual=ActualOutcome(outcome.value))
     actual = ActualOutcome.HEURISTIC_ROLLBACK if committed else ActualOutcome.HEURISTIC_COMMIT
@@ -105,12 +104,17 @@ def finish_all(works: Sequence[BranchWork], outcome: Outcome) -> list[BranchResu
     )
 
 
+def _call(work: BranchWork, phase: str, remaining_ms: int | None) -> http_client.ServiceResponse:
+    body, save = request_body(work, phase), partial(step_failures.save_reported, work)
+    return http_client.call(work.participant, body, remaining_ms=remaining_ms, on_failure=save)
+
+
 def _call_concurrently(
     request: Callable[[BranchWork], T], works: Sequence[BranchWork]
 ) -> list[T | RetryLater]:
     """Call `request` for each branch concurrently, and return the results in order.
 
-    The calls may run in a thread pool, and do not use a database.
+    The calls may run in a thread pool, and do not use Django's connections.
     """
     until = deadlines.cap(math.inf)  # a new thread does not inherit it
 

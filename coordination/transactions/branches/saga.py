@@ -45,9 +45,9 @@ def finish(work: BranchWork, outcome: Outcome, participant: Participant) -> Bran
     """Finish a saga step: after a commit, check that its action took effect; after an abort, run
     its compensation. Raises the same errors as `tcc.finish`.
     """
-    return tcc.run_finish_step(
-        work, participant, _verify_action if outcome is Outcome.COMMITTED else _compensate
-    )
+    if outcome is Outcome.COMMITTED:
+        return tcc.run_finish_step(work, participant, _verify_action, "action")
+    return tcc.run_finish_step(work, participant, _compensate, "compensate")
 
 
 def run_forward_step(work: BranchWork, participant: Participant) -> BranchResult:
@@ -65,7 +65,7 @@ def run_forward_step(work: BranchWork, participant: Participant) -> BranchResult
         raise
     except Exception as error:
         raise tcc.retryable_error(
-            work.using, error, context.refusal or describe_error(error)
+            work, "action", error, context.refusal or describe_error(error)
         ) from error
     finisher = finish if work.mode is Mode.SAGA else tcc.finish
     return finisher(work, Outcome.COMMITTED, participant)

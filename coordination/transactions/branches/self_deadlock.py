@@ -4,15 +4,17 @@ In a self-deadlock, the statement waits for a row that another branch of the sam
 transaction has locked. That branch keeps the lock until the decision, and the decision needs the
 waiting branch's vote. PostgreSQL cannot detect this, because it does not know that the two branches
 are related. The waiting thread therefore inspects the locks from a second connection, and cancels
-its own statement.
+its own statement. Before any other wait for a lock times out, the thread notes the lock's holder.
 """
 
 import math
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections
+from django.utils import translation
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
@@ -20,6 +22,7 @@ from coordination.connections.django_db.deadlines import CANCEL_S, custom_deadli
 from coordination.connections.django_db.lifecycle import without_pool
 from coordination.kernel.transaction_ids import parse_branch_gid
 from coordination.runtime import clock, deadlines
+from coordination.transactions.branches import lock_holders
 from coordination.transactions.core.types import BranchWork, Form
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.backends import store
@@ -35,6 +38,8 @@ CHECK_TIMEOUT_S = 2
 It is short because the check blocks the participant, which may have acquired its row lock in the
 meantime.
 """
+HOLDER_AFTER_S = 3.0
+"""How long a step runs before it looks up what blocks it, unless its time limit is near."""
 
 # The branch's advisory lock identifies its session. The first session that wants a row waits for
 # the transaction that changed it; later sessions wait for the first one's tuple lock.
@@ -64,8 +69,9 @@ SELECT EXISTS (SELECT FROM pg_prepared_xacts
 ADVICE = "let one participant make all changes to a row"
 
 
-def guard(work: BranchWork, context: Context, limit_ms: int) -> AbstractContextManager[None]:
-    """Return a context manager that keeps a participant's SQL statements from hanging.
+@contextmanager
+def guard(work: BranchWork, context: Context, limit_ms: int) -> Iterator[None]:
+    """Keep a participant's SQL statements from hanging.
 
     Inside the block, the server counts as dead if a statement takes longer than `limit_ms` plus a
     grace period. A statement is cancelled at the caller's deadline. Before the transaction is
@@ -77,13 +83,35 @@ def guard(work: BranchWork, context: Context, limit_ms: int) -> AbstractContextM
     until = deadlines.cap(clock.monotonic() + remaining_s + 2 * CANCEL_S)
     # Sibling branches can stay prepared only before the decision.
     may_have_siblings = context.remaining_ms is not None and work.form is not Form.ONE_PHASE
-    check = partial(deadlines.run, partial(_cancel_if_deadlocked, work, context), until=until)
-    return custom_deadline(
-        connections[work.using],
-        (limit_ms + SERVER_GRACE_MS) / 1000,
-        check if may_have_siblings else None,
-        until=until,
-    )
+    notes: list[str] = []
+
+    def check() -> None:
+        if may_have_siblings:
+            deadlines.run(partial(_cancel_if_deadlocked, work, context), until=until)
+        now = clock.monotonic()
+        if now - context.started >= min(HOLDER_AFTER_S, (until - context.started) / 4):
+            notes[:] = (
+                deadlines.run(partial(_holder_notes, work), until=min(until, now + 1)) or notes
+            )
+
+    limit_s = (limit_ms + SERVER_GRACE_MS) / 1000
+    try:
+        with custom_deadline(connections[work.using], limit_s, check, until=until):
+            yield
+    except DatabaseError as error:
+        if notes and _is_timeout(error):
+            error.add_note(notes[0])
+        raise
+
+
+def _holder_notes(work: BranchWork) -> list[str]:
+    row = _query_separately(work.using, lock_holders.SQL, [work.branch_gid], [""])
+    with translation.override(None):
+        return [lock_holders.LockHolder(*row).note] if row else []
+
+
+def _is_timeout(error: Exception) -> bool:
+    return getattr(error.__cause__ or error, "sqlstate", None) in TIMEOUT_SQLSTATES
 
 
 def _cancel_if_deadlocked(work: BranchWork, context: Context) -> None:
@@ -126,13 +154,18 @@ def _query_separately(using: str, sql: str, *params: Any) -> tuple[Any, ...] | N
         connection.close()
 
 
+def holder_hint(error: Exception) -> str:
+    """Return the text to append to an error if `guard` saw what blocked the statement, or ""."""
+    notes = getattr(error, "__notes__", ())
+    return "".join(f". {note}" for note in notes if note.startswith(lock_holders.NOTE_PREFIX))
+
+
 def timeout_hint(work: BranchWork, error: Exception) -> str:
-    """Return advice to append to a timeout error if another branch of the same transaction may have
-    held the lock. Otherwise return "".
-    """
-    cause = error.__cause__ if error.__cause__ is not None else error
-    if getattr(cause, "sqlstate", None) not in TIMEOUT_SQLSTATES:
+    """Return the text to append to a timeout error: what held the lock, or may have. Else ""."""
+    if not _is_timeout(error):
         return ""
+    if (hint := holder_hint(error)) and work.gid not in hint:
+        return hint
     query = Statement(SIBLING_IS_PREPARED, (f"cc:{work.gid}:",))
     if not database.run(work.using, query)[0].rows[0][0]:
         return ""

@@ -33,6 +33,7 @@ from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFI
 from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.branches.xa_attempt import (
     MustRollBack,
+    capture_failure,
     decided_timeout_ms,
     describe_error,
 )
@@ -42,6 +43,7 @@ from coordination.transactions.core.types import (
     BranchResult,
     BranchWork,
     Form,
+    Mode,
     Outcome,
     Vote,
 )
@@ -87,6 +89,7 @@ def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
     except Exception as error:
         if idempotency_barrier.is_connection_lost(work.using, error):
             raise InDoubt(str(error)) from error
+        capture_failure(work, "action" if work.mode is Mode.SAGA else "reserve", error)
         reason = context.refusal or describe_error(error) + self_deadlock.timeout_hint(work, error)
         ballot = _vote_after_failure(work, gid, reason, participant)
         if isinstance(error, STORE_ERRORS) and ballot.vote is Vote.NO:
@@ -207,10 +210,14 @@ def finish(work: BranchWork, outcome: Outcome, participant: Participant) -> Bran
     The step takes effect at most once. Return how the branch finished. Raises BranchBusy, InDoubt
     or StepFailed if the step must be retried.
     """
-    return run_finish_step(work, participant, _confirm if outcome is Outcome.COMMITTED else cancel)
+    if outcome is Outcome.COMMITTED:
+        return run_finish_step(work, participant, _confirm, "confirm")
+    return run_finish_step(work, participant, cancel, "cancel")
 
 
-def run_finish_step(work: BranchWork, participant: Participant, step: FinishStep) -> BranchResult:
+def run_finish_step(
+    work: BranchWork, participant: Participant, step: FinishStep, name: str
+) -> BranchResult:
     """Run a branch's confirm, cancel or compensation in its own database transaction.
 
     Return how the branch finished. If the branch committed, also call the participant's
@@ -232,7 +239,7 @@ def run_finish_step(work: BranchWork, participant: Participant, step: FinishStep
     except OutcomeContradicted as error:
         return _contradicted_result(work, gid, error)
     except Exception as error:
-        raise retryable_error(work.using, error, describe_error(error)) from error
+        raise retryable_error(work, name, error, describe_error(error)) from error
     return BranchResult(seq=work.seq, actual=actual, reason=_heuristic_reason(actual))
 
 
@@ -243,15 +250,17 @@ def _call(
     cross_database_guard.call(participant, context, method, args, connection)
 
 
-def retryable_error(using: str, error: Exception, reason: str) -> InDoubt:
-    """Return the error for a step that must be retried.
+def retryable_error(work: BranchWork, step: str, error: Exception, reason: str) -> InDoubt:
+    """Capture the failure of a step that must be retried, and return the error to raise.
 
     That is InDoubt if a database or store was unreachable, and StepFailed for any other failure.
     """
-    connection_lost = idempotency_barrier.is_connection_lost(using, error)
-    if connection_lost or isinstance(error, STORE_ERRORS):
+    if idempotency_barrier.is_connection_lost(work.using, error):
         return InDoubt(reason)
-    return StepFailed(reason)
+    capture_failure(work, step, error)
+    if isinstance(error, STORE_ERRORS):
+        return InDoubt(reason)
+    return StepFailed(reason + self_deadlock.holder_hint(error))
 
 
 def _contradicted_result(work: BranchWork, gid: str, error: OutcomeContradicted) -> BranchResult:

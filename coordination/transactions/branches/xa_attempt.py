@@ -32,7 +32,12 @@ from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
 from coordination.runtime import deadlines
 from coordination.security import encryption
 from coordination.transactions import spans
-from coordination.transactions.branches import cross_database_guard, self_deadlock, session_state
+from coordination.transactions.branches import (
+    cross_database_guard,
+    self_deadlock,
+    session_state,
+    step_failures,
+)
 from coordination.transactions.branches.hidden_errors import describe_without_values
 from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.core.types import BranchWork, Form, Vote
@@ -425,8 +430,11 @@ class XaAttempt:
         """
         if isinstance(error, UNREACHABLE) or self._disconnected(error):
             self._mark_in_doubt(error)
+            if self.ran and getattr(error, "store", self.work.using) != self.work.using:
+                capture_failure(self.work, "prepare", error)  # the participant used another store
             return
         self.roll_back()
+        capture_failure(self.work, "prepare", error)
         try:
             query = Statement(COMMITTED_ITSELF, (self._attempt_id,))
             rows = database.run(self.work.using, query)[0].rows
@@ -474,6 +482,12 @@ def check_can_commit(connection: BaseDatabaseWrapper) -> None:
         )
     if connection.needs_rollback:
         raise MustRollBack("the participant marked the transaction for rollback")
+
+
+def capture_failure(work: BranchWork, step: str, error: Exception) -> None:
+    """Log and save a participant's exception, unless it is only a no vote."""
+    if not isinstance(error, VotedNo | MustRollBack):
+        step_failures.capture(work, step, error)
 
 
 def describe_error(error: Exception) -> str:

@@ -1,4 +1,4 @@
-"""Find what a prepared branch blocks in its database: other sessions, and vacuum.
+"""Find what blocks a branch in its database, and what a prepared branch blocks there.
 
 PostgreSQL lists the locks of a prepared transaction without a pid, under a virtual transaction id
 that varies with the version and with restarts. The query takes that id from the lock on the
@@ -8,11 +8,12 @@ transaction's own xid. Among a session's blockers, a prepared transaction appear
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
 from coordination.security.redaction import redact_text
+from coordination.transactions.branches import lock_holders
 from coordination.transactions.diagnostics.explanation import BlockedSession, BlockingBranch
 
 logger = logging.getLogger(__name__)
@@ -83,3 +84,19 @@ def read(using: str, branch_gids: Sequence[str]) -> list[BlockingBranch]:
         )
         for gid, prepared_s, age, locks, tables, pids, waits, queries in rows
     ]
+
+
+def read_holders(using: str, errors: Mapping[str, str]) -> list[lock_holders.LockHolder]:
+    """Return what blocks some branches, given the last error of each by its branch gid.
+
+    Between two attempts, that is the holder in the error, if its transaction is still open. Return
+    [] if the query fails.
+    """
+    noted = [lock_holders.noted_holder(error) for error in errors.values()]
+    statement = Statement(lock_holders.SQL, (list(errors), noted))
+    try:
+        rows = database.run(using, statement, deadline_ms=DEADLINE_MS)[0].rows
+    except (StatementError, *UNREACHABLE) as error:
+        logger.warning("Cannot inspect the locks in database %s: %s", using, error)
+        return []
+    return [lock_holders.LockHolder(*row) for row in rows]

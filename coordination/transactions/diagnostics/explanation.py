@@ -5,12 +5,13 @@ active language.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import reduce
 
 from django.utils.translation import gettext as _
 
 from coordination.kernel.transaction_ids import QuorumSpec
+from coordination.transactions.branches.lock_holders import LockHolder
 from coordination.transactions.core.types import ROW_REGISTER, Form, Mode, Outcome, Phase, Vote
 
 NAMED_MAX = 3
@@ -80,6 +81,7 @@ class BranchProgress:
     """Whether the branch runs in another project. That project does not record its attempts in the
     coordinator's database, so `attempts` does not count them.
     """
+    lock_holders: tuple[LockHolder, ...] = ()
 
     @property
     def label(self) -> str:
@@ -136,6 +138,14 @@ class Explanation:
     radius: tuple[BlockingBranch, ...] = ()
     """The transaction's prepared branches, each with its locks and the database sessions it blocks.
     """
+    blocked: tuple[BranchProgress, ...] = ()
+    """The branches that wait for a database lock."""
+
+    @property
+    def causes(self) -> list[str]:
+        """Return the waits for locks, then the other `blocks`, as text."""
+        waits = [_describe_wait(b, holder) for b in self.blocked for holder in b.lock_holders]
+        return [*waits, *self.blocks]
 
     @property
     def sentence(self) -> str:
@@ -143,7 +153,7 @@ class Explanation:
         if not self.next:
             return "Nothing is due."
         when = "" if self.retry_ms is None else f"; next retry in {self.retry_ms / 1000:.0f} s"
-        blocks = f": {'; '.join(self.blocks)}" if self.blocks else ""
+        blocks = f": {'; '.join(self.causes)}" if self.causes else ""
         return (
             f"Waiting for {self.since_ms / 1000:.0f} s for {self.next}; handled by "
             f"{self.who}{when}{blocks}."
@@ -162,8 +172,24 @@ def explain(progress: TransactionProgress, *, stuck_ms: int, resend_after_ms: in
     if progress.ended:
         return _explain_ended(progress)
     if progress.outcome is not None:
-        return _explain_decided(progress, stuck_ms=stuck_ms)
-    return _explain_undecided(progress, resend_after_ms=resend_after_ms)
+        explanation = _explain_decided(progress, stuck_ms=stuck_ms)
+    else:
+        explanation = _explain_undecided(progress, resend_after_ms=resend_after_ms)
+    if blocked := tuple(branch for branch in progress.branches if branch.lock_holders):
+        who = _("the owner of {holder}").format(holder=blocked[0].lock_holders[0].label)
+        return replace(explanation, who=who, blocked=blocked)
+    return explanation
+
+
+def _describe_wait(branch: BranchProgress, holder: LockHolder) -> str:
+    parts = (
+        f"{branch.label} waits for a lock of {holder.label}",
+        holder.state,
+        "" if holder.age_s is None else f"open for {holder.age_s:.0f} s",
+        holder.query and f"latest query `{holder.query}`",
+        f"to end it, run `{holder.command}`",
+    )
+    return ", ".join(filter(None, parts))
 
 
 def _explain_ended(progress: TransactionProgress) -> Explanation:
@@ -262,7 +288,13 @@ def _actors(branches: Sequence[BranchProgress], phase: Phase) -> str:
 
 def _blockers(branches: Sequence[BranchProgress], phase: Phase, since_ms: int) -> tuple[str, ...]:
     blockers = []
+    # A failing or blocked branch holds up those that run after it, however healthy the workers are.
+    is_held_up = any(
+        branch.lock_holders or (branch.error and branch.mode is Mode.SAGA) for branch in branches
+    )
     for branch in branches:
+        if branch.lock_holders or (is_held_up and not branch.error):
+            continue
         if branch.error:
             blockers.append(f"{branch.label}: {branch.error}")
         elif branch.peer and since_ms > UNCONSUMED_MS:

@@ -29,6 +29,7 @@ from coordination.transactions.messaging import peer_signatures
 from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.backends import store
 
+LOCK_WAIT_MS = 1_000
 _MS = "(extract(epoch FROM {}) * 1000)::bigint"
 PROGRESS = f"""
 SELECT t.gid, t.name, t.outcome, t.reason, t.ended_at IS NOT NULL, t.heuristic,
@@ -93,13 +94,10 @@ def orphaned() -> list[BlockingBranch]:
     blocking: list[BlockingBranch] = []
     for using in orphans.aliases():
         try:
-            prepared = orphans.prepared(using, min_age_s=orphans.MIN_AGE_S)
+            found = orphans.without_transaction(using)
         except (StatementError, *UNREACHABLE):
             continue
-        known = {one.gid for one in store().snapshots({each.gid for each in prepared})}
-        blocking += blocked_sessions.read(
-            using, [each.branch_gid for each in prepared if each.gid not in known]
-        )
+        blocking += blocked_sessions.read(using, [each.branch_gid for each in found])
     return blocking
 
 
@@ -120,6 +118,7 @@ def read(gids: Sequence[str]) -> list[TransactionProgress]:
 
 def _explain(progress: TransactionProgress, language: str | None = None) -> Explanation:
     settings = conf.current().transactions
+    progress = _with_lock_holders(progress)
     with translation.override(language):
         explanation = explain(
             progress, stuck_ms=settings.stuck_ms, resend_after_ms=settings.resend_after_ms
@@ -136,6 +135,26 @@ def _explain(progress: TransactionProgress, language: str | None = None) -> Expl
         if progress.ended or not explanation.stuck
         else replace(explanation, radius=tuple(_blocking_branches(progress)))
     )
+
+
+def _with_lock_holders(progress: TransactionProgress) -> TransactionProgress:
+    """Add what blocks each unfinished branch, unless the transaction has hardly waited yet."""
+    if progress.age_ms < LOCK_WAIT_MS:
+        return progress
+    gids = {b.seq: branch_gid(progress.gid, b.seq, progress.quorum) for b in progress.branches}
+    errors: dict[str, dict[str, str]] = {}
+    for branch in progress.branches:
+        ours = branch.node == conf.current().node and branch.using in connections.databases
+        # After its vote, an XA branch takes no more locks.
+        may_wait = not branch.ended and (branch.vote is None or branch.mode is not Mode.XA)
+        if ours and may_wait and database.is_postgresql(branch.using):
+            errors.setdefault(branch.using, {})[gids[branch.seq]] = branch.error
+    found = [one for each in errors.items() for one in blocked_sessions.read_holders(*each)]
+    branches = tuple(
+        replace(b, lock_holders=tuple(one for one in found if one.branch_gid == gids[b.seq]))
+        for b in progress.branches
+    )
+    return replace(progress, branches=branches)
 
 
 def _blocking_branches(progress: TransactionProgress) -> list[BlockingBranch]:

@@ -49,6 +49,7 @@ def handle_message(
     more: Sequence[tuple[str, Sequence[int]]] = (),
     *,
     redelivered: bool = False,
+    message_id: str = "",
 ) -> str:
     """Prepare, pre-commit or finish the branches that a Celery message names.
 
@@ -57,11 +58,18 @@ def handle_message(
 
     A redelivered message may have crashed its previous worker. Its transactions are then run one at
     a time, so that only the transaction that causes the crash uses up its attempts.
+
+    A prepare message with a signed `message_id` runs once, so that replays cannot use them up. The
+    broker's `redelivered` flag is not signed, so it allows only one more run of the same branches.
     """
     seqs_by_gid = {gid: seqs, **dict(more)}
     if phase is Phase.PREPARE and not redelivered:
-        return _run_phase(phase, seqs_by_gid)
-    return " ".join(_run_phase(phase, {gid: seqs}) for gid, seqs in seqs_by_gid.items())
+        return _run_phase(phase, seqs_by_gid, message_id=message_id)
+    is_limited = phase is Phase.PREPARE and message_id
+    return " ".join(
+        _run_phase(phase, {gid: seqs}, message_id=f"redelivered {seqs}" if is_limited else "")
+        for gid, seqs in seqs_by_gid.items()
+    )
 
 
 prepare = partial(handle_message, Phase.PREPARE)
@@ -91,7 +99,11 @@ def handle_peer_message(phase: Phase, message: object) -> str:
 
 
 def _run_phase(
-    phase: Phase, seqs_by_gid: Mapping[str, Sequence[int]], brief: Brief | None = None
+    phase: Phase,
+    seqs_by_gid: Mapping[str, Sequence[int]],
+    brief: Brief | None = None,
+    *,
+    message_id: str = "",
 ) -> str:
     for gid, seqs in seqs_by_gid.items():
         if not is_gid(gid) or not seqs or not all(_is_seq(seq) for seq in seqs):
@@ -102,7 +114,7 @@ def _run_phase(
             )
     handle_local, handle_peer = _HANDLERS[phase]
     try:
-        works = _claim(seqs_by_gid, wait_for_rows=brief is None)
+        works = _claim(seqs_by_gid, message_id, wait_for_rows=brief is None)
         if works:
             handle_local([with_local_route(work) for work in works])
             return "done"
@@ -121,18 +133,20 @@ def _run_phase(
     return "reported"
 
 
-def _claim(seqs_by_gid: Mapping[str, Sequence[int]], *, wait_for_rows: bool) -> list[BranchWork]:
+def _claim(
+    seqs_by_gid: Mapping[str, Sequence[int]], message_id: str, *, wait_for_rows: bool
+) -> list[BranchWork]:
     """Load the given branches from the coordinator's database, counting a new attempt for each.
 
     With `wait_for_rows`, retry briefly if none is found, because a Celery message may arrive before
     its transaction's rows are committed.
     """
-    works = store().claim_many(seqs_by_gid)
+    works = store().claim_many(seqs_by_gid, message_id)
     for pause_ms in OVERTAKEN_PAUSES_MS if wait_for_rows else ():
         if works:
             break
         time.sleep(pause_ms / 1000)
-        works = store().claim_many(seqs_by_gid)
+        works = store().claim_many(seqs_by_gid, message_id)
     return works
 
 

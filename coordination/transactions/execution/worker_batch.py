@@ -18,7 +18,7 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.database import StatementError
-from coordination.connections.django_db.lifecycle import without_pool
+from coordination.connections.django_db.lifecycle import release_connections, without_pool
 from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup
 from coordination.transactions.core.batching import VoteBatchSize
@@ -152,6 +152,7 @@ class WorkerBatch:
                         "the batch's branches."
                     )
         finally:
+            release_connections()  # waits until the branches' results are recorded
             connections.close_all()
 
 

@@ -9,6 +9,7 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.transactions.core.types import quorum_spec
 from coordination.transactions.observe.checker import (
+    AtomicityFinding,
     CompletedBranch,
     CompletedTransaction,
     EventSummary,
@@ -31,6 +32,14 @@ BY_GID = f"""
 SELECT {_HEAD} FROM concord_transaction t
 WHERE t.ended_at >= clock_timestamp() - %s * interval '1 millisecond' AND t.gid = ANY(%s::text[])
 """  # noqa: S608
+AUDITED = f"""
+SELECT {_HEAD} FROM concord_transaction t
+WHERE t.gid = ANY(%s::text[]) AND t.audited_at IS NOT NULL AND t.ended_at IS NOT NULL
+"""  # noqa: S608
+VIOLATIONS = """
+SELECT gid, branch_seq, kind, acknowledged_at IS NOT NULL FROM concord_violation
+WHERE verdict = 'atomicity' AND gid = ANY(%s::text[])
+"""
 PAGE = f"""
 SELECT {_HEAD} FROM concord_transaction t
 WHERE t.ended_at >= clock_timestamp() - %s * interval '1 millisecond' AND t.gid > %s
@@ -44,7 +53,8 @@ FROM concord_branch WHERE transaction_id = ANY(%s::text[]) ORDER BY transaction_
 HISTORIES = """
 SELECT name, count(*), min(version), max(version),
     coalesce(array_agg(data->>'outcome' ORDER BY version)
-        FILTER (WHERE kind IN ('transaction.decided', 'transaction.ended')), '{}')
+        FILTER (WHERE kind IN ('transaction.decided', 'transaction.ended')), '{}'),
+    count(DISTINCT data->>'seq') FILTER (WHERE kind IN ('branch.voted', 'branch.finished'))
 FROM concord_event_row WHERE object = 'transaction' AND name = ANY(%s::text[]) GROUP BY name
 """
 NO_HISTORY = EventSummary(events=0, first=0, last=0, outcomes=())
@@ -74,6 +84,25 @@ def page(using: str, *, after: str, limit: int, within_ms: int) -> list[Complete
     The time limit excludes transactions so old that they could be pruned while being checked.
     """
     return _load(using, Statement(PAGE, (within_ms, after, limit)))
+
+
+def audited(using: str, gids: list[str]) -> list[CompletedTransaction]:
+    """Return the transactions among `gids` that have had their first audit."""
+    return _load(using, Statement(AUDITED, (gids,))) if gids else []
+
+
+def without_recorded(
+    using: str, findings: Sequence[AtomicityFinding], *, keep_open: bool = False
+) -> list[AtomicityFinding]:
+    """Omit the findings that are stored as violations. `keep_open` keeps unacknowledged ones."""
+    if not findings:
+        return []
+    by_key = {(each.gid, each.seq, each.kind.value): each for each in findings}
+    statement = Statement(VIOLATIONS, ([each.gid for each in findings],))
+    for gid, seq, kind, is_acknowledged in database.run(using, statement)[0].rows:
+        if is_acknowledged or not keep_open:
+            by_key.pop((gid, seq, kind), None)
+    return list(by_key.values())
 
 
 def _load(using: str, heads: Statement) -> list[CompletedTransaction]:
@@ -121,5 +150,7 @@ def _branch(row: Sequence[Any]) -> CompletedBranch:
 
 
 def _history(row: Sequence[Any]) -> EventSummary:
-    events, first, last, outcomes = row
-    return EventSummary(events=events, first=first, last=last, outcomes=tuple(outcomes))
+    events, first, last, outcomes, branches = row
+    return EventSummary(
+        events=events, first=first, last=last, outcomes=tuple(outcomes), branches=branches
+    )

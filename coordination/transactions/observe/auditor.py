@@ -1,4 +1,6 @@
-"""The background atomicity audit: checks each completed transaction once and stores a verdict.
+"""The background atomicity audit: checks each completed transaction and stores a verdict.
+
+`rechecker` keeps comparing the transactions after their first audit.
 
 Several auditors may run at once. A transaction is counted only by the auditor that marks it as
 audited. The verdict is HOLDS (atomicity is confirmed) only if the participants' databases prove it.
@@ -8,9 +10,9 @@ The verdict becomes UNPROVEN if a database is unreachable, or if no auditor refr
 
 from __future__ import annotations
 
-import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 from django.db import connections
@@ -19,14 +21,21 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.transaction_ids import parse_branch_gid
 from coordination.observing.dropped_events import count_dropped
-from coordination.observing.guarantee_checks.auditor import GAP_REPORTED_FOR
-from coordination.observing.guarantee_checks.queries import PERIOD_S, READ_EVIDENCE
+from coordination.observing.guarantee_checks.verdicts import (
+    GAP_REPORTED_FOR,
+    is_settled,
+    save_verdict,
+)
 from coordination.observing.guarantee_checks.violations import ViolationRow, save_violations
+from coordination.observing.idle.rest import Rest, events_of, while_true
+from coordination.observing.losses.reports import record_loss
 from coordination.observing.verdict_state import VerdictState
 from coordination.runtime import clock
 from coordination.transactions.observe import audit_queries
 from coordination.transactions.observe.branch_evidence import PreparedXact
 from coordination.transactions.observe.checker import AtomicityFinding, AtomicityViolationKind
+from coordination.transactions.observe.rechecker import Rechecker
+from coordination.transactions.observe.torn_transactions import losses_of
 from coordination.transactions.observe.verifier import (
     LEFT_PREPARED_S,
     AtomicityVerifier,
@@ -40,7 +49,20 @@ LAG_MAX_S = 15
 UNREACHABLE_RETRY_S = 3.0
 IN_DOUBT_AGE_S = 60
 IN_DOUBT_SHOWN_MAX = 20
+WAKES_ON = (
+    while_true(
+        """(SELECT min(ended_at) FROM concord_transaction
+            WHERE ended_at IS NOT NULL AND audited_at IS NULL) IS NOT NULL
+        OR EXISTS (SELECT FROM pg_prepared_xacts
+            WHERE database = current_database() AND gid LIKE 'cc:%')"""
+    ),
+    events_of("transaction", "branch"),
+)
 
+READ_VERDICT = """
+SELECT clock_timestamp(), coalesce(checked, 0), coalesce(evidence, '{}')
+FROM (SELECT) AS always LEFT JOIN concord_verdict ON name = %s
+"""
 RECENT_DATABASES = """
 SELECT DISTINCT b."using" FROM concord_branch b WHERE b.node = %s AND b.transaction_id IN (
     SELECT gid FROM concord_transaction ORDER BY created_at DESC LIMIT 1000)
@@ -55,10 +77,10 @@ LEFT JOIN concord_transaction t ON t.gid = x.gid
 """
 
 # Mark transactions as audited and count them. Rows that another auditor has locked are skipped, so
-# each transaction is counted once.
+# each transaction is counted once. `save_verdict` completes the row in the same transaction.
 MARK_AUDITED = """
-WITH given (gids, name, state, reason, period_s, unseen, evidence) AS (
-    VALUES (%s::text[], %s, %s, %s, %s::float8, %s::bigint, %s::jsonb)
+WITH given (gids, name, unseen) AS (
+    VALUES (%s::text[], %s, %s::bigint)
 ), mine AS (
     SELECT t.gid FROM concord_transaction t
     WHERE t.gid = ANY((SELECT gids FROM given)::text[])
@@ -72,34 +94,17 @@ WITH given (gids, name, state, reason, period_s, unseen, evidence) AS (
 ), waiting AS (
     SELECT count(*) AS ended FROM concord_transaction
     WHERE ended_at IS NOT NULL AND audited_at IS NULL
-), standing AS (
-    SELECT count(*) FILTER (WHERE acknowledged_at IS NULL) AS violations,
-        count(acknowledged_at) AS acknowledged
-    FROM concord_violation, given WHERE verdict = given.name
 )
 INSERT INTO concord_verdict AS v (name, state, reason, checked, violations, acknowledged,
-    window_start, checked_at, period_s, evidence)
-SELECT name, state, reason, audited, violations, acknowledged, since, clock_timestamp(), period_s,
-    evidence || jsonb_build_object(
-        'unaudited', waiting.ended - audited, 'unseen_branches', unseen)
-FROM given, fresh, waiting, standing
-ON CONFLICT (name) DO UPDATE SET
-    state = excluded.state, reason = excluded.reason, checked = v.checked + excluded.checked,
-    violations = excluded.violations, acknowledged = excluded.acknowledged,
+    window_start, period_s, evidence)
+SELECT name, 'UNPROVEN', '', audited, 0, 0, since, 0,
+    jsonb_build_object('unaudited', waiting.ended - audited, 'unseen_branches', unseen)
+FROM given, fresh, waiting
+ON CONFLICT (name) DO UPDATE SET checked = v.checked + excluded.checked,
     window_start = coalesce(v.window_start, excluded.window_start),
-    checked_at = excluded.checked_at, period_s = excluded.period_s,
     evidence = excluded.evidence || jsonb_build_object('unseen_branches',
         coalesce((v.evidence->>'unseen_branches')::bigint, 0)
         + (excluded.evidence->>'unseen_branches')::bigint)
-"""
-# The verdict is never HOLDS without evidence, and any open violation makes it VIOLATED.
-CORRECT_VERDICT_STATE = """
-UPDATE concord_verdict SET
-    state = CASE WHEN violations > 0 THEN 'VIOLATED'
-        WHEN state = 'HOLDS' AND checked = 0 THEN 'UNPROVEN' ELSE state END,
-    reason = CASE WHEN state = 'HOLDS' AND checked = 0 AND violations = 0
-        THEN 'nothing has ended yet' ELSE reason END
-WHERE name = %s
 """
 
 
@@ -128,9 +133,17 @@ class AtomicityAuditor:
     def __init__(self, using: str, *, node: str) -> None:
         self._using, self._node = using, node
         self._verifier = AtomicityVerifier(node=node)
+        self._rechecker: Rechecker | None = None
         self._databases: set[str] = set()
         # For each unreachable database: the error, and when to retry (monotonic seconds).
         self._unreachable: dict[str, tuple[str, float]] = {}
+        self._may_rest = self._is_used = False
+
+    def rest(self) -> Rest | None:
+        """Rest until the next round of comparisons, unless the last step left something open."""
+        if self._rechecker is None or not self._may_rest:
+            return None
+        return Rest(seconds=self._rechecker.begin_rest(is_used=self._is_used), verdict=VERDICT)
 
     def step(self) -> int:
         """Check the atomicity of one batch of completed transactions, and update the verdict.
@@ -151,9 +164,10 @@ class AtomicityAuditor:
             for branch in transaction.branches
             if self._verifier.visible(branch)
         }
+        listed_at = clock.monotonic()
         verification = self._verifier.verify(batch, extra_databases=self._databases - backing_off)
         self._record_unreachable(verification)
-        in_doubt_branches = self._find_in_doubt(verification.prepared)
+        in_doubt_branches = self._find_in_doubt(verification.prepared, listed_at)
         full = len(batch) == BATCH_MAX
         lagging = full and batch[0].ended_age_s > LAG_MAX_S
         self._save_verdict(verification, in_doubt_branches, lagging=lagging)
@@ -176,7 +190,9 @@ class AtomicityAuditor:
             using: (error, retry_at) for using, error in verification.unreachable.items()
         }
 
-    def _find_in_doubt(self, prepared: Sequence[PreparedXact]) -> list[InDoubtBranch]:
+    def _find_in_doubt(
+        self, prepared: Sequence[PreparedXact], listed_at: float
+    ) -> list[InDoubtBranch]:
         """Return the prepared branches that an operator should look at, oldest first.
 
         These are the branches that have been prepared for a long time, and those whose transaction
@@ -198,6 +214,9 @@ class AtomicityAuditor:
             ),
         )
         database_of = {branch.branch_gid: branch.using for branch, _ in parsed_branches}
+        rows = database.run(self._using, statement)[0].rows
+        # A branch may have finished normally while this process was stalled.
+        stalled_s = clock.monotonic() - listed_at
         in_doubt_branches = [
             InDoubtBranch(
                 branch_gid=gid,
@@ -205,11 +224,9 @@ class AtomicityAuditor:
                 has_row=known,
                 outcome=outcome,
                 age_s=age_s,
-                ended_age_s=ended_age_s,
+                ended_age_s=None if ended_age_s is None else ended_age_s - stalled_s,
             )
-            for gid, known, outcome, age_s, ended_age_s in database.run(self._using, statement)[
-                0
-            ].rows
+            for gid, known, outcome, age_s, ended_age_s in rows
         ]
         return sorted(
             filter(_needs_attention, in_doubt_branches), key=lambda in_doubt: -in_doubt.age_s
@@ -222,53 +239,83 @@ class AtomicityAuditor:
         *,
         lagging: bool,
     ) -> None:
+        verdict, count = database.run(
+            self._using, Statement(READ_VERDICT, (VERDICT,)), count_dropped("transaction")
+        )
+        now, checked, stored = verdict.rows[0]
+        saved = database.load_json(stored)
+        rechecker = self._rechecker or Rechecker(self._using, node=self._node, saved=saved)
+        # If this step's findings are not saved, the next step resumes from the saved position.
+        self._rechecker = None
+        findings = self._new_findings(verification, rechecker, saved, now)
         violations = [
-            *map(_as_violation, verification.findings),
+            *map(_as_violation, findings),
             *map(_left_prepared_violation, filter(_outlived_transaction, in_doubt_branches)),
         ]
-        losses = self._losses()
-        state, reason = self._state(losses, lagging=lagging)
-        values = (
-            [transaction.gid for transaction in verification.checked],
-            VERDICT,
-            state.value,
-            reason,
-            PERIOD_S,
-            verification.unverifiable_branches,
-            json.dumps(self._evidence(verification, in_doubt_branches) | losses),
+        gids = [transaction.gid for transaction in verification.checked]
+        gap = _gap(saved, count.rows[0][0])
+        state, reason = self._state(
+            gap,
+            lagging=lagging,
+            reauditing=rechecker.has_recent_left(now),
+            unused=not (checked or gids or violations),
         )
+        evidence = self._evidence(verification, in_doubt_branches) | rechecker.evidence(saved) | gap
         database.run(
             self._using,
             *save_violations(VERDICT, violations),
-            Statement(MARK_AUDITED, values),
-            Statement(CORRECT_VERDICT_STATE, (VERDICT,)),
+            *map(record_loss, losses_of(findings, coordinator=self._using)),
+            Statement(MARK_AUDITED, (gids, VERDICT, verification.unverifiable_branches)),
+            save_verdict(
+                VERDICT,
+                state,
+                reason,
+                comparisons=rechecker.comparisons.values(),
+                now=now,
+                checked=None,
+                since=None,
+                evidence=evidence,
+            ),
+        )
+        self._rechecker = rechecker
+        is_waiting = self._unreachable or verification.prepared or "dropped_at_s" in gap
+        self._is_used = bool(checked or gids)
+        self._may_rest = not is_waiting and is_settled(
+            state, {}, rechecker.comparisons.values(), now
         )
 
-    def _losses(self) -> dict[str, Any]:
-        """Report how many transactions the sweeper pruned before they could be audited.
+    def _new_findings(
+        self,
+        verification: VerificationResult,
+        rechecker: Rechecker,
+        saved: Mapping[str, Any],
+        now: datetime,
+    ) -> list[AtomicityFinding]:
+        """Recheck audited transactions, and return all findings that are not stored yet."""
+        errors = {using: error for using, (error, _retry_at) in self._unreachable.items()}
+        was_reauditing = rechecker.is_reauditing
+        found = [*verification.findings, *rechecker.step(self._databases, errors, saved, now)]
+        findings = audit_queries.without_recorded(self._using, found)
+        if findings and not was_reauditing and not rechecker.is_reauditing:
+            rechecker.reaudit()  # whatever tore these transactions may have torn others
+        return findings
 
-        The count is under the key `dropped`. If it rose within the last `GAP_REPORTED_FOR`,
-        `dropped_at_s` gives the time at which the auditor noticed that, in epoch seconds.
-        """
-        saved, count = database.run(
-            self._using, Statement(READ_EVIDENCE, (VERDICT,)), count_dropped("transaction")
-        )
-        previous = database.load_json(saved.rows[0][1]) if saved.rows else {}
-        dropped, now_s = count.rows[0][0], clock.time_ns() // 10**9
-        at_s = now_s if dropped > previous.get("dropped", 0) else previous.get("dropped_at_s", 0)
-        is_recent = now_s - at_s <= GAP_REPORTED_FOR.total_seconds()
-        return {"dropped": dropped} | ({"dropped_at_s": at_s} if is_recent else {})
-
-    def _state(self, losses: dict[str, Any], *, lagging: bool) -> tuple[VerdictState, str]:
+    def _state(
+        self, gap: Mapping[str, Any], *, lagging: bool, reauditing: bool, unused: bool
+    ) -> tuple[VerdictState, str]:
         if self._unreachable:
             reasons = [error for error, _retry_at in self._unreachable.values()]
             return VerdictState.UNPROVEN, "cannot see " + "; ".join(sorted(reasons))
-        if "dropped_at_s" in losses:
+        if "dropped_at_s" in gap:
             return VerdictState.UNPROVEN, "transactions were pruned before they were audited"
         if lagging:
             return VerdictState.CHECKING, (
                 f"transactions that ended more than {LAG_MAX_S} s ago are not audited yet"
             )
+        if reauditing:
+            return VerdictState.CHECKING, "recent transactions are being audited again"
+        if unused:
+            return VerdictState.UNPROVEN, "nothing has ended yet"
         return VerdictState.HOLDS, ""
 
     def _evidence(
@@ -291,6 +338,18 @@ class AtomicityAuditor:
                 _as_evidence(in_doubt) for in_doubt in in_doubt_branches[:IN_DOUBT_SHOWN_MAX]
             ],
         }
+
+
+def _gap(saved: Mapping[str, Any], dropped: int) -> dict[str, Any]:
+    """Report how many transactions the sweeper pruned before they could be audited.
+
+    The count is under the key `dropped`. If it rose within the last `GAP_REPORTED_FOR`,
+    `dropped_at_s` gives the time at which the auditor noticed that, in epoch seconds.
+    """
+    now_s = clock.time_ns() // 10**9
+    at_s = now_s if dropped > saved.get("dropped", 0) else saved.get("dropped_at_s", 0)
+    is_recent = now_s - at_s <= GAP_REPORTED_FOR.total_seconds()
+    return {"dropped": dropped} | ({"dropped_at_s": at_s} if is_recent else {})
 
 
 def _needs_attention(in_doubt: InDoubtBranch) -> bool:

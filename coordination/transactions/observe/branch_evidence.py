@@ -7,7 +7,8 @@ branches.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -16,6 +17,7 @@ from django.db import connections
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.transactions.observe.checker import BranchEvidence
 from coordination.transactions.stores.tables import Barrier, Witness
 
@@ -27,6 +29,15 @@ BARRIERS = "SELECT branch_gid, op, reason FROM concord_barrier WHERE branch_gid 
 PREPARED = """
 SELECT gid, prepared FROM pg_prepared_xacts
 WHERE database = current_database() AND gid LIKE 'cc:%' ORDER BY prepared
+"""
+# A new timeline comes with another server process, and a logical restore with another table file.
+# Unlike the functions for the WAL, these are open to every role on every hosted PostgreSQL.
+# The last line fails if the tables are unreadable, so that such a database starts no re-audit.
+INCARNATION = """
+SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), pg_is_in_recovery(), oid,
+    pg_relation_filenode(to_regclass('concord_witness')))
+FROM pg_database WHERE datname = current_database()
+    AND NOT EXISTS (SELECT FROM concord_witness, concord_barrier LIMIT 0)
 """
 
 
@@ -63,10 +74,23 @@ def read(using: str, branch_gids: Sequence[str]) -> DatabaseEvidence:
     (which TCC or saga steps ran). All prepared branches in that database are listed too. Raises
     EvidenceUnavailable if the database cannot be queried.
     """
-    try:
+    with reading(using):
         if connections[using].vendor == "postgresql":
             return _read_postgresql(using, list(branch_gids))
         return _read_with_orm(using, branch_gids)
+
+
+def read_incarnation(using: str) -> str:
+    """Return a text that changes when a PostgreSQL database restarts, fails over or is restored."""
+    return str(database.run(using, Statement(INCARNATION), deadline_ms=DEADLINE_MS)[0].rows[0][0])
+
+
+@contextmanager
+def reading(using: str) -> Iterator[None]:
+    """Limit each query to a participant's database, and raise EvidenceUnavailable if one fails."""
+    try:
+        with custom_deadline(connections[using], DEADLINE_MS / 1000):
+            yield
     except (StatementError, django.db.Error, *UNREACHABLE) as error:
         connections[using].close()
         raise EvidenceUnavailable(f"{using}: {str(error).strip().splitlines()[0]}") from error

@@ -62,6 +62,8 @@ class AtomicityViolationKind(StrEnum):
     """
     HISTORY_GAP = "history_gap"
     """Some of the transaction's events are missing: their version numbers are not consecutive."""
+    ROW_MISSING = "row_missing"
+    """The coordinator has lost the row of a transaction or of a branch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +90,8 @@ class EventSummary:
     first: int
     last: int
     outcomes: tuple[str, ...]
+    branches: int = 0
+    """The number of branches that voted or finished."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -194,6 +198,17 @@ def check_atomicity(
     return tuple(findings)
 
 
+def missing_transaction(gid: str, source: str, at: datetime) -> AtomicityFinding:
+    """Return the finding for a transaction that has no row, although `source` shows that it ran."""
+    return AtomicityFinding(
+        gid=gid,
+        seq=0,
+        kind=AtomicityViolationKind.ROW_MISSING,
+        sentence=f"the coordinator has no row for the transaction, but {source} show that it ran",
+        evidence={"found_in": source, "written_at": _iso(at)},
+    )
+
+
 def _case(
     transaction: CompletedTransaction, branch: CompletedBranch, proofs: BranchEvidence
 ) -> _BranchCase:
@@ -247,8 +262,12 @@ def _check_history(transaction: CompletedTransaction) -> Iterator[AtomicityFindi
         recorded = " and ".join(sorted(set(history.outcomes))) or "no outcome"
         summary = f"its events record {recorded}, but its row records {transaction.outcome}"
         broken.append((AtomicityViolationKind.OUTCOME_CHANGED, summary))
+    if history.branches > (count := len(transaction.branches)):
+        summary = f"its events record {history.branches} branches, but the coordinator has {count}"
+        broken.append((AtomicityViolationKind.ROW_MISSING, summary))
     for kind, summary in broken:
         evidence = {
+            "decided_at": _iso(transaction.decided_at),
             "outcome": transaction.outcome,
             "version": transaction.version,
             "events": history.events,

@@ -15,6 +15,8 @@ from typing import Any
 from coordination.kernel.events import StoreEvent
 from coordination.transactions.core.types import SKIPPED_REASON, Protocol
 
+DONE_BY_HAND = "done_by_hand"
+
 
 class RecordState(StrEnum):
     """The displayed state of a transaction."""
@@ -41,8 +43,8 @@ class RecordState(StrEnum):
 class BranchRecord:
     """The dashboard's view of one transaction branch, built from the transaction's events.
 
-    `phase` is the step that the branch has been asked to run, such as "prepare", if any. The field
-    names are stored as JSON keys.
+    `phase` is the step that the branch has been asked to run, such as "prepare", if any. It is
+    `DONE_BY_HAND` once an operator has ended that step. The field names are stored as JSON keys.
     """
 
     seq: int
@@ -448,6 +450,12 @@ def _on_ended(record: ProjectedTransaction, event: StoreEvent) -> ProjectedTrans
     )
 
 
+def _on_resolved(record: ProjectedTransaction, event: StoreEvent) -> ProjectedTransaction:
+    if event.data["action"] != DONE_BY_HAND:
+        return record
+    return record.with_branch(replace(record.branch(event.data["seq"]), phase=DONE_BY_HAND))
+
+
 def _acknowledgement(event: StoreEvent) -> str:
     data = event.data
     if event.kind != "transaction.resolved" or data["action"] != "acknowledge":
@@ -464,4 +472,5 @@ _HANDLERS: dict[str, Callable[[ProjectedTransaction, StoreEvent], ProjectedTrans
     "branch.delayed": _on_delayed,
     "branch.finished": _on_finished,
     "transaction.ended": _on_ended,
+    "transaction.resolved": _on_resolved,
 }

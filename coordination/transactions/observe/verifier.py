@@ -21,7 +21,7 @@ from coordination.transactions.observe.checker import (
     check_atomicity,
 )
 
-LEFT_PREPARED_S = 60
+LEFT_PREPARED_S = 30
 """How long after a transaction's end a still prepared branch is not yet reported as a violation.
 
 A duplicate message can prepare a branch again after its no vote, and the sweeper rolls such a

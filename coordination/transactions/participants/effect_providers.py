@@ -6,6 +6,8 @@ queue and counter packages. Instead, each of them registers an `EffectProvider` 
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import cache
+from importlib import import_module
 from typing import Any, Protocol
 
 from coordination.transactions.participants import branch_plan
@@ -82,6 +84,9 @@ class StagedEffects:
 class EffectProvider(Protocol):
     """The interface that queues and counters implement to take part in transactions."""
 
+    client_module: str
+    """The module that `stage` needs. It is not imported when Django starts."""
+
     def stage(
         self, effects: StagedEffects, target: Any, value: Any, options: Mapping[str, Any], /
     ) -> Any:
@@ -112,6 +117,13 @@ def register_provider(kind: str, provider: EffectProvider) -> None:
     `kind` is COUNTER or QUEUE.
     """
     _providers[kind] = provider
+
+
+@cache
+def load_clients() -> None:
+    """Import the providers' client modules, before the first transaction's deadline starts."""
+    for provider in _providers.values():
+        import_module(provider.client_module)
 
 
 def provider_of(kind: str) -> EffectProvider:

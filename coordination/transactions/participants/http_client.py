@@ -7,7 +7,8 @@ specifies the protocol for their authors.
 import json
 import logging
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -47,12 +48,16 @@ class ServiceResponse:
 
 
 def call(
-    participant: str, payload: Mapping[str, Any], *, remaining_ms: int | None
+    participant: str,
+    payload: Mapping[str, Any],
+    *,
+    remaining_ms: int | None,
+    on_failure: Callable[[object], None] | None = None,
 ) -> ServiceResponse:
     """Call a participant's service, waiting at most `remaining_ms`.
 
     Raises RetryLater if it asks for more time, or if its response is missing, unsigned or
-    malformed.
+    malformed. `on_failure` gets the field "failure" of a signed response that is no success.
     """
     service = conf.current().http_service(participant)
     if service is None:
@@ -74,6 +79,9 @@ def call(
     except NoHttpReply as error:
         raise RetryLater(str(error)) from error
     _require_signed(response, request.signature(secret), secret, participant)
+    if response.status != DONE and on_failure is not None:
+        with suppress(RetryLater):
+            on_failure(_parse_body(response.body, participant).get("failure"))
     return _parse_response(response, participant)
 
 

@@ -9,13 +9,12 @@ from functools import partial
 from django.db import connections
 
 from coordination import runtime
-from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.runtime import clock, deadlines, shutdown
 
 logger = logging.getLogger(__name__)
 
 IDLE_S = 15.0
-"""How long a lane's thread, and with it its database connections, waits for another job."""
+"""How long a lane's thread waits for another job."""
 
 Job = Callable[[], object]
 Submit = Callable[[str, str, Job], object]
@@ -67,7 +66,6 @@ class Lanes:
                 key, job = taken
                 try:
                     job()
-                    return_pooled_connections()
                 except BaseException:  # a participant's SystemExit must not end the lane
                     logger.exception("Could not run %s in the lane %r; will retry.", key, lane)
                 with self._changed:

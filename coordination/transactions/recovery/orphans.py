@@ -17,7 +17,12 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings.values import DATABASE
-from coordination.kernel.transaction_ids import QuorumSpec, parse_branch_gid, quorum_spec_of
+from coordination.kernel.transaction_ids import (
+    QuorumSpec,
+    node_of,
+    parse_branch_gid,
+    quorum_spec_of,
+)
 from coordination.transactions.branches import precommit, xa
 from coordination.transactions.core.types import (
     BranchWork,
@@ -56,6 +61,13 @@ SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float FROM pg_prep
 WHERE database = current_database() AND starts_with(gid, %s)
     AND clock_timestamp() - prepared >= %s * interval '1 second'
 ORDER BY prepared"""
+NEXT_DUE = """
+SELECT min(prepared) + interval '{age_s} s' FROM pg_prepared_xacts
+WHERE database = current_database() AND starts_with(gid, 'cc:{node}-')"""
+UNKNOWN = """
+SELECT x.gid FROM unnest(%s::text[]) AS x(gid)
+WHERE (SELECT true FROM concord_transaction t WHERE t.gid = x.gid) IS NULL
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,6 +104,11 @@ def aliases() -> list[str]:
     )
 
 
+def next_due_sql() -> str:
+    """Return the SQL that selects the time from which `sweep_database` may find work."""
+    return NEXT_DUE.format(age_s=QUORUM_MIN_AGE_S, node=conf.current().node)
+
+
 def prepared(using: str, *, min_age_s: float = 0) -> list[PreparedBranch]:
     """Return this node's branches that have been prepared in `using` for at least `min_age_s`."""
     rows = database.run(using, Statement(PREPARED, (f"cc:{conf.current().node}-", min_age_s)))[
@@ -113,6 +130,23 @@ def prepared(using: str, *, min_age_s: float = 0) -> list[PreparedBranch]:
                 )
             )
     return branches
+
+
+def unknown(using: str, gids: list[str]) -> list[str]:
+    """Return the `gids` for which the coordinator has no row."""
+    rows = database.run(using, Statement(UNKNOWN, (gids,)))[0].rows if gids else []
+    return [row[0] for row in rows]
+
+
+def without_transaction(using: str) -> list[PreparedBranch]:
+    """Return this node's prepared branches that the coordinator does not know, oldest first.
+
+    A branch is prepared only once its transaction's row is durable, so that row was lost.
+    """
+    node = conf.current().node
+    ours = [each for each in prepared(using, min_age_s=MIN_AGE_S) if node_of(each.gid) == node]
+    lost = set(unknown(store().using, [each.gid for each in ours])) if ours else ()
+    return [each for each in ours if each.gid in lost]
 
 
 def sweep_database(using: str, *, min_age_s: float = MIN_AGE_S, submit: Submit = run_now) -> int:

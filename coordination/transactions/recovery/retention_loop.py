@@ -2,31 +2,21 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 
-import django.db
 from django.db import connections
 
 from coordination import conf
-from coordination.connections.django_db.database import UNREACHABLE, StatementError
-from coordination.connections.django_db.lifecycle import (
-    close_old_connections,
-    return_pooled_connections,
-)
-from coordination.exceptions import CoordinationError
 from coordination.kernel.settings.values import DATABASE
+from coordination.observing.polling_loop import JobSequence, PollIntervals, run_loop
 from coordination.transactions.participants.registry import registered
 from coordination.transactions.recovery.pruner import TransactionPruner
 from coordination.transactions.recovery.stale_witnesses import StaleWitnessPruner
 from coordination.transactions.recovery.unobserved_transactions import skip_audits
 from coordination.transactions.registers.pruner import prune_registers
 
-logger = logging.getLogger(__name__)
-
 BATCH_PAUSE_S, ROUND_PAUSE_S = 0.2, 60.0
-FAILURES = (CoordinationError, StatementError, django.db.Error, *UNREACHABLE)
 
 
 def run(stop: threading.Event, *, round_pause_s: float = ROUND_PAUSE_S) -> None:
@@ -34,12 +24,22 @@ def run(stop: threading.Event, *, round_pause_s: float = ROUND_PAUSE_S) -> None:
 
     Unreachable databases are left for the next pass.
     """
-    while not stop.is_set():
-        for step in _steps():
-            while _run_step(step) and not stop.wait(BATCH_PAUSE_S):
-                pass
-        close_old_connections()
-        stop.wait(round_pause_s)
+    unfinished: JobSequence | None = None
+
+    def step() -> int:
+        nonlocal unfinished
+        unfinished = unfinished or JobSequence(*_steps())
+        if not (done := unfinished.step()):
+            unfinished = None
+        return done
+
+    run_loop(
+        "Pruning old transactions",
+        step,
+        intervals=PollIntervals(busy_s=round_pause_s, idle_s=round_pause_s),
+        stop=stop,
+        due_in=lambda: BATCH_PAUSE_S if unfinished else None,
+    )
 
 
 def run_once() -> None:
@@ -71,14 +71,3 @@ def _steps() -> list[Callable[[], int]]:
         *(StaleWitnessPruner(using).step for using in databases()),
         prune_registers,
     ]
-
-
-def _run_step(step: Callable[[], int]) -> int:
-    try:
-        return step()
-    except FAILURES as error:
-        logger.warning("Could not prune old transactions: %s", error)
-        close_old_connections()
-        return 0
-    finally:
-        return_pooled_connections()

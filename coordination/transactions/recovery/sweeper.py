@@ -7,19 +7,16 @@ If a sweeper dies, another one takes over its transactions after the delay.
 
 import logging
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import TypeVar
 
 from coordination.connections.django_db.database import StatementError
-from coordination.connections.django_db.lifecycle import (
-    close_old_connections,
-    return_pooled_connections,
-)
+from coordination.connections.postgresql.due_poller import DuePoller
+from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
-from coordination.runtime import clock
+from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.transactions import spans
 from coordination.transactions.errors import InDoubt
 from coordination.transactions.execution.action_runner import BROKER, DueAction, due_actions
@@ -29,13 +26,11 @@ from coordination.transactions.stores.backends import store
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
 BATCH = 200
 IDLE_S = 0.5
 ORPHANS_EVERY_S = 5.0
 LEASE_BASE_MS, LEASE_CAP_MS = 2_000, 8_000
-FAILURE_PAUSE_S = (0.25, 5.0)
+NEXT_DUE = "SELECT min(next_at) FROM concord_transaction"
 
 
 def sweep_once() -> int:
@@ -86,49 +81,36 @@ def _logging_errors(gid: str) -> Iterator[None]:
         logger.exception("Unexpected error while advancing transaction %s.", gid)
 
 
-def run(stop: threading.Event, *, orphans_every_s: float = ORPHANS_EVERY_S) -> None:
+def run(stop: threading.Event, poller: DuePoller | None = None) -> None:
     """Keep resuming interrupted transactions until `stop` is set.
 
-    This thread waits only for the coordinator's database, and backs off exponentially during its
-    outage. Work that needs another server runs in that server's lane.
+    This thread waits only for the coordinator's database. Work that needs another server runs in
+    that server's lane.
     """
-    pause_s, pause_s_max = FAILURE_PAUSE_S
-    failures, orphans_due = 0, 0.0
+    work = DueWork(sql=NEXT_DUE, poll_s=IDLE_S, batch=BATCH)
+    with _lanes() as submit:
+        step = partial(_sweep, submit)
+        run_when_due("Recovering transactions", step, work, poller=poller, stop=stop)
+
+
+def run_orphan_scans(stop: threading.Event, using: str, poller: DuePoller | None = None) -> None:
+    """Keep finishing one database's orphaned branches, also while the coordinator is down."""
+    work = DueWork(sql=orphans.next_due_sql(), poll_s=ORPHANS_EVERY_S)
+    with _lanes() as submit:
+        step = partial(orphans.sweep_database, using, submit=submit)
+        run_when_due(f"Finishing the orphans of {using!r}", step, work, poller=poller, stop=stop)
+
+
+@contextmanager
+def _lanes() -> Iterator[Submit]:
     with closing(Lanes()) as lanes:
-
-        def submit(server: str, key: str, job: Job) -> None:
-            lanes.submit(server, key, partial(_run_step, job))
-
-        while not stop.is_set():
-            swept = _run_step(partial(_sweep, submit))
-            if clock.monotonic() >= orphans_due:
-                # Run this even if the sweep failed: a quorum can finish branches without the
-                # coordinator.
-                for using in orphans.aliases():
-                    scan = partial(orphans.sweep_database, using, submit=submit)
-                    submit(f"database {using}", "orphans", scan)
-                orphans_due = clock.monotonic() + orphans_every_s
-            return_pooled_connections()
-            if swept is None:
-                failures += 1
-                stop.wait(min(pause_s_max, pause_s * 2 ** min(failures, 16)))
-                continue
-            failures = 0
-            if swept < BATCH:
-                stop.wait(IDLE_S)
+        yield lambda server, key, job: lanes.submit(server, key, partial(_run_job, job))
+    close_idle()
 
 
-def _run_step(step: Callable[[], T]) -> T | None:
-    """Run one sweep function and return its result. If it raises, log the error and return None, so
-    that the sweeper keeps running.
-    """
+def _run_job(job: Job) -> None:
     try:
-        return step()
+        with shared_connections(urgent=True):
+            job()
     except (CoordinationError, StatementError) as error:
-        logger.warning(
-            "The background sweep failed to recover or clean up transactions; will retry: %s", error
-        )
-    except Exception:
-        logger.exception("sweep failed")
-    close_old_connections()
-    return None
+        logger.warning("Could not recover a transaction; will retry: %s", error)

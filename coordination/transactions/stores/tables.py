@@ -50,6 +50,8 @@ class Transaction(models.Model):
     audited_at = models.DateTimeField(null=True)
     next_at = models.DateTimeField(null=True)
     attempts = models.IntegerField(default=0)
+    claimed_messages = models.JSONField(null=True)
+    """The ids of the signed prepare messages that workers have received, or null for none."""
     mailbox = models.CharField(max_length=120, default="")
     then_signature = models.JSONField(null=True)
     continued_at = models.DateTimeField(null=True)

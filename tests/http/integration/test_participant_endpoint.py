@@ -15,6 +15,7 @@ from django.test import Client, override_settings
 
 from coordination import TCC, participant
 from coordination.kernel.http_signatures import SIGNATURE, SignedRequest, is_valid_response
+from coordination.security import failures
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Barrier, Witness
 from tests.support.databases import ALIASES
@@ -373,3 +374,17 @@ def test_oversized_body_or_missing_content_length_is_rejected(body: bytes) -> No
 @pytest.mark.parametrize("method", ["get", "put", "delete"])
 def test_only_post_is_allowed(method: str) -> None:
     assert getattr(Client(), method)(ADDRESS).status_code == 405
+
+
+@participant("test.http.raises", using="bank_b")
+def raises(ctx: Context, cents: int) -> None:
+    raise KeyError(cents)
+
+
+def test_service_keeps_the_traceback_and_sends_its_frames_without_source() -> None:
+    sent = post(request_body(participant="test.http.raises", attempt=30)).body["failure"]
+    (saved,) = failures.recent("transaction", GID)
+
+    assert sent["traceback"].endswith("in raises\nKeyError: 10")
+    assert (saved.attempt, saved.worker) == (30, sent["worker"])
+    assert "raise KeyError(cents)" in saved.texts["traceback"]

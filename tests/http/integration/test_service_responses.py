@@ -16,6 +16,7 @@ import pytest
 
 from coordination.connections import http
 from coordination.connections.http import REPLY_BYTES_MAX, NoHttpReply
+from coordination.security import failures
 from coordination.transactions.branches.http import finish, finish_all, prepare, prepare_all
 from coordination.transactions.core.types import (
     ActualOutcome,
@@ -339,3 +340,16 @@ def test_certificate_for_another_host_is_rejected(encrypted: str, certificate: P
     elsewhere = encrypted.replace("127.0.0.1", "localhost")
     with called(elsewhere, CA=str(certificate)), pytest.raises(RetryLater, match="localhost"):
         prepare(WORK)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_failure_that_a_service_reports_is_saved_unless_malformed(service: Scripted) -> None:
+    reported = {"step": "cancel", "worker": "far:1", "error": "no\0", "traceback": "x" * 20_000}
+    for failure in (reported, [], {"error": 1}):
+        service.answer = Answer(status=425, body=json.dumps({"failure": failure}).encode())
+        with pytest.raises(RetryLater):
+            finish(WORK, Outcome.ABORTED)
+
+    (saved,) = failures.recent("transaction", WORK.gid)
+    assert (saved.step, saved.worker) == ("far.add cancel", "far:1")
+    assert len(saved.texts["traceback"]) == 8_000

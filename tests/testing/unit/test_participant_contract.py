@@ -75,6 +75,7 @@ def test_without_a_contract_the_plugin_changes_nothing(
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     pytester.makepyfile("class Plain:\n    x = 1\ndef test_it():\n    pass\n")
     flags = ("-p", "coordination.pytest_plugin", "-p", "no:django", "-p", "no:randomly")
+    flags += ("-p", "no:concord")
     pytester.runpytest_subprocess(*flags).assert_outcomes(passed=1)
     result = pytester.runpytest_subprocess(*flags, "--markers")
     result.stdout.fnmatch_lines(["@pytest.mark.participant_contract:*"])

@@ -197,8 +197,8 @@ def test_database_frozen_after_a_failed_body_does_not_block_the_caller(
 @pytest.mark.parametrize(
     "duty",
     [
-        outboxes.run,
-        pending_deletions.run,
+        partial(outboxes.run, using="default"),
+        partial(pending_deletions.run, using="default"),
         sweeps.run,
         keep,
         keep_results,

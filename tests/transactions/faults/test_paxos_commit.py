@@ -1,9 +1,7 @@
 """Paxos commit: branches that voted finish, even while the coordinator's database is down."""
 
-import threading
 import time
 from collections.abc import Callable
-from functools import partial
 
 import pytest
 
@@ -16,7 +14,7 @@ from coordination.exceptions import (
 )
 from coordination.transactions import operations
 from coordination.transactions.core.types import BranchBallot, Outcome, Vote
-from coordination.transactions.recovery import orphans, sweeper
+from coordination.transactions.recovery import orphans
 from coordination.transactions.registers import paxos_votes, pruner, quorum_recovery
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.consensus.fixtures import (
@@ -27,7 +25,7 @@ from tests.support.consensus.fixtures import (
     servers_of_quorum,
 )
 from tests.support.databases import WITH_LEDGERS
-from tests.support.threads import disconnected
+from tests.support.management.sweep_loops import sweeping
 from tests.support.transactions import ledger
 from tests.support.transactions.crashes.outages import coordinator_closed, die_at, prepared
 from tests.support.transactions.orphans import without_foreign_holds
@@ -124,16 +122,8 @@ def test_slow_caller_clock_does_not_select_a_pruned_day(
 
 def test_running_sweeper_finishes_the_transaction(die_at: Callable[..., None]) -> None:
     die_at("tx.register.after", move)
-    stop = threading.Event()
-    sweep = partial(disconnected, partial(sweeper.run, stop, orphans_every_s=0))
-    sweeping = threading.Thread(target=sweep)
-    with coordinator_closed():
-        sweeping.start()
-        try:
-            until(lambda: not prepared())
-        finally:
-            stop.set()
-            sweeping.join()
+    with coordinator_closed(), sweeping():
+        until(lambda: not prepared())
     assert amounts() == (90, 110)
 
 

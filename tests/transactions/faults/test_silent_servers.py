@@ -143,7 +143,7 @@ def test_sweeper_decides_while_a_server_is_silent(
 def test_sweeper_exits_while_a_loop_is_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
     released, ended = threading.Event(), threading.Event()
 
-    def blocks(stop: threading.Event) -> None:
+    def blocks(stop: threading.Event, poller: object) -> None:
         stop.set()
         released.wait(30)
         ended.set()

@@ -189,6 +189,10 @@ PLANTED: dict[AtomicityViolationKind, Plant] = {
         ),
         BOTH,
     ),
+    AtomicityViolationKind.ROW_MISSING: lambda: (
+        replace(COMMITTED, history=replace(COMMITTED.history, branches=3)),
+        BOTH,
+    ),
     AtomicityViolationKind.HISTORY_GAP: lambda: (
         replace(
             COMMITTED,

@@ -51,6 +51,12 @@ PRECOMMIT = "SELECT * FROM concord_precommit(%s,%s::int[],%s)"
 FINISH = "SELECT * FROM concord_finish(%s,%s::jsonb,%s)"
 NOTE = "SELECT concord_note(%s,%s,%s,%s::jsonb,%s,%s,%s)"
 CLAIM = "SELECT * FROM concord_claim(%s,%s::int[])"
+CLAIM_ONCE = """
+WITH unseen AS (
+    UPDATE concord_transaction SET claimed_messages = coalesce(claimed_messages, '[]') || message
+    FROM to_jsonb(%s::text) AS message
+    WHERE gid = %s AND NOT coalesce(claimed_messages @> message, false) RETURNING gid)
+SELECT c.* FROM unseen, concord_claim(unseen.gid, %s::int[]) AS c"""
 ENLIST = "SELECT * FROM concord_enlist(%s,%s,%s::jsonb,%s,%s)"
 ARGUMENTS = """
 SELECT seq, participant, args FROM concord_branch WHERE transaction_id = %s AND seq = ANY(%s)"""
@@ -327,14 +333,18 @@ class CoordinatorStore:
         """
         return self.claim_many({gid: seqs})
 
-    def claim_many(self, seqs_by_gid: Mapping[str, Sequence[int]]) -> list[BranchWork]:
+    def claim_many(
+        self, seqs_by_gid: Mapping[str, Sequence[int]], message_id: str = ""
+    ) -> list[BranchWork]:
         """Count a new attempt for each given branch, and return the data needed to run them.
 
-        Unlike `claim`, this handles several transactions in one commit.
+        Unlike `claim`, this handles several transactions in one commit. A transaction that was
+        claimed with the same `message_id` before is omitted.
         """
         gids = sorted(seqs_by_gid)
+        sql, *leading = (CLAIM_ONCE, message_id) if message_id else (CLAIM,)
         replies = self._query_all(
-            *(Statement(CLAIM, (gid, list(seqs_by_gid[gid]))) for gid in gids)
+            *(Statement(sql, (*leading, gid, list(seqs_by_gid[gid]))) for gid in gids)
         )
         return [work_of(gid, row) for gid, rows in zip(gids, replies, strict=True) for row in rows]
 

@@ -157,3 +157,26 @@ def test_branch_that_this_user_cannot_finish_is_named_with_the_fix(server):
     assert f"cc:{tx.gid}:1" in warning.msg
     assert fix in warning.msg
     assert fix in Branch.objects.get(transaction=tx.gid, seq=1).last_error
+
+
+def test_role_with_the_usual_grants_caps_the_event_table(server, settings):
+    server.primary.ask(f"CREATE ROLE limited LOGIN PASSWORD '{PASSWORD}'")
+    with logged_in(server, "admin", options="-c search_path=capped"):
+        settings.COORDINATION = {
+            "NODE": "test",
+            "STORES": {SHOP: {"BACKEND": "database", "USING": SHOP}},
+        }
+        ledger.execute(SHOP, "CREATE SCHEMA capped; GRANT USAGE ON SCHEMA capped TO limited")
+        call_command("migrate", "coordination", database=SHOP, verbosity=0)
+        for rights in (
+            "SELECT, INSERT, UPDATE, DELETE ON ALL TABLES",
+            "USAGE, SELECT ON ALL SEQUENCES",
+        ):
+            ledger.execute(SHOP, f"GRANT {rights} IN SCHEMA capped TO limited")
+    with logged_in(server, "limited", options="-c search_path=capped"):
+        ledger.execute(SHOP, "SELECT concord_event_cap(260000)")
+
+        position = ledger.execute(SHOP, "SELECT last_value FROM concord_event_cap_position")
+        assert position == [(10_000,)]
+        other = "concord_event_cap_advance(pg_get_serial_sequence('concord_event_row', 'id'), 1)"
+        assert ledger.execute(SHOP, f"SELECT {other}") == [(None,)]

@@ -131,7 +131,7 @@ def _leave_prepared(gid: str) -> None:
         cursor.execute(f"PREPARE TRANSACTION 'cc:{gid}:2'")
     execute(
         "default",
-        "UPDATE concord_transaction SET ended_at = ended_at - interval '2 min' WHERE gid = %s",
+        "UPDATE concord_transaction SET ended_at = ended_at - interval '35 s' WHERE gid = %s",
         gid,
     )
 
@@ -204,6 +204,10 @@ PLANTED: dict[AtomicityViolationKind, tuple[Callable[[], str], Plant]] = {
             'UPDATE concord_event SET data = data || \'{"outcome": "aborted"}\''
             " WHERE kind = 'transaction.decided' AND name = %s"
         ),
+    ),
+    AtomicityViolationKind.ROW_MISSING: (
+        move,
+        _event("DELETE FROM concord_branch WHERE seq = 2 AND transaction_id = %s"),
     ),
     AtomicityViolationKind.HISTORY_GAP: (
         move,
@@ -297,7 +301,7 @@ def _new(gid: str, works: list[BranchWork]) -> NewTransaction:
 
 
 def test_acknowledged_violation_is_counted_and_clears_the_verdict() -> None:
-    execute("bank_b", "DELETE FROM concord_witness WHERE branch_gid = %s", f"cc:{move()}:2")
+    _branch("vote = NULL")(move())
     audit()
     violation = Violation.objects.get()
     with pytest.raises(InvalidArgument, match="at least 10 characters"):

@@ -6,19 +6,20 @@ from typing import Any
 import pytest
 from django.db import connection, transaction
 
-from coordination.doctor import transactions as probe
 from coordination.metrics import queries
 from coordination.observing.guarantee_checks.queries import flag_violated_records
 from coordination.observing.storage.reading import EVENTS_BETWEEN
 from coordination.queues.core.types import MessageState
 from coordination.queues.stores.sql_codec import STATE_CONDITIONS
 from coordination.queues.stores.sql_store import PEEK
+from coordination.transactions.observe import scans
 from coordination.transactions.recovery import pruner
 from coordination.transactions.stores.postgresql import store as coordinator
 
 pytestmark = pytest.mark.django_db
 
 WEEK_MS = 7 * 86_400_000
+FIRST_PAGE = (WEEK_MS, "infinity", "infinity", "", 200)
 
 
 @pytest.mark.parametrize(
@@ -30,7 +31,8 @@ WEEK_MS = 7 * 86_400_000
             "created_at",
             id="what may be forgotten",
         ),
-        pytest.param(probe.LATE, (15,), "created_at", id="deadline aborts"),
+        pytest.param(scans.TRANSACTIONS, FIRST_PAGE, "created_at", id="recheck"),
+        pytest.param(scans.RECORDS, FIRST_PAGE, "begun_at", id="recheck of records"),
         pytest.param(coordinator.LEASE_DUE, (50, 1_000, 1_000), "next_at", id="due transactions"),
         pytest.param(queries.LOCKS, (), "until", id="held locks"),
         pytest.param(EVENTS_BETWEEN, (1, 2, ["lock"]), "seq", id="event rows"),

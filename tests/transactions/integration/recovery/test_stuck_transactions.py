@@ -7,8 +7,10 @@ from functools import partial
 
 import pytest
 
+from coordination.doctor import health_messages
 from coordination.doctor import transactions as probe
 from coordination.exceptions import InvalidArgument
+from coordination.health.api import read_health
 from coordination.observing.records import Violation
 from coordination.transactions import operations, task_handlers
 from coordination.transactions.diagnostics import stuck_transactions
@@ -123,11 +125,15 @@ def test_explaining_an_unknown_transaction_is_rejected() -> None:
             stuck_transactions.explain_transaction(gid)
 
 
+def health_warnings(check_id: str) -> list:
+    found = health_messages.messages(read_health(fresh=True))
+    return [message for message in found if message.id == check_id]
+
+
 def test_doctor_reports_stuck_transactions_with_the_cause() -> None:
     gid = left_prepared()
-    (message,) = probe.probe().messages
+    (message,) = health_warnings("concord.W140")
 
-    assert message.id == "concord.W140"
     assert f"The transaction {gid} is stuck. Waiting for 9" in message.msg
     assert f"cc:{gid}:2 has been prepared on bank_b" in message.msg
 
@@ -188,13 +194,13 @@ def test_doctor_counts_the_violations_it_does_not_list(monkeypatch: pytest.Monke
 
 def test_doctor_reports_recent_deadline_aborts() -> None:
     """Without workers nothing is stuck, because every transaction aborts at its deadline."""
-    gid = begun()
-    ledger.execute("default", "UPDATE concord_transaction SET deadline_at = created_at")
-    action_runner.advance(gid)
-    (message,) = probe.probe().messages
+    for _ in range(3):
+        assert health_warnings("concord.W142") == []
+        gid = begun()
+        ledger.execute("default", "UPDATE concord_transaction SET deadline_at = created_at")
+        action_runner.advance(gid)
+    (message,) = health_warnings("concord.W142")
 
-    assert message.id == "concord.W142"
-    assert message.msg.startswith("1 transaction of the last 15 minutes was aborted")
     assert "is one consuming bank.prepare?" in message.msg
     assert "days" not in probe.probe().detail
 

@@ -1,6 +1,7 @@
 """Imports every primitive's ModelAdmin, so that Django's admin discovers them."""
 
 from coordination.admin_base.audit_admin import AuditEntryAdmin
+from coordination.admin_base.failure_admin import FailureAdmin
 from coordination.caches.admin import CacheRecordAdmin
 from coordination.counters.admin import CounterRecordAdmin
 from coordination.locks.admin import LockGrantAdmin, LockRecordAdmin
@@ -12,6 +13,7 @@ __all__ = [
     "BranchAdmin",
     "CacheRecordAdmin",
     "CounterRecordAdmin",
+    "FailureAdmin",
     "LockGrantAdmin",
     "LockRecordAdmin",
     "MessageRecordAdmin",

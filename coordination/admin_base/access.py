@@ -34,15 +34,20 @@ def refusal_cause(user: Any, action: Action) -> Text:
     return "" if has_permission(user, action) else missing_permission(ACTION_PERMISSIONS[action])
 
 
-def request_origin(entry_point: str, request: HttpRequest) -> AbstractContextManager[None]:
-    """Record the request's client address in the audit log entries written in a `with` block.
+def client_address(request: HttpRequest) -> str | None:
+    """Return the client's address, for the audit log and the login throttle.
 
-    The address is `REMOTE_ADDR`. `X-Forwarded-For` is ignored, because any client can forge it.
-    Behind a proxy, the web server must set `REMOTE_ADDR`.
+    Any client can forge `X-Forwarded-For`, so it counts only from COORDINATION["TRUSTED_PROXIES"].
     """
+    peer, header = request.META.get("REMOTE_ADDR"), request.META.get("HTTP_X_FORWARDED_FOR")
+    return conf.current().trusted_proxies.client_address(peer or "", header or "") or None
+
+
+def request_origin(entry_point: str, request: HttpRequest) -> AbstractContextManager[None]:
+    """Record the request's client address in the audit log entries written in a `with` block."""
     from coordination.audit.api import origin  # the admin imports this module at start-up
 
-    return origin(entry_point, address=request.META.get("REMOTE_ADDR") or "unknown")
+    return origin(entry_point, address=client_address(request) or "unknown")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

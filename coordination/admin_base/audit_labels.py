@@ -6,7 +6,7 @@ from typing import Final
 
 from django.utils.translation import gettext_lazy as _
 
-from coordination.audit.actions import Action
+from coordination.audit.actions import FINISH_BULK, Action
 from coordination.audit.tables import EntryStatus
 from coordination.translatable import Text
 
@@ -22,6 +22,7 @@ ACTION_LABELS: Final[dict[str, Text]] = {
     Action.REDRIVE_QUEUE: _("Redrive dead letters"),
     Action.MOVE_QUEUE: _("Move messages"),
     Action.RESUME_BULK: _("Resume bulk operation"),
+    FINISH_BULK: _("Finish bulk operation"),
     Action.STOP_BULK: _("Stop bulk operation"),
     Action.DISCARD_MESSAGE: _("Discard message"),
     Action.REQUEUE_MESSAGE: _("Requeue message"),
@@ -29,9 +30,11 @@ ACTION_LABELS: Final[dict[str, Text]] = {
     Action.RETRY_TRANSACTION: _("Retry transaction"),
     Action.RETRY_ALL_TRANSACTIONS: _("Retry all transactions"),
     Action.RESOLVE_TRANSACTION: _("Resolve transaction"),
+    Action.MARK_DONE_BY_HAND: _("Mark as done by hand"),
     Action.RESOLVE_ORPHAN: _("Resolve orphan"),
     Action.ACKNOWLEDGE_TRANSACTION: _("Acknowledge outcome"),
     Action.ACKNOWLEDGE_VIOLATION: _("Acknowledge violations"),
+    Action.ACKNOWLEDGE_LOSS: _("Acknowledge data loss"),
     Action.INVALIDATE_CACHE: _("Invalidate keys"),
     Action.FLUSH_CACHE: _("Flush cache"),
     Action.MIGRATE_CACHE_KEY: _("Migrate key"),

@@ -14,6 +14,7 @@ from django.utils.html import format_html
 from django.utils.translation import gettext
 
 from coordination.security.redaction import redact_record
+from coordination.security.tracebacks import redact_traceback
 from coordination.translatable import Text
 
 EMPTY: Final = "\N{EN DASH}"
@@ -92,7 +93,7 @@ def unmasked_value(column: Any, row: Any) -> Text | None:
 
 
 def _masked(name: str, value: Any) -> Any:
-    return redact_record({name: value})[name]
+    return redact_traceback(value) if name == "traceback" else redact_record({name: value})[name]
 
 
 def display_value(value: object) -> Text:
@@ -106,7 +107,9 @@ def display_value(value: object) -> Text:
     if isinstance(value, dict | list):
         text = json.dumps(value, indent=2, ensure_ascii=False)
         return format_html('<code class="concord-json">{}</code>', text)
-    if len(text := str(value)) > SHORT_CHARS_MAX:
+    if (text := str(value)).endswith("\n"):  # a traceback
+        return format_html('<code class="concord-json">{}</code>', text)
+    if len(text) > SHORT_CHARS_MAX:
         return format_html('<span class="concord-long">{}</span>', text)
     return text
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+import django
 from django.contrib import admin, messages
 from django.contrib.admin import helpers
 from django.contrib.admin.options import IS_POPUP_VAR
@@ -16,8 +18,9 @@ from django.contrib.admin.utils import quote, unquote
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.template.loader import render_to_string
 from django.template.response import TemplateResponse
-from django.urls import reverse
+from django.urls import URLPattern, reverse
 from django.utils import translation
 from django.utils.functional import lazy
 from django.utils.text import format_lazy
@@ -93,6 +96,13 @@ class ReadOnlyAdmin(RevealMixin, ModelAdmin):
     class Media:
         css = {"all": ("coordination/admin.css",)}
         js = ("coordination/admin.js",)
+
+    def get_urls(self) -> list[URLPattern]:
+        """Return the page's routes, which answer with status 503 while the database is down."""
+        from coordination.admin_base.outage_page import with_outage_page  # not needed at start-up
+
+        render = partial(render_to_string, "admin/coordination/outage.html")
+        return [with_outage_page(route, render) for route in super().get_urls()]
 
     def change_view(
         self, request: HttpRequest, object_id: str, *args: Any, **kwargs: Any
@@ -185,15 +195,17 @@ class InterventionAdmin(ReadOnlyAdmin):
         ]
         return super().render_change_form(request, context, *args, **kwargs)
 
-    def get_actions(self, request: HttpRequest, *args: Any, **kwargs: Any) -> dict[str, Any]:
+    def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
         """Return the actions that the user may run now. Django runs no others."""
+        # Django 6.1 added this parameter, and looks for its name in the signature.
+        location = {} if action_location is None else {"action_location": action_location}
         offered = {
-            entry.name: self.get_action(_django_action(action, entry), *args, **kwargs)
+            entry.name: self.get_action(_django_action(action, entry), **location)
             for action, entry in self._entries()
             if IS_POPUP_VAR not in request.GET
             and not refusal_cause(request.user, action.audited_as)
         }
-        actions = super().get_actions(request, *args, **kwargs) | offered
+        actions = super().get_actions(request, **location) | offered
         return {name: action for name, action in actions.items() if action}
 
     def changelist_view(
@@ -344,6 +356,7 @@ class InterventionAdmin(ReadOnlyAdmin):
             "title": title,
             "opts": self.opts,
             "media": self.media,
+            "breadcrumbs_are_a_list": django.VERSION >= (6, 1),
             "rows": list(self._previews(request, rows, action, entry)),
             "action": entry.name,
             "button_label": entry.button_label,

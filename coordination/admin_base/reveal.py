@@ -15,10 +15,11 @@ from django.utils.html import format_html
 from django.utils.translation import gettext, gettext_lazy
 
 from coordination.admin_base.access import RequestedAction, refusal_cause, request_origin
-from coordination.admin_base.columns import unmasked_value
+from coordination.admin_base.columns import AdminColumns, unmasked_value
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.security import failures
 from coordination.translatable import Text
 
 if TYPE_CHECKING:
@@ -83,8 +84,14 @@ class RevealMixin(_Base):
             self.message_user(request, str(error), messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())
 
+    def failure_key(self, row: Any) -> tuple[str, ...]:
+        """Return the arguments with which `failures.recent` finds the row's tracebacks, if any."""
+        return ()
+
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
         fieldsets = super().get_fieldsets(request, obj)
+        if obj is not None and (key := self.failure_key(obj)):
+            fieldsets = (*fieldsets, *map(_failure_section, failures.recent(*key)))
         columns: list[Any] = [] if obj is None else flatten_fieldsets(fieldsets)
         unmasked = [
             _constant_field(f"unmasked_{column.__name__}", column.short_description, value)
@@ -97,6 +104,16 @@ class RevealMixin(_Base):
             return ((gettext("Revealed values"), {"fields": unmasked}), *fieldsets)
         control = _constant_field("reveal", gettext_lazy("reveal"), _reveal_control(request))
         return (*fieldsets, (gettext("Masked values"), {"fields": (control,)}))
+
+
+def _failure_section(failure: Any) -> Any:
+    attempt = gettext("Attempt %(number)s") % {"number": failure.attempt}
+    text = failure.texts["traceback"] or failure.texts["error"]
+    columns = AdminColumns(
+        {"traceback": gettext("traceback")}, readers={"traceback": lambda _: text}
+    )
+    title = " · ".join(filter(None, (failure.step, attempt, failure.worker)))
+    return columns.fieldset(title, "traceback")
 
 
 def _constant_field(name: str, title: Text, value: Text) -> Any:

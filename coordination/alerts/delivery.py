@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import partial
+from itertools import count
 from threading import Event
 from typing import Final
 from uuid import uuid4
@@ -24,10 +25,13 @@ from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
 from coordination.runtime.threads import start_thread
+from coordination.runtime.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
-POLL: Final = PollIntervals(busy_s=1.0, idle_s=1.0)
+POLL: Final = PollIntervals(busy_s=60.0, idle_s=60.0)
+"""The safety net. The incident tracker wakes the senders."""
+PENDING_POLL_S: Final = 1.0
 PRUNE_EVERY_S: Final = 3_600
 BACKOFF_BASE_MS, BACKOFF_CAP_MS = 2_000, 300_000
 LEASE_MARGIN_MS: Final = 30_000
@@ -44,11 +48,19 @@ An alert whose send does not finish in time is sent again once its lease has exp
 SendAlert = Callable[[Alert], None]
 
 
-def send_until(stop: Event) -> None:
-    """Send alerts until `stop` is set. Each channel has a thread, so none delays another."""
+def send_until(stop: Event, wakeups: Mapping[str, Wakeup] | None = None) -> None:
+    """Send alerts until `stop` is set. Each channel has a thread, so none delays another.
+
+    Args:
+        wakeups: for each channel, what is notified when an incident opens or closes.
+    """
     threads = [
-        start_thread(partial(_run_channel, name, stop), f"concord-alerts-{name}", joined=False)
-        for name in _channels()
+        start_thread(
+            partial(_run_channel, name, stop, (wakeups or {}).get(name)),
+            f"concord-alerts-{name}",
+            joined=False,
+        )
+        for name in channels()
     ]
     if threads:
         stop.wait()
@@ -66,7 +78,7 @@ def send_pending(channel: str | None = None, *, stop: Event | None = None) -> in
     """
     sent = 0
     lease_ms = conf.current().alerts.timeout_ms * mail.TIMEOUTS_PER_EMAIL + LEASE_MARGIN_MS
-    for name, send in _channels().items():
+    for name, send in channels().items():
         while channel in (None, name) and not (stop and stop.is_set()):
             repository.create_missing(name)
             claim = repository.claim_next(name, lease_ms=lease_ms)
@@ -93,24 +105,56 @@ def send_test() -> dict[str, str]:
         ended_at=None,
         dashboard_url=None,
     )
-    return {name: _error_of(send, example) or "sent" for name, send in _channels().items()}
+    return {name: _error_of(send, example) or "sent" for name, send in channels().items()}
 
 
-def _channels() -> Mapping[str, SendAlert]:
+class DirectDelivery:
+    """Sends one alert on one channel from a thread, with retries, and without the database."""
+
+    def __init__(self, alert: Alert, channel: str) -> None:
+        self.is_sent = False
+        self._cancelled = Event()
+        start_thread(partial(self._run, alert, channel), f"concord-alerts-{channel}", joined=False)
+
+    def cancel(self) -> None:
+        """Start no further attempt."""
+        self._cancelled.set()
+
+    def _run(self, alert: Alert, channel: str) -> None:
+        send = channels()[channel]
+        for attempt in count(1):
+            error, delay_ms = _send(alert, attempt, channel, send)
+            self.is_sent = error is None
+            if delay_ms is None or self._cancelled.wait(delay_ms / 1000):
+                return
+
+
+def channels() -> Mapping[str, SendAlert]:
+    """Return the function that sends an alert, for each configured channel."""
     alerts = conf.current().alerts
     timeout_s = alerts.timeout_ms / 1000
-    channels: dict[str, SendAlert] = {}
+    senders: dict[str, SendAlert] = {}
     if alerts.webhook:
-        channels["webhook"] = partial(webhook.send, webhook=alerts.webhook, timeout_s=timeout_s)
+        senders["webhook"] = partial(webhook.send, webhook=alerts.webhook, timeout_s=timeout_s)
     if alerts.email:
-        channels["email"] = partial(mail.send, addresses=alerts.email, timeout_s=timeout_s)
-    return channels
+        senders["email"] = partial(mail.send, addresses=alerts.email, timeout_s=timeout_s)
+    return senders
 
 
-def _run_channel(name: str, stop: Event) -> None:
+def _run_channel(name: str, stop: Event, wakeup: Wakeup | None = None) -> None:
+    has_pending = False
+
+    def step() -> int:
+        nonlocal has_pending
+        sent = send_pending(name, stop=stop)
+        has_pending = repository.has_pending(name)
+        return sent
+
     run_loop(
         f"Sending alerts by {name}",
-        partial(send_pending, name, stop=stop),
+        step,
+        wakeup=wakeup,
+        due_in=lambda: PENDING_POLL_S if has_pending else None,
         intervals=POLL,
         stop=stop,
         periodic=repository.prune,
@@ -123,25 +167,33 @@ def _attempt(claim: AlertClaim, channel: str, send: SendAlert) -> bool:
 
     Return whether the alert was sent.
     """
-    limit = conf.current().alerts.max_attempts
-    what = f"The alert that incident {claim.alert.incident_id} {claim.alert.event}"
-    if claim.attempt > limit:
-        error: str | None = "the last attempt reported no result"
-    else:
-        error = _error_of(send, claim.alert)
+    error, delay_ms = _send(claim.alert, claim.attempt, channel, send)
     if error is None:
         repository.mark_sent(claim)
-        logger.info("%s was sent by %s.", what, channel)
-    elif claim.attempt >= limit:
+    elif delay_ms is None:
         repository.mark_failed(claim, error)
+    else:
+        repository.schedule_retry(claim, error, delay_ms=delay_ms)
+    return error is None
+
+
+def _send(
+    alert: Alert, attempt: int, channel: str, send: SendAlert
+) -> tuple[str | None, int | None]:
+    """Make one attempt and log it. Return its error, and the delay before a retry, if any."""
+    limit, delay_ms = conf.current().alerts.max_attempts, None
+    what = f"The alert that incident {alert.incident_id} {alert.event}"
+    error = "the last attempt reported no result" if attempt > limit else _error_of(send, alert)
+    if error is None:
+        logger.info("%s was sent by %s.", what, channel)
+    elif attempt >= limit:
         logger.error("%s was not sent by %s, and has no attempts left: %s", what, channel, error)
     else:
-        delay_ms = pause_ms(claim.attempt, base_ms=BACKOFF_BASE_MS, cap_ms=BACKOFF_CAP_MS)
-        repository.schedule_retry(claim, error, delay_ms=delay_ms)
+        delay_ms = pause_ms(attempt, base_ms=BACKOFF_BASE_MS, cap_ms=BACKOFF_CAP_MS)
         logger.warning(
             "%s was not sent by %s, retrying in %d ms: %s", what, channel, delay_ms, error
         )
-    return error is None
+    return error, delay_ms
 
 
 def _error_of(send: SendAlert, alert: Alert) -> str | None:

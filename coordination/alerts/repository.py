@@ -22,21 +22,29 @@ A newly configured channel therefore gets no alerts about old incidents.
 """
 EXPIRY_S: Final = 86_400
 """How long after an incident's end its alerts are still worth sending."""
+OUTAGE_CLOSING_DELAY_S: Final = 5
+"""How long the resolution of an outage of this database waits.
+
+All processes learn the next outage's number meanwhile, so none opens the resolved incident again.
+"""
 
 # Concurrent senders insert in the same order, and so cannot deadlock.
 _CREATE = """
 INSERT INTO concord_alert_delivery (id, incident_id, channel, event, state, due_at)
-SELECT gen_random_uuid(), i.id, %s, '{event}', 'pending', now() FROM concord_incident i
+SELECT gen_random_uuid(), i.id, %s, '{event}', 'pending', {due_at} FROM concord_incident i
 WHERE ({condition}) AND NOT EXISTS (
     SELECT FROM concord_alert_delivery d
     WHERE d.incident_id = i.id AND d.channel = %s AND d.event = '{event}')
 ORDER BY i.id ON CONFLICT DO NOTHING"""
 _CREATE_OPENED = _CREATE.format(
     event="opened",
+    due_at="now()",
     condition="i.ended_at IS NULL OR i.ended_at > now() - %s * interval '1 second'",
 )
 _CREATE_CLOSED = _CREATE.format(
     event="closed",
+    due_at=f"""now() + interval '{OUTAGE_CLOSING_DELAY_S} s'
+        * (i.params @> '{{"is_coordinator": true}}')::int""",
     condition="""i.ended_at > now() - %s * interval '1 second' AND EXISTS (
         SELECT FROM concord_alert_delivery d
         WHERE d.incident_id = i.id AND d.channel = %s AND d.event = 'opened')""",
@@ -56,8 +64,14 @@ WITH next AS (
 UPDATE concord_alert_delivery d
 SET attempts = d.attempts + 1, due_at = now() + %s * interval '1 millisecond'
 FROM next, concord_incident i WHERE d.id = next.id AND i.id = d.incident_id
-RETURNING d.id::text, d.event, d.attempts, i.id, i.cause, i.subject, i.status, i.params::text,
+RETURNING d.id::text, d.event, d.attempts, i.id, i.cause, i.subject, i.status,
+    (i.params || coalesce((SELECT jsonb_build_object('count', dead, 'waiting', dead)
+        FROM concord_queue_record
+        WHERE i.cause = 'dead_letters' AND d.event = 'closed' AND key = i.subject), '{}'))::text,
     extract(epoch FROM i.started_at)::float8, extract(epoch FROM i.ended_at)::float8"""
+_PENDING = """
+SELECT 1 FROM concord_alert_delivery
+WHERE channel = %s AND state = 'pending' AND due_at > now() - %s * interval '1 second' LIMIT 1"""
 _SENT = """
 UPDATE concord_alert_delivery SET state = 'sent', ended_at = now(), error = ''
 WHERE id = %s::uuid"""
@@ -117,6 +131,11 @@ def claim_next(channel: str, *, lease_ms: int) -> AlertClaim | None:
         dashboard_url=settings.alerts.dashboard_url,
     )
     return AlertClaim(alert=alert, attempt=attempt)
+
+
+def has_pending(channel: str) -> bool:
+    """Return whether an alert waits for a retry, or for the result of another sender."""
+    return bool(_run(_PENDING, channel, LOOKBACK_S))
 
 
 def mark_sent(claim: AlertClaim) -> None:

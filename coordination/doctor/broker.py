@@ -8,7 +8,6 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
 from coordination.celery_support import application
 from coordination.connections.celery_broker import Broker
-from coordination.connections.redis.address import is_redis
 from coordination.doctor import Probe, failure_hint, failure_phrase
 from coordination.exceptions import CoordinationError
 from coordination.kernel.urls import MALFORMED
@@ -35,7 +34,7 @@ def probe(app: Any) -> Probe:
     address = template.as_uri()
     try:
         with closing(Broker(template)) as broker:
-            location = broker.read(lambda connection: connection.as_uri(True), timeout_s=CONNECT_S)
+            is_cluster = broker.read(_is_cluster, timeout_s=CONNECT_S)
     except CoordinationError as error:
         reason = error.reason or str(error)
         message = Warning(
@@ -44,23 +43,18 @@ def probe(app: Any) -> Probe:
             id="concord.W129",
         )
         return Probe(name="broker", answered=False, detail=reason, messages=(message,))
-    messages = (_cluster_error(address),) if _is_cluster(location) else ()
+    messages = (_cluster_error(address),) if is_cluster else ()
     return Probe(name="broker", answered=True, detail=address, messages=messages)
 
 
-def _is_cluster(location: str) -> bool:
-    if not is_redis(location):
+def _is_cluster(connection: Any) -> bool:
+    """Query over Celery's own connection, because the URL alone lacks `broker_use_ssl`."""
+    if connection.transport.driver_type != "redis":
         return False
-    from coordination.connections.redis.server_info import info_by_server
-    from coordination.connections.redis.store import RedisStore
-
     try:
-        store = RedisStore("broker", location)
-        servers = info_by_server(store)
-    except CoordinationError:
-        return False  # Celery reached the broker, so this error is not a broker problem
-    store.close()
-    return any(facts.get("cluster_enabled") == "1" for facts in servers.values())
+        return bool(connection.default_channel.client.info("cluster").get("cluster_enabled"))
+    except connection.channel_errors:
+        return False  # the account may not run INFO
 
 
 def _cluster_error(address: str) -> CheckMessage:

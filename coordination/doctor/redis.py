@@ -168,7 +168,8 @@ def _check_channels(store: RedisStore) -> Iterator[CheckMessage]:
         yield Error(
             f"The account of store {store.alias!r} cannot publish or subscribe, so waiters must "
             f"poll and caches keep no local copies: {error}",
-            hint="Allow Concord's channels: ACL SETUSER NAME &concord:* +@pubsub",
+            hint="Allow Concord's channels: "
+            f"ACL SETUSER NAME &{store.wire_prefix}concord:* +@pubsub",
             id="concord.E135",
         )
 
@@ -186,6 +187,6 @@ def _check_keys(store: RedisStore) -> Iterator[CheckMessage]:
             raise
         yield Error(
             f"The account of store {store.alias!r} cannot run scripts on Concord's keys: {error}",
-            hint="Allow them: ACL SETUSER NAME ~concord:* +@scripting",
+            hint=f"Allow them: ACL SETUSER NAME ~{store.wire_prefix}concord:* +@scripting",
             id="concord.E153",
         )

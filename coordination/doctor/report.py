@@ -7,11 +7,12 @@ from typing import Any, Final
 
 from django.core.checks import ERROR, CheckMessage
 
-from coordination.doctor import Probe, ProbeFinding, processes
-from coordination.health.causes import QUEUE_CAUSES, ROLE_CAUSES, SERVER_CAUSES
-from coordination.health.descriptions import DOCTOR_COMMAND
+from coordination import conf
+from coordination.doctor import Probe, ProbeFinding
+from coordination.doctor.health_messages import check_id
+from coordination.health.causes import SERVER_CAUSES
+from coordination.health.descriptions.parts import DOCTOR_COMMAND
 from coordination.health.types import Health, HealthStatus, Problem
-from coordination.supervisor.roles import CHECK_IDS, Role
 
 _INDENT: Final = " " * 6
 _FINDING_LABELS: Final = {
@@ -55,15 +56,13 @@ def as_text(findings: DoctorFindings) -> str:
         f"{probe.detail}"
         for name, probe in zip(names, findings.probes, strict=True)
     ]
-    repeated = _messages_covered_by_health(findings)
     for message in findings.messages:
-        if message not in repeated:
+        if not isinstance(message.obj, Problem):  # the health section has those
             lines += [f"{'BAD ' if _is_error(message) else 'warn'}  {message.id}: {message.msg}"]
             lines += [f"{_INDENT}{message.hint}"] if message.hint else []
     if (health := findings.health) is not None:
         lines.append(f"Health: {health.status}")
-        # W146 and W147 already report the queues that only deserve a notice.
-        notices = [each for each in health.notices if each.cause not in QUEUE_CAUSES]
+        notices = [each for each in health.notices if not conf.is_silenced(check_id(each) or "")]
         for problem in (*health.problems, *notices):
             lines += _problem_lines(problem)
     lines.append(_summary(findings))
@@ -113,35 +112,14 @@ def _display_name(probe: Probe) -> str:
     return backend if alias == backend else probe.name
 
 
-def _missing_roles(problem: Problem) -> list[Role]:
-    causes = {each.cause for each in (problem, *problem.symptoms)}
-    return [role for role, cause in ROLE_CAUSES.items() if cause in causes]
-
-
-def _messages_covered_by_health(findings: DoctorFindings) -> list[CheckMessage]:
-    """Return the warnings to leave out of the text report because its health section repeats them.
-
-    These are the warnings about background processes that are not running.
-    """
-    problems = () if findings.health is None else findings.health.problems
-    roles = [role for problem in problems for role in _missing_roles(problem)]
-    covered = {(processes.NAMES[role], CHECK_IDS[role]) for role in roles}
-    return [
-        message
-        for probe in findings.probes
-        for message in probe.messages
-        if (probe.name, message.id) in covered
-    ]
-
-
 def _problem_lines(problem: Problem) -> Iterator[str]:
-    ids = ", ".join(sorted({CHECK_IDS[role] for role in _missing_roles(problem)}))
+    ids = ", ".join(sorted({check_id(each) or "" for each in (problem, *problem.symptoms)} - {""}))
     yield f"{_STATUS_LABELS[problem.status]}  {f'{ids}: ' if ids else ''}{problem.title}"
     yield f"{_INDENT}{problem.effect}"
     if transactions := [each for each in problem.affected if each.kind == "transaction"]:
         names = ", ".join(f"{each.name} ({each.key})" for each in transactions)
         yield f"{_INDENT}Affected: {names}"
-    if problem.cause not in SERVER_CAUSES:  # the server's own message has the error and the fix
+    if problem.cause not in SERVER_CAUSES or check_id(problem):  # else its probe gave the fix
         yield f"{_INDENT}{problem.fix}"
     if problem.command not in ("", DOCTOR_COMMAND):
         yield f"{_INDENT}$ {problem.command}"

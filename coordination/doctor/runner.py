@@ -10,24 +10,25 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.redis.address import is_redis
-from coordination.doctor import Probe, broker, observer, processes, transactions, zookeeper_rabbitmq
+from coordination.doctor import Probe, broker, neighbours, transactions, zookeeper_rabbitmq
 from coordination.doctor import acceptors as acceptors_probe
 from coordination.doctor import database as database_probe
 from coordination.doctor import redis as redis_probe
 from coordination.runtime import clock
-from coordination.supervisor import project
-from coordination.supervisor.roles import needed_roles
 
 ProbeFunction = Callable[[], Probe]
 
 
 def probe_all(*, deadline_ms: int) -> list[Probe]:
-    """Check each database, store and cache, the acceptors, background processes and the broker.
+    """Check each database, store and cache, the acceptors, the transactions and the broker.
 
     The results are in that order. A server that has not responded by the deadline is reported as
-    unreachable.
+    unreachable. One more result follows for each store that other nodes use.
     """
-    return run_probes(_configured_probes(), deadline_ms=deadline_ms)
+    nodes = {f"nodes {alias}": _bind(neighbours.probe, alias) for alias in conf.current().stores}
+    probes = run_probes(_configured_probes() | nodes, deadline_ms=deadline_ms)
+    # A store's own probe reports its failure.
+    return [each for each in probes if each.name not in nodes or (each.answered and each.detail)]
 
 
 def run_probes(functions: Mapping[str, ProbeFunction], *, deadline_ms: int) -> list[Probe]:
@@ -87,9 +88,6 @@ def _configured_probes() -> dict[str, ProbeFunction]:
     coordinator = settings.transactions.using
     if coordinator in django_settings.DATABASES and database.is_postgresql(coordinator):
         by_name[transactions.NAME] = transactions.probe
-        by_name[observer.NAME] = observer.probe
-    for role in needed_roles(project.read_facts()):
-        by_name.setdefault(processes.NAMES[role], _bind(processes.probe, role))
     app = broker.celery_app()
     if app is not None:
         by_name["broker"] = _bind(broker.probe, app)

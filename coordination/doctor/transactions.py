@@ -1,4 +1,4 @@
-"""Report transactions that are stuck, orphaned, not atomic, timed out or overdue for pruning."""
+"""Report transactions that are orphaned, not atomic or overdue for pruning."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -15,7 +15,7 @@ from coordination.kernel.transaction_ids import parse_branch_gid
 from coordination.transactions.branches import role_ownership
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.diagnostics import stuck_transactions
-from coordination.transactions.diagnostics.explanation import BlockingBranch, Explanation
+from coordination.transactions.diagnostics.explanation import BlockingBranch
 from coordination.transactions.recovery import lost_transactions, orphans
 from coordination.transactions.recovery.pruner import PruneCandidate, RetainReason, candidates
 
@@ -41,12 +41,6 @@ _RETENTION_HINTS = {
 OLDEST = """
 SELECT count(*), (extract(epoch FROM clock_timestamp() - min(created_at)) / 86400)::float8
 FROM (SELECT created_at FROM concord_transaction ORDER BY created_at LIMIT 1) AS t"""
-LATE_MINUTES = 15
-LATE = """
-SELECT count(*), (array_agg(reason ORDER BY decided_at DESC))[1] FROM concord_transaction
-WHERE created_at > statement_timestamp() - make_interval(mins => %s)
-    AND outcome = 'aborted' AND decided_at >= deadline_at"""
-
 VIOLATIONS = """
 SELECT v.gid, count(*), min(v.sentence), coalesce(max(t.heuristic), ''), count(*) OVER ()
 FROM concord_violation v LEFT JOIN concord_transaction t ON t.gid = v.gid
@@ -66,14 +60,13 @@ def probe() -> Probe:
     """
     try:
         using = conf.current().transactions.using
-        oldest, late, violations = database.run(
+        oldest, violations = database.run(
             using,
             Statement(OLDEST),
-            Statement(LATE, (LATE_MINUTES,)),
             Statement(VIOLATIONS, (REPORTED_MAX,)),
         )
         ((count, days),) = oldest.rows
-        stuck, overdue = stuck_transactions.stuck(limit=REPORTED_MAX), candidates(limit=OVERDUE_MAX)
+        overdue = candidates(limit=OVERDUE_MAX)
         orphaned = stuck_transactions.orphaned()[:REPORTED_MAX]
     except StatementError as error:
         # The tables are missing. The database probe reports that.
@@ -90,8 +83,6 @@ def probe() -> Probe:
         *(_orphan_warning(each) for each in orphaned),
         *islice(_unfinishable_warnings(), REPORTED_MAX),
         *_violation_warnings(violations.rows),
-        *_stuck_warnings(stuck),
-        *_timeout_warnings(*late.rows[0]),
         *_retention_warnings(overdue),
     )
     return Probe(name=NAME, answered=True, detail=detail, messages=messages)
@@ -171,34 +162,6 @@ def _violation_warning(gid: str, count: int, summary: str, heuristic: str) -> Ch
         hint=f"{remedy}. Then run: manage.py concord resolve {gid} --acknowledge --reason '...'.",
         id="concord.W144",
     )
-
-
-def _stuck_warnings(stuck: Sequence[Explanation]) -> Iterator[CheckMessage]:
-    for each in stuck:
-        blocking = "".join(f" {one.sentence}." for one in each.radius)
-        yield Warning(
-            f"The transaction {each.gid} is stuck. {each.sentence}{blocking}",
-            hint="After you fix the cause, run: manage.py concord resolve --retry-all --reason "
-            "'...'.",
-            id="concord.W140",
-        )
-
-
-def _timeout_warnings(count: int, reason: str | None) -> Iterator[CheckMessage]:
-    """Warn about recent transactions that were aborted because their deadline passed.
-
-    This warning can mean that no workers are running: a transaction that no worker picks up times
-    out instead of hanging.
-    """
-    if count:
-        aborted = "was aborted because its" if count == 1 else "were aborted because their"
-        yield Warning(
-            f"{_count(count, 'transaction', 'transactions')} of the last {LATE_MINUTES} minutes "
-            f"{aborted} deadline passed. The latest reason: {' '.join((reason or '').split())}",
-            hint="Check that `manage.py concord run` is running, and that its workers keep up "
-            "with the load.",
-            id="concord.W142",
-        )
 
 
 def _retention_warnings(overdue: Sequence[PruneCandidate]) -> Iterator[CheckMessage]:

@@ -4,15 +4,15 @@ from collections.abc import Sequence
 
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.requests import (
+    NO_VERSION,
     CheckVersion,
-    Create,
-    Delete,
     Exists,
     GetChildren,
     GetData,
     Multi,
     SetData,
     Stat,
+    trial_create,
     with_ancestors,
 )
 from coordination.connections.zookeeper.store import ZooKeeperStore
@@ -27,7 +27,6 @@ NODES_MAX = 100
 """The maximum number of znodes whose permissions are checked on each level of the tree."""
 LISTED_MAX = 1_000
 """The permission check does not list the children of a znode that has more than this many."""
-_NO_VERSION = -2
 
 
 def check_access(store: ZooKeeperStore) -> None:
@@ -38,12 +37,12 @@ def check_access(store: ZooKeeperStore) -> None:
     paths = ["", *with_ancestors(f"{store.root}/concord")]
     exists = [True, *store.execute(*map(Exists, paths[1:]))]
     if not exists[-1]:
-        store.execute(_trial_create(paths[exists.index(False) - 1]))
+        store.execute(trial_create(paths[exists.index(False) - 1]))
         return
     level = paths[-1:]
     for depth in range(DEPTH):
         nodes = _read(store, level)
-        store.execute(*(_trial_create(path) for path, _ in nodes))
+        store.execute(*(trial_create(path) for path, _ in nodes))
         if depth:  # the top node's data is never written
             store.execute(*(_trial_write(path) for path, _ in nodes))
         level = _children(store, [path for path, stat in nodes if stat.children <= LISTED_MAX])
@@ -66,16 +65,8 @@ def _children(store: ZooKeeperStore, paths: Sequence[str]) -> list[str]:
     ]
 
 
-def _trial_create(parent: str) -> Multi:
-    """Return a ZooKeeper transaction that tests the create and delete permissions, and rolls
-    back.
-    """
-    path = f"{parent}/concord-doctor"
-    return Multi((Create(path=path), Delete(path), CheckVersion(path, _NO_VERSION)))
-
-
 def _trial_write(path: str) -> Multi:
     """Return a ZooKeeper transaction that tests the write permission, and rolls back."""
     return Multi(
-        (SetData(path, b"", _NO_VERSION), CheckVersion(f"{path}/concord-doctor", _NO_VERSION))
+        (SetData(path, b"", NO_VERSION), CheckVersion(f"{path}/concord-doctor", NO_VERSION))
     )

@@ -6,8 +6,8 @@ from coordination import conf, runtime
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
 from coordination.health import queries
-from coordination.health.background_probe import HUNG_S
 from coordination.health.monitor import HealthMonitor
+from coordination.health.probes.background_probe import HUNG_S
 from coordination.health.server_checks import DEADLINE_MS
 from coordination.health.types import Health, ObserverProgress
 

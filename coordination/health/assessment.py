@@ -3,15 +3,21 @@
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from coordination.health import process_problems, root_causes, thresholds, work_problems
-from coordination.health.causes import PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
+from coordination.health import root_causes, thresholds
+from coordination.health.causes import ABORT_CAUSES, PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
 from coordination.health.facts import HealthFacts
+from coordination.health.rules import key_problems, process_problems, work_problems
 from coordination.health.types import Cause, Health, HealthStatus, Problem, ProblemKey
 
 _ONGOING_MS: Final = 10_000
 _OUTCOME_AFTERMATH_MS: Final = thresholds.OUTCOME_WINDOW_MS + thresholds.RECONNECT_MS
 """How long after an outage its aborted transactions can still raise the abort rate."""
-_FROM_RECORDS: Final = QUEUE_CAUSES | {Cause.DEADLOCK, Cause.CACHE_UNFLUSHED}
+_FROM_RECORDS: Final = QUEUE_CAUSES | {
+    Cause.DEADLOCK,
+    Cause.LOCK_STUCK,
+    Cause.VERDICT_OVERDUE,
+    Cause.CACHE_UNFLUSHED,
+}
 
 
 class ProblemSighting(NamedTuple):
@@ -31,12 +37,18 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
     """
     ongoing = {key for key, seen in recent.items() if facts.now_ms - seen.at_ms < _ONGOING_MS}
     found = [*_server_problems(facts), *process_problems.find(facts)]
+    # A key can be missing both for stored values and for a process.
+    found += {each.key: each for each in (*key_problems.find(facts), *facts.inspected)}.values()
     if facts.coordinator is not None:
         found += work_problems.find(facts.coordinator, ongoing | facts.coordinator.open_incidents)
+    found = _without_redundant(found, facts)
     active = [each for each in found if each.status is not HealthStatus.OK]
     recovering = _recovering(active, recent, facts.now_ms)
     problems = root_causes.group([each for each in active if each not in recovering])
+    notices = tuple(each for each in found if each.status is HealthStatus.OK)
     unknown = _unknown_causes(facts)
+    if restarting := {each.cause for each in notices} & PROCESS_CAUSES:
+        unknown |= restarting | {Cause.ALL_PROCESSES_MISSING}
     # After an outage, the sampler must reconnect, and some backlogs take a minute to show again.
     lately = [
         seen.problem
@@ -48,10 +60,11 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
     return Health(
         status=problems[0].status if problems else HealthStatus.OK,
         problems=problems,
-        notices=tuple(each for each in found if each.status is HealthStatus.OK),
+        notices=notices,
         observer_age_ms=None if facts.coordinator is None else facts.coordinator.observer.age_ms,
         unknown=frozenset(unknown | {each.cause for each in recovering}),
         unsampled_queues=facts.coordinator.unsampled_queues if facts.coordinator else frozenset(),
+        roles=process_problems.role_states(facts, found),
     )
 
 
@@ -64,6 +77,15 @@ def remember(recent: Sightings, health: Health, now_ms: int) -> Sightings:
         key: seen for key, seen in recent.items() if now_ms - seen.at_ms < _OUTCOME_AFTERMATH_MS
     }
     return kept | {each.key: ProblemSighting(each, now_ms) for each in health.problems_and_symptoms}
+
+
+def _without_redundant(found: list[Problem], facts: HealthFacts) -> list[Problem]:
+    redundant = set()
+    if any(each.cause in (Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING) for each in found):
+        redundant.add(Cause.PARTICIPANT_FAILING)
+    if process_problems.is_observer_starting(facts):
+        redundant.add(Cause.VERDICT_OVERDUE)
+    return [each for each in found if each.cause not in redundant]
 
 
 def _server_problems(facts: HealthFacts) -> Iterator[Problem]:
@@ -118,8 +140,9 @@ def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[P
 
 
 def _aftermath_ms(cause: Cause) -> int:
-    is_outcome = cause in (Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING)
-    return _OUTCOME_AFTERMATH_MS if is_outcome else thresholds.RECONNECT_MS
+    # The relay waits up to a minute before it tries an outbox row again.
+    is_slow = cause in ABORT_CAUSES or cause is Cause.OUTBOX_STALLED
+    return _OUTCOME_AFTERMATH_MS if is_slow else thresholds.RECONNECT_MS
 
 
 def _interrupts_sampling(problem: Problem) -> bool:
@@ -135,6 +158,8 @@ def _interrupts_sampling(problem: Problem) -> bool:
 
 def _unknown_causes(facts: HealthFacts) -> set[Cause]:
     unknown = set(facts.unanswered)
+    if process_problems.is_observer_starting(facts):
+        unknown.add(Cause.VERDICT_OVERDUE)
     if facts.heartbeats is None and facts.needs.sends_heartbeats:
         unknown |= PROCESS_CAUSES | {Cause.PARTICIPANT_WORKER_MISSING}
     if facts.coordinator is None:

@@ -36,8 +36,16 @@ class Cause(StrEnum):
     BROKER_UNREACHABLE = "broker_unreachable"
     STORE_UNREACHABLE = "store_unreachable"
     """The problem's subject is the store's alias in `STORES`."""
+    CACHE_UNREACHABLE = "cache_unreachable"
+    """The problem's subject is the cache's alias in `CACHES`."""
     NOT_MIGRATED = "not_migrated"
     """The problem's subject is the database's alias in `DATABASES`."""
+    GRANT_MISSING = "grant_missing"
+    """The problem's subject is the database's alias in `DATABASES`."""
+    SESSIONS_BLOCKED = "sessions_blocked"
+    """The problem's subject is the database's alias in `DATABASES`."""
+    KEY_MISSING = "key_missing"
+    """The problem's subject is `encryption` or `signing`, and the key's id if that is known."""
     ALL_PROCESSES_MISSING = "all_processes_missing"
     PREPARE_WORKER_MISSING = "prepare_worker_missing"
     FINISH_WORKER_MISSING = "finish_worker_missing"
@@ -54,19 +62,30 @@ class Cause(StrEnum):
     TASK_WORKER_MISSING = "task_worker_missing"
     CONSUMER_MISSING = "consumer_missing"
     """Messages wait in a queue that has no consumer. The subject is `<store> <queue name>`."""
+    DATA_LOST = "data_lost"
+    """A store forgot state or went back in time. The problem's subject is the store."""
     VERDICT_VIOLATED = "verdict_violated"
     """The problem's subject is the name of the violated guarantee, such as `atomicity`."""
+    VERDICT_OVERDUE = "verdict_overdue"
+    """The problem's subject is the name of the guarantee that was not checked in time."""
+    ORPHAN_BRANCH = "orphan_branch"
+    """A prepared branch has no transaction. The subject is its database or store."""
     COMMITS_STOPPED = "commits_stopped"
     ABORTS_SPIKING = "aborts_spiking"
+    PARTICIPANT_FAILING = "participant_failing"
     IN_DOUBT = "in_doubt"
     STUCK = "stuck"
     HEURISTIC = "heuristic"
     DEADLOCK = "deadlock"
+    LOCK_STUCK = "lock_stuck"
+    """The waiters of a lock keep timing out. The problem's subject is the lock's key."""
     CACHE_UNFLUSHED = "cache_unflushed"
     """A write-back cache is late in writing its changes to the database.
 
     The problem's subject is the cache's alias in `CACHES`.
     """
+    OUTBOX_STALLED = "outbox_stalled"
+    """The problem's subject is the database's alias in `DATABASES`."""
     BACKLOG = "backlog"
     """Messages wait too long or pile up in a queue. The subject is `<store> <queue name>`."""
     DEAD_LETTERS = "dead_letters"
@@ -74,6 +93,8 @@ class Cause(StrEnum):
 
     The problem's subject is the queue in which the messages failed, as `<store> <queue name>`.
     """
+    EVENTS_DROPPED = "events_dropped"
+    """A cap has dropped events before the observer read them. It is always a notice."""
 
 
 ROLE_CAUSES: Final = {
@@ -88,6 +109,16 @@ ROLE_CAUSES: Final = {
 """For each kind of background process, the cause to report when no such process is running."""
 PROCESS_CAUSES: Final = frozenset({*ROLE_CAUSES.values(), Cause.ALL_PROCESSES_MISSING})
 SERVER_CAUSES: Final = frozenset(
-    {Cause.DATABASE_UNREACHABLE, Cause.BROKER_UNREACHABLE, Cause.STORE_UNREACHABLE}
+    {
+        Cause.DATABASE_UNREACHABLE,
+        Cause.BROKER_UNREACHABLE,
+        Cause.STORE_UNREACHABLE,
+        Cause.CACHE_UNREACHABLE,
+    }
 )
 QUEUE_CAUSES: Final = frozenset({Cause.CONSUMER_MISSING, Cause.BACKLOG, Cause.DEAD_LETTERS})
+ABORT_CAUSES: Final = frozenset(
+    {Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING, Cause.PARTICIPANT_FAILING}
+)
+KEY_CHECK_ID, GRANT_CHECK_ID = "concord.W181", "concord.W182"
+"""Silencing one of these checks removes its cause, for a process that is meant to have less."""

@@ -5,8 +5,9 @@ Times are milliseconds since the epoch.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any, NamedTuple
 
-from coordination.health.types import AffectedObject, Cause, ObserverProgress, ProblemKey
+from coordination.health.types import AffectedObject, Cause, ObserverProgress, Problem, ProblemKey
 from coordination.supervisor.roles import Role
 from coordination.workers.types import LastHeartbeat
 
@@ -48,6 +49,8 @@ class ProjectNeeds:
     coordinator: str = "default"
     """The alias of the coordinator's database."""
     roles: frozenset[Role] = frozenset()
+    on_demand_roles: frozenset[Role] = frozenset()
+    """The workers that are needed only if tasks wait for them, or if one has crashed."""
     participant_nodes: frozenset[str] = frozenset()
     """The names of the nodes (services) whose Celery workers run transaction participants.
 
@@ -55,6 +58,21 @@ class ProjectNeeds:
     """
     acceptors: int = 0
     sends_heartbeats: bool = True
+    checks_keys: bool = True
+    current_keys: Mapping[str, str] = field(default_factory=dict)
+    """The fingerprints of the keys with which this process encrypts and signs."""
+
+
+class WaitingTasks(NamedTuple):
+    """The tasks that wait in the broker for one role's workers."""
+
+    role: Role
+    tasks: int
+    since_ms: int
+    """Since when their number has not fallen."""
+
+
+Finding = Problem | WaitingTasks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,6 +172,8 @@ class CoordinatorFacts:
     """Whether a write-back cache's last statistics show late writes, but are too old to trust."""
     deadlocked: ObjectSample = ObjectSample()
     """The locks in deadlocks that have lasted longer than `thresholds.DEADLOCK_MS`."""
+    rule_rows: Mapping[Cause, list[dict[str, Any]]] = field(default_factory=dict)
+    """The rows of each of the `QUERY_RULES` that returned any."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,9 +184,14 @@ class HealthFacts:
     needs: ProjectNeeds
     outages: Sequence[ServerOutage] = ()
     unanswered: frozenset[Cause] = frozenset()
-    """For each server not yet known to be up or down, the `Cause` to report if it is down."""
+    """The causes whose server or inspection has no result yet."""
+    inspected: Sequence[Problem] = ()
+    """The problems that the inspections have found."""
+    waiting_tasks: Mapping[Role, WaitingTasks] = field(default_factory=dict)
     heartbeats: Sequence[LastHeartbeat] | None = None
     """Each process's last heartbeat. None if heartbeats are not configured or cannot be read."""
+    shutdowns: Sequence[LastHeartbeat] = ()
+    """The last report of each process that has shut down cleanly."""
     coordinator: CoordinatorFacts | None = None
     """The data from the coordinator's database. None if it is unreadable or not PostgreSQL."""
     lacks_tables: bool = False

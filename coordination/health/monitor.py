@@ -1,19 +1,28 @@
 """Collects the results of the server checks, and caches this process's latest health status."""
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from coordination import conf, runtime
 from coordination.health import assessment
-from coordination.health.background_probe import HUNG_S, BackgroundProbe
-from coordination.health.facts import HealthFacts, ProjectNeeds, ServerOutage, ServerUse
+from coordination.health.causes import KEY_CHECK_ID
+from coordination.health.facts import (
+    HealthFacts,
+    ProjectNeeds,
+    ServerOutage,
+    ServerUse,
+    WaitingTasks,
+)
+from coordination.health.probes.background_probe import HUNG_S, BackgroundProbe
+from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.reachability import ProbeHistory
-from coordination.health.server_checks import DEADLINE_MS, configured_checks
-from coordination.health.types import Health
+from coordination.health.server_checks import configured_checks
+from coordination.health.types import Cause, Health, Problem
 from coordination.runtime import clock
 from coordination.supervisor import project
-from coordination.supervisor.roles import CHECK_IDS, needed_roles
+from coordination.supervisor.roles import CHECK_IDS, needed_roles, on_demand_roles
+from coordination.workers import key_fingerprints
 
 CACHE_S: Final = 1.0
 WARM_S: Final = 8.0
@@ -22,6 +31,8 @@ WARM_S: Final = 8.0
 It waits `WARM_WAIT_S`, and uses the previous result of any server whose check takes longer.
 """
 WARM_WAIT_S: Final = 0.1
+INSPECTION_WAIT_S: Final = 0.5
+"""How long a read waits for inspections that belong to no server, unless it is `fresh`."""
 COLD_WAIT_S: Final = DEADLINE_MS / 1000 + 1
 
 
@@ -48,7 +59,7 @@ class HealthMonitor:
             age_s = clock.monotonic() - self._assessed_at
             if fresh or self._health is None or age_s >= CACHE_S:
                 wait_s = WARM_WAIT_S if age_s < WARM_S else COLD_WAIT_S
-                facts = self._gather(HUNG_S + 1 if fresh else wait_s)
+                facts = self._gather(HUNG_S + 1 if fresh else wait_s, fresh=fresh)
                 self._health = assessment.assess(facts, self._recent)
                 self._recent = assessment.remember(self._recent, self._health, facts.now_ms)
                 self._assessed_at = clock.monotonic()
@@ -58,21 +69,31 @@ class HealthMonitor:
         """Tell the threads that check servers to exit, and return those that are still running."""
         return [thread for probe in self._probes if (thread := probe.close()) is not None]
 
-    def _gather(self, wait_s: float) -> HealthFacts:
+    def _gather(self, wait_s: float, *, fresh: bool) -> HealthFacts:
         for probe in self._probes:
+            if fresh and probe.inspection:
+                probe.inspection.expire()
             probe.request()
-        until = clock.monotonic() + wait_s
-        histories = {probe.server: probe.wait(until) for probe in self._probes}
-        return _to_facts(self._needs, histories, clock.monotonic(), clock.time_ms())
+        start = clock.monotonic()
+        histories = {each.server: each.wait(start + wait_s) for each in self._probes if each.server}
+        for probe in self._probes:
+            if probe.server is None:
+                probe.wait(start + (wait_s if fresh else min(wait_s, INSPECTION_WAIT_S)))
+        inspections = [each.inspection for each in self._probes if each.inspection]
+        return _to_facts(self._needs, histories, inspections, clock.monotonic(), clock.time_ms())
 
 
 def _read_needs() -> ProjectNeeds:
     settings = conf.current()
-    roles = needed_roles(project.read_facts())
+    facts = project.read_facts()
+    checked = frozenset(role for role, check in CHECK_IDS.items() if not conf.is_silenced(check))
     return ProjectNeeds(
         node=settings.node,
         coordinator=settings.transactions.using,
-        roles=frozenset(role for role in roles if not conf.is_silenced(CHECK_IDS[role])),
+        roles=checked.intersection(needed_roles(facts)),
+        on_demand_roles=checked.intersection(on_demand_roles(facts)),
+        checks_keys=not conf.is_silenced(KEY_CHECK_ID),
+        current_keys=key_fingerprints.current_keys(),
         participant_nodes=frozenset(
             node for _, node in settings.participants if node not in settings.peers
         ),
@@ -82,11 +103,19 @@ def _read_needs() -> ProjectNeeds:
 
 
 def _to_facts(
-    needs: ProjectNeeds, histories: Mapping[ServerUse, ProbeHistory], now: float, now_ms: int
+    needs: ProjectNeeds,
+    histories: Mapping[ServerUse, ProbeHistory],
+    inspections: Sequence[Inspection],
+    now: float,
+    now_ms: int,
 ) -> HealthFacts:
     results = {server: each.result for server, each in histories.items() if each.is_current(now)}
     coordinator = [result for server, result in results.items() if server.is_coordinator]
-    heartbeats = [result for server, result in results.items() if server.holds_heartbeats]
+    reports = (result for server, result in results.items() if server.holds_heartbeats)
+    heartbeats, shutdowns = next(reports, None) or (None, ())
+    findings = [finding for each in inspections for finding in each.findings]
+    inspected = [each for each in findings if isinstance(each, Problem)]
+    is_denied = any(each.key == (Cause.GRANT_MISSING, needs.coordinator) for each in inspected)
     return HealthFacts(
         now_ms=now_ms,
         needs=needs,
@@ -103,8 +132,11 @@ def _to_facts(
             server.cause
             for server, each in histories.items()
             if not each.is_down and server not in results
-        ),
-        heartbeats=next(iter(heartbeats), None),
+        ).union(*(each.causes for each in inspections if not each.has_run)),
+        inspected=inspected,
+        waiting_tasks={each.role: each for each in findings if isinstance(each, WaitingTasks)},
+        heartbeats=heartbeats,
+        shutdowns=shutdowns,
         coordinator=next(iter(coordinator), None),
-        lacks_tables=coordinator == [None],
+        lacks_tables=coordinator == [None] and not is_denied,
     )

@@ -15,9 +15,12 @@ from django.conf import settings as django_settings
 
 from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import PostgreSQLPool
-from coordination.counters.core.events import parse_counter_key
+from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
 from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts, RecentOutcomes
+from coordination.health.object_names import name_in
+from coordination.health.rules.query_rules import QUERY_RULES
+from coordination.health.sql import sql_ago, sql_ms
 from coordination.health.types import AffectedObject, Cause, ObserverProgress, ProblemKey
 from coordination.kernel.settings.values import Settings
 from coordination.locks.core import wait_graph
@@ -43,22 +46,13 @@ _OBJECT_KINDS: Final = {
 }
 
 
-def _ms(expression: str) -> str:
-    return f"(extract(epoch FROM {expression}) * 1000)::bigint"
-
-
-def sql_ago(ms: int | str) -> str:
-    """Return SQL for the time `ms` milliseconds ago. `ms` is a number or an SQL expression."""
-    return f"statement_timestamp() - {ms} * interval '1 millisecond'"
-
-
 def _sample(rows: str, since: str, order: str = "") -> str:
     """Return an SQL subquery that summarizes the transactions in the table or CTE named `rows`.
 
     It yields the JSON for an `ObjectSample`: the row count, the earliest value of the column
     `since`, and the `gid` and `name` of the first few rows, sorted by `since` in direction `order`.
     """
-    return f"""(SELECT json_build_object('count', count(*), 'since_ms', {_ms(f"min({since})")},
+    return f"""(SELECT json_build_object('count', count(*), 'since_ms', {sql_ms(f"min({since})")},
         'objects', (SELECT json_agg(json_build_array(gid, name)) FROM (
             SELECT gid, name FROM {rows} ORDER BY {since} {order} LIMIT {thresholds.AFFECTED_MAX}
         ) AS listed)) FROM {rows})"""
@@ -67,9 +61,10 @@ def _sample(rows: str, since: str, order: str = "") -> str:
 # The records are complete up to the observer's last report, unless it has many events to apply or
 # to import. Fewer events may be old because their transaction was long.
 OBSERVER: Final = f"""
-SELECT json_build_object('now_ms', {_ms("statement_timestamp()")},
-    'reported_ms', (SELECT {_ms("updated_at")} FROM concord_cursor WHERE name = '{FEED_CURSOR}'),
-    'pending_ms', (SELECT {_ms("at")} FROM concord_event_row WHERE seq IS NULL
+SELECT json_build_object('now_ms', {sql_ms("statement_timestamp()")},
+    'reported_ms',
+        (SELECT {sql_ms("updated_at")} FROM concord_cursor WHERE name = '{FEED_CURSOR}'),
+    'pending_ms', (SELECT {sql_ms("at")} FROM concord_event_row WHERE seq IS NULL
         ORDER BY id OFFSET {PENDING_EVENTS_MAX} LIMIT 1),
     'importing_ms', (SELECT min((
         SELECT newest_us / 1000 FROM concord_event_batch
@@ -130,7 +125,7 @@ unfinished AS MATERIALIZED (
             AND form IN ('prepare', 'one_phase') AND "after" = '[]' AS is_unclaimed
         FROM concord_branch WHERE transaction_id = t.gid OFFSET 0) AS b
 ), unclaimed AS (
-    SELECT node, participant, gid, name, {_ms("created_at")} AS since_ms
+    SELECT node, participant, gid, name, {sql_ms("created_at")} AS since_ms
     FROM (SELECT *, max(voted_at) OVER (PARTITION BY node) AS last_vote_at FROM branches) AS b
     WHERE waited AND is_unclaimed AND created_at < {sql_ago(thresholds.UNCLAIMED_MS)}
         AND coalesce(last_vote_at, '-infinity')
@@ -139,7 +134,7 @@ unfinished AS MATERIALIZED (
 
 _OUTCOMES: Final = f"""json_build_object(
     'committed', (SELECT total FROM commits),
-    'last_commit_ms', (SELECT {_ms("last_at")} FROM commits),
+    'last_commit_ms', (SELECT {sql_ms("last_at")} FROM commits),
     'aborted', {_sample("aborted", "decided_at", "DESC")},
     'timed_out', (SELECT count(*) FROM aborted WHERE timed_out),
     'streak', {_sample("streak", "decided_at", "DESC")},
@@ -165,7 +160,7 @@ WITH RECURSIVE violated(verdict) AS (
 SELECT g.verdict,
     (SELECT count(*) FROM (SELECT FROM {_OPEN_VIOLATIONS} ORDER BY found_at DESC LIMIT {ROWS_MAX})
         AS counted) AS count,
-    (SELECT {_ms("min(found_at)")} FROM {_OPEN_VIOLATIONS}) AS since_ms,
+    (SELECT {sql_ms("min(found_at)")} FROM {_OPEN_VIOLATIONS}) AS since_ms,
     ARRAY(SELECT json_build_array(gid, CASE WHEN verdict = 'atomicity'
             THEN (SELECT name FROM concord_transaction t WHERE t.gid = v.gid) END)
         FROM {_OPEN_VIOLATIONS} ORDER BY found_at DESC LIMIT {thresholds.AFFECTED_MAX}) AS objects
@@ -176,17 +171,19 @@ _MAY_HAVE_PROBLEM: Final = f"""(dead > 0 OR ready > grouped AND coalesce(
     oldest_at < sampled_at - {thresholds.BACKLOG_MS} * interval '1 millisecond', true))"""
 
 # A dead-letter queue has no consumer, and its source queue reports its messages. A store that keeps
-# no totals shows new dead letters only by the depth of that queue.
+# no totals shows new dead letters only by the depth of that queue, which dips while it is browsed.
 _QUEUES: Final = f"""
 SELECT q.store, q.name, q.ready - q.grouped AS ready, q.in_flight, q.dead,
-    {_ms("q.sampled_at - q.oldest_at")} AS oldest_ms, q.consuming_paused AS is_paused,
+    {sql_ms("q.sampled_at - q.oldest_at")} AS oldest_ms, q.consuming_paused AS is_paused,
     coalesce(q.moved_in > 0 AND q.published + q.redriven = 0, false) AS has_only_moved_messages,
     coalesce(b.depths, '{{}}') AS depths, coalesce(b.published, 0) AS published,
     CASE WHEN q.delivered IS NOT NULL THEN coalesce(b.delivered, 0) END AS delivered,
     coalesce(b.died, (
-        SELECT q.dead - min(ready) FROM concord_queue_bucket WHERE q.died IS NULL
-            AND key = q.store || ' ' || q.dead_letter
-            AND start > statement_timestamp() - interval '5 minutes'), 0) AS new_dead
+        SELECT q.dead - min(level) FROM (
+            SELECT start, max(ready) OVER (ORDER BY start ROWS 3 PRECEDING) AS level
+            FROM concord_queue_bucket WHERE q.died IS NULL AND key = q.store || ' ' || q.dead_letter
+                AND start > statement_timestamp() - interval '6 minutes') AS levels
+        WHERE start > statement_timestamp() - interval '5 minutes'), 0) AS new_dead
 FROM (
     SELECT * FROM concord_queue_record q
     WHERE seen_at > {sql_ago(thresholds.SAMPLE_STALE_MS)} AND name NOT LIKE '%{DEAD_LETTER_SUFFIX}'
@@ -210,7 +207,7 @@ ORDER BY key LIMIT {ROWS_MAX}"""
 
 _CACHES: Final = f"""
 SELECT key, (journal->>'journal')::bigint AS count,
-    {_ms("seen_at")} - ((journal->>'oldest_s')::float8 * 1000)::bigint AS since_ms,
+    {sql_ms("seen_at")} - ((journal->>'oldest_s')::float8 * 1000)::bigint AS since_ms,
     coalesce(seen_at <= {sql_ago(thresholds.SAMPLE_STALE_MS)}, true) AS is_stale
 FROM concord_cache_record
 WHERE (journal->>'oldest_s')::float8 * 1000 > {thresholds.UNFLUSHED_MS} ORDER BY key"""
@@ -225,15 +222,28 @@ ORDER BY waiting DESC, key LIMIT 100"""
 _OPEN_INCIDENTS: Final = f"""{_COMMENT} SELECT cause, subject FROM concord_incident
 WHERE ended_at IS NULL AND cause IN ('{Cause.BACKLOG}', '{Cause.DEAD_LETTERS}') LIMIT {ROWS_MAX}"""
 
-PING: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id()::text END"
-"""A query that fails on a PostgreSQL standby, so that the pool tries the other servers in HOST."""
+PING: Final = f"""SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id()::text
+    WHEN current_setting('transaction_read_only')::bool
+        THEN 'The database is read-only (default_transaction_read_only).'
+    WHEN current_setting('synchronous_standby_names') <> '' AND EXISTS (
+        SELECT FROM pg_stat_activity
+        WHERE wait_event = 'SyncRep' AND query_start < {sql_ago(thresholds.BLOCKED_MS)})
+        THEN 'Commits wait for a synchronous standby that does not respond.' END"""
+"""Returns why the server accepts no writes, or null.
+
+It fails on a standby, so that the pool tries the other servers in HOST.
+"""
+
+_RULE_ROWS: Final = ", ".join(
+    f"'{cause}', (SELECT json_agg(x) FROM ({rule.sql}) AS x)" for cause, rule in QUERY_RULES.items()
+)
 
 FACTS: Final = f"""{_COMMENT} WITH {_TRANSACTIONS}
 SELECT json_build_object(
     'observer', ({OBSERVER}),
     'has_incident_table', to_regclass('concord_incident') IS NOT NULL,
     'sweep_overdue_ms', (
-        SELECT greatest(0, {_ms("statement_timestamp() - min(next_at)")}) FROM unfinished),
+        SELECT greatest(0, {sql_ms("statement_timestamp() - min(next_at)")}) FROM unfinished),
     'in_doubt', {_sample("in_doubt", "prepared_at")},
     'stuck', {_sample("stuck", "due_at")},
     'heuristic', {_sample("heuristic", "ended_at")},
@@ -243,7 +253,8 @@ SELECT json_build_object(
     'queues', (SELECT json_agg(x) FROM ({_QUEUES}) AS x),
     'unsampled_queues', ARRAY({_UNSAMPLED_QUEUES}),
     'caches', (SELECT json_agg(x) FROM ({_CACHES}) AS x),
-    'locks', (SELECT json_agg(x) FROM ({_CONTENDED_LOCKS}) AS x)
+    'locks', (SELECT json_agg(x) FROM ({_CONTENDED_LOCKS}) AS x),
+    {_RULE_ROWS}
 ), ({PING})"""
 
 
@@ -256,7 +267,8 @@ def read_coordinator(
     """
     limits = settings.transactions
     values = (limits.stuck_ms, max(limits.resend_after_ms, thresholds.PAST_DEADLINE_MS))
-    ((text, _),) = pool.run(FACTS, values, deadline_ms=deadline_ms)
+    ((text, refusal),) = pool.run(FACTS, values, deadline_ms=deadline_ms)
+    check_refusal(pool, refusal)
     row = json.loads(text or "")
     now_ms, outcomes = row["observer"]["now_ms"], row["outcomes"]
     caches = row["caches"] or ()
@@ -296,7 +308,15 @@ def read_coordinator(
             each["is_stale"] and each["key"] in django_settings.CACHES for each in caches
         ),
         deadlocked=_find_deadlocks(row["locks"] or (), now_ms),
+        rule_rows={cause: row[cause] for cause in QUERY_RULES if row[cause]},
     )
+
+
+def check_refusal(pool: PostgreSQLPool, refusal: str | None) -> None:
+    """Raise StoreUnavailable if `PING` has returned a reason."""
+    if refusal:
+        pool.drop()  # a session keeps its settings, so only a new one sees the repair
+        raise StoreUnavailable(refusal)
 
 
 def _read_open_incidents(pool: PostgreSQLPool, deadline_ms: int) -> frozenset[ProblemKey]:
@@ -325,19 +345,13 @@ def parse_observer(row: Mapping[str, Any]) -> ObserverProgress:
 
 def _parse_sample(row: Mapping[str, Any], kind: str | None = "transaction") -> ObjectSample:
     objects = [
-        AffectedObject(kind, key, name or _name_in(kind, key))
+        AffectedObject(kind, key, name or name_in(kind, key))
         for key, name in row["objects"] or ()
         if kind is not None
     ]
     return ObjectSample(
         count=row["count"], since_ms=row["since_ms"], objects=tuple(dict.fromkeys(objects))
     )
-
-
-def _name_in(kind: str, key: str) -> str:
-    if kind == "counter":
-        return parse_counter_key(key)[1]
-    return key.split(" ", {"lock": 2, "queue": 1}.get(kind, 0))[-1]
 
 
 def _parse_unclaimed(

@@ -5,6 +5,8 @@ from typing import Any, Final, Self
 
 CONFIRM_S: Final = 3.0
 """A server that worked recently counts as down once checks have failed twice and for this long."""
+LOADING_S: Final = 7.0
+"""The same for a Redis that is restarting. After a longer time, its heartbeats would look stale."""
 CURRENT_S: Final = 15.0
 """How long a successful check's result stays in use while later checks fail or are pending."""
 
@@ -34,7 +36,8 @@ class ProbeHistory:
         one of these two conditions is enough.
         """
         since = self.failing_since if self.failures else started_at
-        signs = (self.failures > 0, now - since >= CONFIRM_S)
+        confirm_s = LOADING_S if "is loading the dataset" in error else CONFIRM_S
+        signs = (self.failures > 0, now - since >= confirm_s)
         is_down = all(signs) if self.is_current(since) else any(signs)
         return replace(
             self,

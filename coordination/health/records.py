@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from django.db import models
 from django.db.models import Q
 from django.utils import timezone
 
-from coordination.health.types import Cause, HealthStatus, Problem
+if TYPE_CHECKING:
+    from coordination.health.types import Problem
 
 
 class Incident(models.Model):
@@ -46,6 +49,8 @@ class Incident(models.Model):
 
         Raises ValueError if a newer Concord version stored a cause that this version does not know.
         """
+        from coordination.health.types import Cause, HealthStatus, Problem
+
         return Problem(
             cause=Cause(self.cause),
             subject=self.subject,

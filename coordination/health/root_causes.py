@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from coordination.health.causes import (
+    ABORT_CAUSES,
     PROCESS_CAUSES,
     QUEUE_CAUSES,
     ROLE_CAUSES,
@@ -12,11 +13,11 @@ from coordination.health.causes import (
     Cause,
     HealthStatus,
 )
-from coordination.health.descriptions import is_task_queue
+from coordination.health.descriptions.parts import is_task_queue
 from coordination.health.types import Problem, ProblemKey
 
 _UNFINISHED: Final = frozenset({Cause.IN_DOUBT, Cause.STUCK})
-_FAILING: Final = _UNFINISHED | {Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING}
+_FAILING: Final = _UNFINISHED | ABORT_CAUSES
 _CELERY_WORKERS: Final = frozenset(
     {
         Cause.PREPARE_WORKER_MISSING,
@@ -30,6 +31,11 @@ _EFFECTS: Final[dict[Cause, frozenset[Cause]]] = {
     # A Celery worker sends no heartbeats while it waits for its broker.
     Cause.BROKER_UNREACHABLE: _FAILING | _CELERY_WORKERS,
     Cause.STORE_UNREACHABLE: _FAILING,
+    Cause.CACHE_UNREACHABLE: frozenset({Cause.CACHE_UNFLUSHED}),
+    Cause.GRANT_MISSING: ABORT_CAUSES | {Cause.VERDICT_OVERDUE},
+    Cause.SESSIONS_BLOCKED: ABORT_CAUSES | {Cause.VERDICT_OVERDUE, Cause.OBSERVER_LAGGING},
+    Cause.OBSERVER_MISSING: frozenset({Cause.VERDICT_OVERDUE}),
+    Cause.OBSERVER_LAGGING: frozenset({Cause.VERDICT_OVERDUE}),
     Cause.ALL_PROCESSES_MISSING: frozenset(ROLE_CAUSES.values()),
     Cause.PREPARE_WORKER_MISSING: _FAILING,
     Cause.PARTICIPANT_WORKER_MISSING: _FAILING,
@@ -44,6 +50,8 @@ def explains(root: Problem, symptom: Problem) -> bool:
     """Return whether `root` is enough to cause `symptom`."""
     if root.cause in SERVER_CAUSES and _server_explains(root, symptom):
         return True
+    if symptom.cause is Cause.OUTBOX_STALLED:
+        return root.cause is Cause.SWEEPER_MISSING and not symptom.params["error"]
     if root.cause is Cause.TASK_WORKER_MISSING:
         waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
         return waits and is_task_queue(symptom.subject)
@@ -60,6 +68,13 @@ def _server_explains(server: Problem, symptom: Problem) -> bool:
     if symptom.cause in SERVER_CAUSES:
         address = server.params["address"]
         return bool(address) and symptom.params["address"] == address
+    if symptom.cause is Cause.VERDICT_OVERDUE:
+        return server.cause is not Cause.BROKER_UNREACHABLE
+    if symptom.cause is Cause.OUTBOX_STALLED:
+        return server.key in (
+            (Cause.DATABASE_UNREACHABLE, symptom.subject),
+            (Cause.STORE_UNREACHABLE, symptom.params["store"]),
+        )
     if symptom.cause in QUEUE_CAUSES:
         is_store = server.cause is Cause.STORE_UNREACHABLE
         return is_store and symptom.subject.partition(" ")[0] == server.subject

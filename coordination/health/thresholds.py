@@ -15,6 +15,8 @@ OBSERVER_LAG_MS: Final = 30_000
 
 A lag between `OBSERVER_STALE_MS` and this limit is listed, but does not change the health status.
 """
+RESTART_MS: Final = 30_000
+"""How long after a clean shutdown a missing process is only a notice."""
 SWEEP_OVERDUE_MS: Final = 10_000
 UNCLAIMED_MS: Final = 8_000
 """How long a prepare request may wait for a Celery worker before the worker counts as missing.
@@ -36,6 +38,15 @@ BACKLOG_SHARE_TO_CLEAR: Final = 0.5
 
 This applies only if the queue's store does not report the age of the oldest message.
 """
+OUTBOX_MS: Final = 30_000
+VERDICT_MS: Final = 45_000
+"""A verdict is overdue if its auditor has not saved it for this long."""
+OBSERVER_START_MS: Final = 30_000
+"""How long an observer that has just started has to bring the verdicts up to date."""
+BLOCKED_MS: Final = 10_000
+"""How long one database transaction may keep Concord's sessions waiting."""
+PILED_SESSIONS, PILED_WAIT_MS = 3, 1_000
+"""Once this many sessions have waited this long, `BLOCKED_MS` counts from the blocker's start."""
 UNFLUSHED_MS: Final = 30_000
 SAMPLE_STALE_MS: Final = 30_000
 """Health checks skip a queue or cache whose statistics were last read longer ago than this."""

@@ -7,17 +7,19 @@ the incident does not flap when trackers disagree.
 
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from coordination.connections.postgresql.pool import Row
 from coordination.health.api import read_health
 from coordination.health.causes import PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
-from coordination.health.queries import sql_ago
 from coordination.health.server_checks import DEADLINE_MS, database_pool
+from coordination.health.sql import sql_ago
 from coordination.health.types import Cause, Health, Problem, ProblemKey
 from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.runtime import clock
+from coordination.runtime.wakeup import Wakeup
 from coordination.workers.types import SILENT_MS
 
 logger = logging.getLogger(__name__)
@@ -31,6 +33,8 @@ it went missing before this tracker started, or it went missing at an unknown ti
 removes its heartbeat).
 """
 CLOSE_AFTER_MS: Final = 15_000
+IDLE_SAVE_MS: Final = 10_000
+"""How often a tracker without problems or open incidents looks for those of other trackers."""
 RESAMPLE_MS: Final = 72_000
 """How long after it starts an incident tracker does not close any incident about a queue.
 
@@ -79,11 +83,15 @@ WITH turn AS MATERIALIZED (
 )
 SELECT * FROM opened UNION ALL SELECT * FROM closed
 UNION ALL SELECT 'skipped', '', '' FROM turn WHERE NOT is_mine
+UNION ALL SELECT 'open', cause, id::text FROM concord_incident WHERE ended_at IS NULL
 """  # noqa: S608
 _PRUNE: Final = f"""
 DELETE FROM concord_incident
 WHERE ended_at < statement_timestamp() - interval '{RETENTION_DAYS} days'
 """  # noqa: S608
+
+HealthListener = Callable[[Health, int], None]
+"""Gets each health reading and its time before the tracker saves it. An error delays the saving."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,10 +106,17 @@ class TrackedProblem:
 
 
 class IncidentTracker:
-    """Opens, updates and closes the incidents in the database `using`."""
+    """Opens, updates and closes the incidents in the database `using`.
 
-    def __init__(self, using: str) -> None:
-        self._using = using
+    It notifies `wakeups` when it finds that any process has opened or closed an incident.
+    """
+
+    def __init__(
+        self, using: str, on_health: HealthListener | None = None, wakeups: Collection[Wakeup] = ()
+    ) -> None:
+        self._using, self._on_health, self._wakeups = using, on_health, wakeups
+        self._last_rows: set[Row] = set()
+        self._saved_ms = 0
         self._tracked: dict[ProblemKey, TrackedProblem] = {}
         self._unsaved: dict[ProblemKey, TrackedProblem] = {}
         """The problems that have lasted long enough to become incidents, but are not saved yet.
@@ -135,6 +150,8 @@ class IncidentTracker:
         self._tracked = _track(self._tracked, health, now_ms)
         self._unsaved |= {key: each for key, each in self._tracked.items() if self._is_due(each)}
         saving_since_ms, self._saving_since_ms = self._saving_since_ms or now_ms, None
+        if self._on_health is not None:
+            self._on_health(health, now_ms)
         if _cannot_save(health):
             return
         # A tracker that has just started or reconnected has not seen enough to close anything.
@@ -142,7 +159,9 @@ class IncidentTracker:
         is_new = now_ms - self._started_ms < RESAMPLE_MS
         unknown = health.unknown | QUEUE_CAUSES if is_new else health.unknown
         closable = [each for each in Cause if may_close and each not in unknown]
-        self._save(closable, sorted(health.unsampled_queues), now_ms)
+        is_idle = not (self._tracked or self._unsaved or self._last_rows)
+        if not is_idle or abs(now_ms - self._saved_ms) >= IDLE_SAVE_MS:
+            self._save(closable, sorted(health.unsampled_queues), now_ms)
         self._saving_since_ms = saving_since_ms
         if now_ms >= self._prune_at_ms:
             self._prune_at_ms = now_ms + PRUNE_EVERY_MS
@@ -175,17 +194,26 @@ class IncidentTracker:
             for key, each in (self._tracked | self._unsaved).items()
         ]
         values = (json.dumps(rows), json.dumps(closable), json.dumps(unsampled_queues))
-        changes = database_pool(self._using).run(_SAVE, values, deadline_ms=DEADLINE_MS)
-        if [change for change, _, _ in changes] == ["skipped"]:
+        found = set(database_pool(self._using).run(_SAVE, values, deadline_ms=DEADLINE_MS))
+        if ("skipped", "", "") in found:
             return
         self._unsaved.clear()
-        for change, cause, subject in changes:
-            logger.info("incident %s: %s", change, f"{cause} {subject}".strip())
+        if found != self._last_rows:
+            for wakeup in self._wakeups:
+                wakeup.notify()
+        self._last_rows, self._saved_ms = found, now_ms
+        for change, cause, subject in found:
+            if change != "open":
+                logger.info("incident %s: %s", change, f"{cause} {subject}".strip())
 
 
-def make_tracker_loop(using: str) -> ObserverLoop:
+def make_tracker_loop(
+    using: str, on_health: HealthListener | None = None, wakeups: Collection[Wakeup] = ()
+) -> ObserverLoop:
     """Return the background loop that records health problems as `Incident` rows. Does no I/O."""
-    return ObserverLoop("incident tracker", LoopRole.TRACKER, IncidentTracker(using).step)
+    return ObserverLoop(
+        "incident tracker", LoopRole.TRACKER, IncidentTracker(using, on_health, wakeups).step
+    )
 
 
 def _track(
@@ -203,7 +231,7 @@ def _track(
 
 def _cannot_save(health: Health) -> bool:
     return any(
-        problem.cause is Cause.NOT_MIGRATED
+        (problem.cause is Cause.NOT_MIGRATED and not problem.params.get("is_store"))
         or (problem.cause in SERVER_CAUSES and problem.params.get("is_coordinator"))
         for problem in health.problems_and_symptoms
     )

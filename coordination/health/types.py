@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 
 from coordination.health import descriptions
 from coordination.health.causes import Cause, HealthStatus
+from coordination.health.descriptions.parts import ProblemDescription
+from coordination.supervisor.roles import Role
 from coordination.translatable import Text
 
 __all__ = ["AffectedObject", "Cause", "Health", "HealthStatus", "ObserverProgress", "Problem"]
@@ -105,7 +107,7 @@ class Problem:
         )
 
     @property
-    def _description(self) -> descriptions.ProblemDescription:
+    def _description(self) -> ProblemDescription:
         return descriptions.describe(self.cause, self.subject, self.params)
 
 
@@ -125,6 +127,8 @@ class Health:
     """The kinds of problem that cannot be checked at the moment, because their data is missing."""
     unsampled_queues: frozenset[str] = frozenset()
     """The keys of the queues that may have a problem, but whose statistics are too old to tell."""
+    roles: Mapping[Role, bool | None] = field(default_factory=dict)
+    """Whether each needed or running role has a process. None if there is no evidence."""
 
     @property
     def problems_and_symptoms(self) -> tuple[Problem, ...]:

@@ -1,14 +1,24 @@
-"""Recognizes the errors of a Redis that responds, but rejects writes."""
+"""Recognizes the errors of a server that responds, but rejects writes."""
 
 import re
 from typing import Final
 
-# redis-py removes the codes OOM and READONLY from its messages, so those are matched by their text.
+# redis-py removes the codes OOM, READONLY and NOPERM from its messages.
 _WRITE_REJECTION: Final = re.compile(
     "not allowed when used memory|against a read only replica|MISCONF |NOREPLICAS "
+    "|read-only|during recovery|synchronous standby|disk is full|blocks publishers|QuotaExceeded"
+    "|NotReadOnlyCall"
+)
+_DENIAL: Final = re.compile(
+    "NOPERM|no permissions to run|permission denied for|NoAuth|access to exchange"
 )
 
 
+def is_denial(error: str) -> bool:
+    """Return whether the error says that the account lacks a permission."""
+    return _DENIAL.search(error) is not None
+
+
 def is_write_rejection(error: str) -> bool:
-    """Return whether the error says that Redis is full, is a replica or cannot store changes."""
-    return _WRITE_REJECTION.search(error) is not None
+    """Return whether the error says that the server is full or read-only, or denies a write."""
+    return _WRITE_REJECTION.search(error) is not None or is_denial(error)

@@ -14,11 +14,15 @@ from django.db import connection
 from django.urls import reverse
 from django.utils import timezone
 
-from coordination.alerts import repository
+from coordination.alerts import delivery, repository
 from coordination.alerts.delivery import send_pending, send_test, send_until
 from coordination.alerts.tables import AlertDelivery
 from coordination.health.records import Incident
+from coordination.observing.polling_loop import PollIntervals
+from coordination.runtime.wakeup import Wakeup
+from tests.support.alerts.mail_settings import use_mail_backend
 from tests.support.alerts.receivers import SmtpHandler, WebhookHandler, receiving
+from tests.support.dashboard import queues
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -50,8 +54,7 @@ def hook(configure):
 @pytest.fixture
 def smtp(configure, settings):
     with receiving(SmtpHandler) as server:
-        settings.EMAIL_BACKEND = "django.core.mail.backends.smtp.EmailBackend"
-        settings.EMAIL_HOST, settings.EMAIL_PORT = "127.0.0.1", server.port
+        use_mail_backend(settings, "smtp", host="127.0.0.1", port=server.port)
         configure(EMAIL={"TO": "ops@example.com", "FROM": "Concord <concord@example.com>"})
         yield server
 
@@ -86,10 +89,12 @@ def _no_retry_by_itself(monkeypatch):
 
 
 @contextmanager
-def senders(count):
-    stop = threading.Event()
-    with ThreadPoolExecutor(count) as pool:
-        running = [pool.submit(send_until, stop) for _ in range(count)]
+def senders(count, wakeups=None):
+    """Run senders that poll often, or else that only `wakeups` and pending alerts wake."""
+    stop, poll_s = threading.Event(), 3_600 if wakeups else 0.2
+    with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(count) as pool:
+        patch.setattr(delivery, "POLL", PollIntervals(busy_s=poll_s, idle_s=poll_s))
+        running = [pool.submit(send_until, stop, wakeups) for _ in range(count)]
         try:
             yield
         finally:
@@ -249,6 +254,20 @@ def test_hanging_webhook_does_not_delay_email(hook, smtp):
         wait_for_sent(4)
 
 
+def test_a_sender_needs_no_poll_for_a_pending_alert_or_after_a_wakeup(hook):
+    incident("leased")
+    repository.create_missing("webhook")
+    repository.claim_next("webhook", lease_ms=1_500)
+    wakeup = Wakeup()
+    with senders(1, {"webhook": wakeup}):
+        wait_for_sent(1)
+        close_all()
+        wakeup.notify()
+        wait_for_sent(2)
+
+    assert events(hook) == ["opened", "closed"]
+
+
 def test_stopping_does_not_wait_for_a_hanging_mail_server(smtp):
     smtp.responding.clear()
     incident()
@@ -281,7 +300,7 @@ class HangingBackend(BaseEmailBackend):
 
 
 def test_email_backend_without_a_timeout_fails_at_the_deadline(configure, settings):
-    settings.EMAIL_BACKEND = f"{__name__}.HangingBackend"
+    use_mail_backend(settings, f"{__name__}.HangingBackend")
     configure(TIMEOUT=0.02, EMAIL=["ops@example.com"])
     try:
         assert send_test() == {"email": "TimeoutError"}
@@ -301,3 +320,15 @@ def test_without_a_channel_senders_end_at_once():
     send_until(threading.Event())
 
     assert (send_pending(), AlertDelivery.objects.count()) == (0, 0)
+
+
+def test_the_end_of_growing_dead_letters_says_how_many_wait_now():
+    queues.record("emails", store="other", dead=21_000)
+    incident("other emails", cause="dead_letters", ended_s_ago=1)
+    Incident.objects.update(params={"count": 30_000, "grows": True})
+    repository.create_missing("webhook")
+    AlertDelivery.objects.filter(event="opened").update(state="sent")
+
+    summary = repository.claim_next("webhook", lease_ms=1).alert.summary
+
+    assert summary.endswith("emails (other) have stopped growing; 21,000 still wait")

@@ -5,6 +5,7 @@ from django.db import connections
 
 from coordination.checks import check_alert_mail_backend, check_alerts
 from coordination.kernel.settings.parser import SettingsError, parse_settings
+from tests.support.alerts.mail_settings import use_mail_backend
 
 SECRET = "whsec_" + "HUSH" * 8
 WEBHOOK = {"URL": "https://example.com/HUSH", "SECRET": SECRET}
@@ -70,7 +71,9 @@ def test_checks_report_channels_that_cannot_deliver(settings, tmp_path):
     assert ids(WEBHOOK=WEBHOOK) == []
     assert ids(WEBHOOK=WEBHOOK | {"CA": tmp_path / "missing.pem"}) == ["concord.E191"]
     assert ids(EMAIL="ops@example.com") == ["concord.W190"]
-    settings.EMAIL_BACKEND = "django.core.mail.backends.smtp.EmailBackend"
+    use_mail_backend(settings, "console")
+    assert ids(EMAIL="ops@example.com") == ["concord.W190"]
+    use_mail_backend(settings, "smtp")
     assert ids(EMAIL="ops@example.com") == []
 
 

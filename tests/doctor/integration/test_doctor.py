@@ -305,8 +305,7 @@ def test_a_frozen_server_is_reported_and_not_waited_for(
     assert answered.pop("cache rates")
     assert not [probe.name for probe in probes if probe.detail == "no response within 60 s"]
     databases = {"database default", "database bank_a", "database bank_b"}
-    workers = {"worker prepare", "worker finish", "worker call"}
-    assert set(answered) == {*databases, *workers, "transactions", "observer", "sweeper", "broker"}
+    assert set(answered) == {*databases, "transactions", "broker"}
     assert all(answered.values())
 
 

@@ -2,15 +2,17 @@
 
 import json
 import re
+from datetime import timedelta
 
 import pytest
+from django.db.models.functions import Now
 
-from coordination.doctor import processes
 from coordination.management.subcommands import doctor
-from coordination.supervisor.roles import Role
 from coordination.workers.types import ProcessKind
+from tests.support.dashboard import queues
 from tests.support.dashboard.workers import forget_workers, tell
 from tests.support.databases import ALIASES
+from tests.support.health import all_processes_running, observer_reported
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -27,16 +29,26 @@ def report(capsys):
     return capsys.readouterr().out
 
 
-def test_missing_and_silent_sweepers_are_reported():
-    (stopped,) = processes.probe(Role.SWEEP).messages
-    assert "`concord sweep` is not running" in stopped.msg
-    tell("sweep@orders-1", kind=ProcessKind.SWEEP, ago_s=100)
-    (silent,) = processes.probe(Role.SWEEP).messages
-    assert silent.id == "concord.W148"
-    assert re.search(r"`concord sweep` has not reported for 1\d\d s", silent.msg)
-    tell("sweep@orders-1", kind=ProcessKind.SWEEP)
-    found = processes.probe(Role.SWEEP)
-    assert (found.detail, found.messages) == ("is running", ())
+def warnings(capsys):
+    doctor.handle({"json": True, "fail_level": "ERROR"})
+    return {each["id"]: each["message"] for each in json.loads(capsys.readouterr().out)["messages"]}
+
+
+def test_the_doctor_has_the_thresholds_of_the_health_status(capsys):
+    fresh = Now() + timedelta(hours=1)
+    queues.record("flows", ready=5, oldest_s=25, seen_at=fresh)
+    queues.record("emails", ready=64, oldest_s=35, seen_at=fresh)
+    queues.record("images", dead=3, seen_at=fresh)
+    with all_processes_running():
+        found = warnings(capsys)
+        observer_reported(ago_s=11)
+        tell("observe", kind=ProcessKind.OBSERVE, ago_s=11)
+        tell("sweep", kind=ProcessKind.SWEEP, ago_s=11)
+        stopped = warnings(capsys)
+
+    assert "emails has no consumer. 64 messages" in found["concord.W146"]
+    assert "images has dead letters. 3 messages" in found["concord.W147"]
+    assert stopped.keys() - found.keys() == {"concord.W145", "concord.W148"}
 
 
 def test_missing_processes_are_not_good_even_before_the_first_transaction(capsys):
@@ -44,7 +56,7 @@ def test_missing_processes_are_not_good_even_before_the_first_transaction(capsys
 
     text = report(capsys)
 
-    for name in ("observer", "sweeper", "worker prepare", "worker call"):
+    for name in ("observer", "sweeper", "worker prepare"):
         assert f"warn  {name} " in text
     assert "good  worker finish " in text
     assert "Health: down\n" in text
@@ -68,4 +80,9 @@ def test_processes_without_heartbeats_are_unknown_rather_than_good(capsys, setti
     transactions = settings.COORDINATION["TRANSACTIONS"] | {"MAILBOX": None}
     settings.COORDINATION = settings.COORDINATION | {"TRANSACTIONS": transactions}
 
-    assert re.search(r"\?     sweeper +status unknown", report(capsys))
+    observer_reported(ago_s=-3600)
+
+    text = report(capsys)
+
+    assert re.search(r"\?     sweeper +status unknown", text)
+    assert "concord run" not in text

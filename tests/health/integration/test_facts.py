@@ -14,6 +14,7 @@ from coordination.caches.observe.records import CacheRecord
 from coordination.exceptions import StoreUnavailable
 from coordination.health import server_checks
 from coordination.health.api import read_health, read_observer_progress, reset_health
+from coordination.health.probes.broker_check import BrokerConnection
 from coordination.health.queries import PENDING_EVENTS_MAX, ROWS_MAX
 from coordination.health.records import Incident
 from coordination.health.types import AffectedObject, Cause, HealthStatus
@@ -251,7 +252,7 @@ def test_a_missing_table_asks_for_the_migrations():
 
 
 def test_the_broker_is_pinged_on_one_connection_until_it_dies(own_redis: OwnRedis):
-    broker = server_checks.BrokerConnection(Celery(broker=own_redis.url, set_as_current=False))
+    broker = BrokerConnection(Celery(broker=own_redis.url, set_as_current=False))
     try:
         broker.ping()
         with own_redis.client() as client:
@@ -270,12 +271,14 @@ def test_the_broker_is_pinged_on_one_connection_until_it_dies(own_redis: OwnRedi
 def test_rabbitmq_and_zookeeper_respond_to_the_pings(settings, rabbitmq_url, zookeeper_store):
     store = {"BACKEND": "rabbitmq", "LOCATION": rabbitmq_url}
     configure(settings, STORES=settings.COORDINATION["STORES"] | {"rabbit": store})
-    broker = server_checks.BrokerConnection(Celery(broker=rabbitmq_url, set_as_current=False))
+    broker = BrokerConnection(Celery(broker=rabbitmq_url, set_as_current=False))
     try:
         broker.ping(), broker.ping()
     finally:
         broker.close()
-    checks = {check.server.alias: check for check in server_checks.configured_checks()}
+    checks = {
+        check.server.alias: check for check in server_checks.configured_checks() if check.server
+    }
 
     assert checks["rabbit"].run() is checks[zookeeper_store].run() is None
 
@@ -387,7 +390,7 @@ def test_a_redis_store_that_rejects_writes_is_reported(settings, own_redis, faul
 
 @pytest.mark.parametrize("fault", [fill, demote])
 def test_a_redis_broker_fails_its_ping_only_if_it_rejects_all_writes(own_redis, fault):
-    broker = server_checks.BrokerConnection(Celery(broker=own_redis.url, set_as_current=False))
+    broker = BrokerConnection(Celery(broker=own_redis.url, set_as_current=False))
     with closing(broker), own_redis.client() as client:
         client.execute_command("ACL", "SETUSER", "default", "resetkeys", "~celery*")
         broker.ping()
@@ -401,7 +404,9 @@ def test_a_redis_broker_fails_its_ping_only_if_it_rejects_all_writes(own_redis, 
 
 def test_every_primary_of_a_redis_cluster_is_probed_for_writes(redis_cluster, clustered):
     (check,) = (
-        each for each in server_checks.configured_checks() if each.server.alias == clustered
+        each
+        for each in server_checks.configured_checks()
+        if each.server and each.server.alias == clustered
     )
     check.run()
 

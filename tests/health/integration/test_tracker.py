@@ -10,10 +10,17 @@ from django.db.models.functions import Now
 from coordination.health.api import read_health
 from coordination.health.records import Incident
 from coordination.health.server_checks import database_pool
-from coordination.health.tracker import CLOSE_AFTER_MS, OPEN_AFTER_MS, RESTART_MS, IncidentTracker
+from coordination.health.tracker import (
+    CLOSE_AFTER_MS,
+    IDLE_SAVE_MS,
+    OPEN_AFTER_MS,
+    RESTART_MS,
+    IncidentTracker,
+)
 from coordination.health.types import Cause, Health, HealthStatus, Problem
 from coordination.observing.records import Violation
 from coordination.runtime import clock
+from coordination.runtime.wakeup import Wakeup
 from tests.support.dashboard import queues
 from tests.support.dashboard.workers import forget_workers, known, tell
 from tests.support.databases import ALIASES
@@ -163,6 +170,23 @@ def open_incident(cause, subject=""):
     Incident.objects.create(
         cause=cause, subject=subject, started_at=long_ago, last_seen_at=long_ago
     )
+
+
+def test_an_idle_tracker_rarely_queries_and_wakes_the_senders_only_at_a_change():
+    wakeup = Wakeup()
+    tracker = see(OK, 0, tracker=IncidentTracker("default", wakeups=[wakeup]))
+
+    def wakes(health, *offsets_ms):
+        see(health, *offsets_ms, tracker=tracker)
+        return wakeup.wait(0)
+
+    open_incident("of_another_tracker")
+    assert not wakes(OK, IDLE_SAVE_MS - 1)
+    assert wakes(OK, IDLE_SAVE_MS)
+    assert not wakes(OK, IDLE_SAVE_MS + 1)
+    Incident.objects.update(ended_at=Now())
+    assert wakes(OK, IDLE_SAVE_MS + 2)
+    assert wakes(having(), IDLE_SAVE_MS + 3, IDLE_SAVE_MS + 3 + OPEN_AFTER_MS)
 
 
 def test_a_restarted_observer_waits_for_samples_before_it_closes_a_queues_incident():

@@ -32,7 +32,7 @@ TRANSFER = AffectedObject("transaction", "shop-1", "transfer")
 def heartbeat(name, ago_ms):
     queue = name if "." in name else f"shop.{name}"
     kind = ProcessKind(KINDS.get(name, "worker"))
-    report = ProcessStatus(kind=kind, host="a", pid=1, up_ms=1, queues=(queue,))
+    report = ProcessStatus(kind=kind, host="a", pid=1, up_ms=60_000, queues=(queue,))
     return LastHeartbeat(name=name, ago_ms=ago_ms, report=report)
 
 
@@ -378,3 +378,12 @@ def test_queues_are_unknown_until_a_restarted_observer_has_sampled_them():
 
     assert Cause.BACKLOG in assess(facts(), remember({}, during, NOW - 20_000)).unknown
     assert not assess(facts(), remember({}, during, NOW - 80_000)).unknown
+
+
+def test_a_redis_that_loads_its_data_gets_longer_to_restart():
+    loading = "Redis is loading the dataset in memory"
+    history = ProbeHistory().after_success(None, 0).after_failure("refused", 1, 1)
+
+    assert history.after_failure("refused", 6, 6).is_down
+    assert not history.after_failure(loading, 6, 6).is_down
+    assert history.after_failure(loading, 9, 9).is_down

@@ -33,7 +33,7 @@ SAMPLES = {sample.name for family in families(BUSY) for sample in family.samples
 def test_alerts_use_only_exported_metrics() -> None:
     expressions = re.findall(r"expr: (.*)", (DOCS / "alerts.yml").read_text())
     used = {name for each in expressions for name in re.findall(r"concord_\w+", each)}
-    assert (len(expressions), len(used)) == (12, 11)
+    assert (len(expressions), len(used)) == (13, 11)
     assert used <= SAMPLES
 
 

@@ -14,9 +14,17 @@ from coordination.workers.types import SILENT_MS, LastHeartbeat
 
 def find(facts: HealthFacts) -> list[Problem]:
     """Return a problem for each required background process that is missing or lagging."""
-    needed = [role for role in Role if role in facts.needs.roles]
-    problems = [problem for role in needed if (problem := _check_role(role, facts))]
-    missing = [each for each in problems if each.cause in ROLE_CAUSES.values()]
+    needed = [role for role in Role if _is_needed(role, facts)]
+    problems = [
+        _allow_restart(problem, role, facts)
+        for role in needed
+        if (problem := _check_role(role, facts))
+    ]
+    missing = [
+        each
+        for each in problems
+        if each.cause in ROLE_CAUSES.values() and each.status is not HealthStatus.OK
+    ]
     if len(missing) == len(needed) > 1 and facts.heartbeats is not None:
         since_ms = max((each.since_ms for each in missing if each.since_ms), default=None)
         cause = Cause.ALL_PROCESSES_MISSING
@@ -24,15 +32,62 @@ def find(facts: HealthFacts) -> list[Problem]:
     return [*problems, *_participant_workers(facts)]
 
 
+def role_states(facts: HealthFacts, problems: Sequence[Problem]) -> dict[Role, bool | None]:
+    """Return the value of `Health.roles`."""
+    causes = {each.cause for each in problems}
+    states: dict[Role, bool | None] = {}
+    for role in Role:
+        if _is_needed(role, facts):
+            is_seen = any(not each.is_silent for each in _heartbeats(role, facts))
+            if role is Role.OBSERVE and facts.heartbeats is None:
+                is_seen = facts.coordinator is not None
+            states[role] = ROLE_CAUSES[role] not in causes and (is_seen or None)
+    return states
+
+
+def is_observer_starting(facts: HealthFacts) -> bool:
+    """Return whether every running observer has only just started."""
+    ages = [each.report.up_ms for each in _heartbeats(Role.OBSERVE, facts) if not each.is_silent]
+    return bool(ages) and max(ages) < thresholds.OBSERVER_START_MS
+
+
+def _heartbeats(role: Role, facts: HealthFacts) -> list[LastHeartbeat]:
+    return [
+        each for each in facts.heartbeats or () if has_role(each.report, role, facts.needs.node)
+    ]
+
+
+def _is_needed(role: Role, facts: HealthFacts) -> bool:
+    if role in facts.needs.on_demand_roles:
+        return role in facts.waiting_tasks or bool(_heartbeats(role, facts))
+    return role in facts.needs.roles
+
+
+def _allow_restart(problem: Problem, role: Role, facts: HealthFacts) -> Problem:
+    """Date a missing role from its clean shutdown, and make it a notice if that is recent."""
+    own = [each.ago_ms for each in facts.shutdowns if has_role(each.report, role, facts.needs.node)]
+    if problem.cause is not ROLE_CAUSES[role] or not own:
+        return problem
+    ago_ms = min(own)
+    if any(each.ago_ms < ago_ms for each in _heartbeats(role, facts)):
+        return problem  # a later process has crashed
+    status = HealthStatus.OK if ago_ms < thresholds.RESTART_MS else problem.status
+    # Without `was_shut_down`, the incident does not wait for the restart a second time.
+    return replace(problem, status=status, since_ms=facts.now_ms - ago_ms, was_shut_down=False)
+
+
 def _check_role(role: Role, facts: HealthFacts) -> Problem | None:
     if role is Role.OBSERVE and facts.coordinator is not None:
         return _check_observer(facts)
     if facts.heartbeats is not None:
-        own = [each for each in facts.heartbeats if has_role(each.report, role, facts.needs.node)]
+        own = _heartbeats(role, facts)
         if any(not each.is_silent for each in own):
             return None
         return _missing(role, facts, since_ms=_last_heartbeat_ms(own, facts))
     # Without heartbeats, only work that is left undone shows that a process is missing.
+    tasks = facts.waiting_tasks.get(role)
+    if tasks and facts.now_ms - tasks.since_ms > thresholds.BACKLOG_MS:
+        return _missing(role, facts, since_ms=tasks.since_ms)
     if (coordinator := facts.coordinator) is None:
         return None
     if role is Role.SWEEP and coordinator.sweep_overdue_ms > thresholds.SWEEP_OVERDUE_MS:
@@ -59,8 +114,7 @@ def _check_observer(facts: HealthFacts) -> Problem | None:
     progress = facts.coordinator.observer
     if not progress.is_stale:
         return None
-    node = facts.needs.node
-    own = [each for each in facts.heartbeats or () if has_role(each.report, Role.OBSERVE, node)]
+    own = _heartbeats(Role.OBSERVE, facts)
     # Half the limit, because a stopped process's last heartbeat may be newer than its last batch.
     is_alive = any(each.ago_ms < SILENT_MS // 2 for each in own)
     if progress.is_stopped and not is_alive:

@@ -6,6 +6,7 @@ from typing import Any
 
 from coordination.health import thresholds
 from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts, RecentOutcomes
+from coordination.health.rules.query_rules import QUERY_RULES
 from coordination.health.types import AffectedObject, Cause, HealthStatus, Problem, ProblemKey
 from coordination.queues.core.events import queue_key
 
@@ -28,6 +29,8 @@ def find(facts: CoordinatorFacts, ongoing: Collection[ProblemKey]) -> Iterator[P
     yield from _if_any(Cause.IN_DOUBT, facts.in_doubt)
     yield from _if_any(Cause.STUCK, facts.stuck)
     yield from _if_any(Cause.HEURISTIC, facts.heuristic)
+    for cause, rows in facts.rule_rows.items():
+        yield from QUERY_RULES[cause].find(rows, facts, ongoing)
     if facts.observer.is_stale:
         return
     yield from _if_any(Cause.DEADLOCK, facts.deadlocked)

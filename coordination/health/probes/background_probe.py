@@ -5,8 +5,8 @@ import threading
 from typing import Final
 
 from coordination import runtime
+from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.reachability import ProbeHistory
-from coordination.health.server_checks import DEADLINE_MS, ServerCheck
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -30,6 +30,7 @@ class BackgroundProbe:
 
     def __init__(self, check: ServerCheck) -> None:
         self.server = check.server
+        self.inspection = check.inspection
         self._check = check
         self._history = ProbeHistory()
         self._mutex = runtime.reentrant_mutex()
@@ -40,12 +41,14 @@ class BackgroundProbe:
         self._is_closed = False
 
     def request(self) -> None:
-        """Start a check, unless one is running."""
+        """Start a check, unless one is running or there is nothing to do."""
+        if self.server is None and not (self.inspection and self.inspection.is_due):
+            return
         with self._mutex:
             if self._attempt_at is None and not self._is_closed:
                 if self._thread is None:
-                    name = f"concord-health-{self.server.alias or 'broker'}"
-                    self._thread = runtime.start_thread(self._serve, name)
+                    name = (self.server.alias or "broker") if self.server else "inspection"
+                    self._thread = runtime.start_thread(self._serve, f"concord-health-{name}")
                 self._attempt_at = clock.monotonic()
                 self._changed.notify_all()
 
@@ -98,6 +101,8 @@ class BackgroundProbe:
     def _attempt(self) -> None:
         started_at, result, error = clock.monotonic(), None, None
         try:
+            if self.inspection is not None:
+                self.inspection.run_if_due()
             result = self._check.run()
         except Exception as failure:  # each server's client has its own errors
             logger.debug("The health check of %s failed.", self.server, exc_info=True)
@@ -108,7 +113,7 @@ class BackgroundProbe:
                 self._history = self._history.after_success(result, now)
             else:
                 self._history = self._history.after_failure(error, started_at, now)
-            if error is None or self._history.is_down:
+            if error is None or self.server is None or self._history.is_down:
                 self._attempt_at = None
                 self._changed.notify_all()
             else:

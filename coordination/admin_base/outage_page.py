@@ -1,0 +1,122 @@
+"""Makes the dashboard and the admin answer with status 503 while their database is down."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial, wraps
+from http import HTTPStatus
+from typing import Any, Final
+
+import django.db
+from django.core.handlers.base import BaseHandler
+from django.db import connections, transaction
+from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.urls import URLPattern
+from django.utils.cache import add_never_cache_headers
+from django.utils.log import log_response
+from django.utils.translation import gettext_lazy as _
+
+from coordination import conf
+from coordination.connections.django_db.deadlines import custom_deadline
+from coordination.connections.django_db.errors import READ_ONLY, UNREACHABLE
+from coordination.translatable import Text
+
+PING_S: Final = 4.0
+RETRY_AFTER_S: Final = 10
+_DISK_FULL: Final = "53100"
+
+# No user can be authenticated now, so the page has no address, name or error text.
+_UNREACHABLE: Final = _("The database is unreachable")
+_REJECTS_WRITES: Final = _("The database rejects writes")
+_EXPLANATION: Final = _(
+    "This page needs the coordinator's database. No transaction can begin or finish until it is "
+    "back. For the error and the fix, run this command on a server:"
+)
+
+RenderPage = Callable[[dict[str, Any]], str]
+"""Renders a context without the request, because context processors may query the database."""
+
+
+def _load_user(request: HttpRequest) -> object:
+    return hasattr(request, "user") and request.user.is_authenticated
+
+
+def with_outage_page(
+    route: URLPattern, render: RenderPage, load_user: Callable[[HttpRequest], object] = _load_user
+) -> URLPattern:
+    """Return a copy of the route that names an outage of the database, instead of failing.
+
+    The view needs the user anyway, so the queries of `load_user` serve as the test of the database.
+    """
+
+    @wraps(route.callback)
+    def view(request: HttpRequest, /, *args: Any, **kwargs: Any) -> Any:
+        if (failure := _ping(partial(load_user, request))) is not None:
+            return _unavailable(request, render, _UNREACHABLE, failure)
+        try:
+            return BaseHandler().make_view_atomic(route.callback)(request, *args, **kwargs)
+        except (django.db.Error, *UNREACHABLE) as error:
+            if getattr(error.__cause__, "sqlstate", None) in (READ_ONLY, _DISK_FULL):
+                return _unavailable(request, render, _REJECTS_WRITES, error)
+            if _ping() is None:
+                raise
+            return _unavailable(request, render, _UNREACHABLE, error)
+
+    # `view` applies ATOMIC_REQUESTS itself, because Django would connect before calling it.
+    for alias in connections:
+        view = transaction.non_atomic_requests(using=alias)(view)
+    return URLPattern(route.pattern, view, route.default_args, route.name)
+
+
+def _ping(first_use: Callable[[], object] = lambda: None) -> Exception | None:
+    """Return why the coordinator's database does not answer within `PING_S`, or None if it does."""
+    connection = connections[conf.current().transactions.using]
+    if connection.vendor != "postgresql" or connection.in_atomic_block:
+        return None
+    try:
+        with custom_deadline(connection, PING_S):
+            connection.close_if_health_check_failed()
+            connection.ensure_connection()
+            if _gets_a_reply(connection, first_use):
+                return None
+            for _attempt in range(2):  # a persistent connection may be from before a restart
+                connection.ensure_connection()
+                if connection.is_usable():  # a pooler accepts connections without its server
+                    return None
+                connection.close()
+    except (django.db.Error, *UNREACHABLE) as error:
+        return error
+    return django.db.OperationalError("A new connection could not run a query.")
+
+
+def _gets_a_reply(connection: Any, use: Callable[[], object]) -> bool:
+    """Call `use`, and return whether it queried the database of `connection` without an error."""
+    replies = []
+
+    def record(execute: Callable[..., Any], *args: Any) -> Any:
+        replies.append(execute(*args))
+        return replies[-1]
+
+    # The view meets the error again, unless a new connection cures it.
+    with suppress(django.db.Error), connection.execute_wrapper(record):
+        use()
+        return bool(replies)
+    return False
+
+
+def _unavailable(
+    request: HttpRequest, render: RenderPage, title: Text, error: Exception
+) -> HttpResponse:
+    response: HttpResponse
+    if request.path.endswith(".json"):
+        response = JsonResponse({"error": title})
+    else:
+        context = {"title": title, "explanation": _EXPLANATION}
+        response = HttpResponse(render(context | {"can_reload": request.method == "GET"}))
+    response.status_code, response["Retry-After"] = HTTPStatus.SERVICE_UNAVAILABLE, RETRY_AFTER_S
+    add_never_cache_headers(response)
+    # Django would log an error, which e-mails the admins for every poll of every open tab.
+    message = "The coordinator's database cannot serve %s: %r"
+    log_response(message, request.path, error, response=response, request=request, level="warning")
+    return response

@@ -1,0 +1,70 @@
+"""Turns the problems of the health assessment into check messages."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from django.core.checks import CheckMessage, Warning  # noqa: A004
+
+from coordination.connections.django_db.database import UNREACHABLE, StatementError
+from coordination.exceptions import CoordinationError
+from coordination.health.causes import (
+    ABORT_CAUSES,
+    GRANT_CHECK_ID,
+    KEY_CHECK_ID,
+    ROLE_CAUSES,
+    SERVER_CAUSES,
+)
+from coordination.health.descriptions.parts import DOCTOR_COMMAND
+from coordination.health.types import Cause, Health, HealthStatus, Problem
+from coordination.health.write_rejections import is_write_rejection
+from coordination.supervisor.roles import CHECK_IDS
+from coordination.transactions.diagnostics.stuck_transactions import explain_transaction, read
+
+_UNFINISHED: Final = (Cause.IN_DOUBT, Cause.STUCK)
+_OTHER_ID: Final = "concord.W149"
+_IDS: Final = {
+    **{cause: CHECK_IDS[role] for role, cause in ROLE_CAUSES.items()},
+    **dict.fromkeys(_UNFINISHED, "concord.W140"),
+    **dict.fromkeys(ABORT_CAUSES, "concord.W142"),
+    **dict.fromkeys((Cause.BACKLOG, Cause.CONSUMER_MISSING), "concord.W146"),
+    Cause.DEAD_LETTERS: "concord.W147",
+    Cause.KEY_MISSING: KEY_CHECK_ID,
+    Cause.GRANT_MISSING: GRANT_CHECK_ID,
+}
+_PROBED: Final = (Cause.NOT_MIGRATED, Cause.ORPHAN_BRANCH, Cause.HEURISTIC)
+
+
+def check_id(problem: Problem) -> str | None:
+    """Return the id of the problem's message. None if a probe reports it, or if it needs none."""
+    if problem.cause in SERVER_CAUSES:
+        return _OTHER_ID if is_write_rejection(problem.params["error"]) else None
+    is_probed = problem.cause in _PROBED or problem.key == (Cause.VERDICT_VIOLATED, "atomicity")
+    is_harmless = problem.status is HealthStatus.OK and problem.cause not in _IDS
+    if is_probed or is_harmless or problem.cause is Cause.ALL_PROCESSES_MISSING:
+        return None
+    return _IDS.get(problem.cause, _OTHER_ID)
+
+
+def messages(health: Health) -> Iterator[CheckMessage]:
+    """Yield the warnings for the problems. One that only repeats its problem has it as `obj`."""
+    for problem in (*health.problems_and_symptoms, *health.notices):
+        if (check := check_id(problem)) is None:
+            continue
+        command = "" if problem.command in ("", DOCTOR_COMMAND) else f" Run: {problem.command}"
+        hint = f"{problem.fix}{command}"
+        if diagnoses := list(_diagnoses(problem)):
+            yield from (Warning(each, hint=hint, id=check) for each in diagnoses)
+        else:
+            yield Warning(f"{problem.title}. {problem.effect}", hint=hint, obj=problem, id=check)
+
+
+def _diagnoses(problem: Problem) -> Iterator[str]:
+    with suppress(CoordinationError, StatementError, *UNREACHABLE):
+        if problem.cause in ABORT_CAUSES:
+            for latest in read([problem.affected[0].key]):
+                yield f"{problem.title}. The latest reason: {' '.join(latest.reason.split())}"
+        elif problem.cause in _UNFINISHED:
+            for each in (explain_transaction(one.key) for one in problem.affected):
+                blocking = "".join(f" {one.sentence}." for one in each.radius)
+                yield f"The transaction {each.gid} is stuck. {each.sentence}{blocking}"

@@ -1,0 +1,51 @@
+"""The parts from which the descriptions of health problems are built."""
+
+import shlex
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+
+from coordination.translatable import Text
+
+Params = Mapping[str, Any]
+
+DOCTOR_COMMAND: Final = "python manage.py concord doctor"
+_TASK_QUEUE_PREFIX: Final = "tasks."
+
+
+class ProblemDescription(NamedTuple):
+    """The texts that explain a health problem to an operator, and a shell command that may help."""
+
+    title: Text
+    effect: Text
+    fix: Text
+    command: str = ""
+
+
+def is_task_queue(key: str) -> bool:
+    """Return whether the queue with this key holds Django's tasks."""
+    return queue_name(key).startswith(_TASK_QUEUE_PREFIX)
+
+
+def join_sentences(*sentences: Text) -> Text:
+    """Join lazily translated sentences with spaces."""
+    return format_lazy(" ".join(["{}"] * len(sentences)), *sentences)
+
+
+def concord_command(*arguments: str) -> str:
+    """Return the shell command that runs `manage.py concord` with these arguments."""
+    return shlex.join(["python", "manage.py", "concord", *arguments])
+
+
+def queue_name(key: str) -> str:
+    """Return the name in a queue's key, which is `<store> <name>`."""
+    return key.partition(" ")[2]
+
+
+def with_error(text: Text, error: str) -> Text:
+    """Return `text`, followed by a server's error message if there is one."""
+    if not error:
+        return text
+    return join_sentences(text, format_lazy(_("The error was: {error}"), error=error))

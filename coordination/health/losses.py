@@ -1,0 +1,102 @@
+"""Lists the losses of data for an operator, and acknowledges them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final
+
+from coordination import conf
+from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.exceptions import InvalidArgument
+from coordination.health.rules.loss_problems import COLUMNS, summarize
+from coordination.health.sql import sql_ms
+from coordination.health.types import Cause, Problem
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.text_sanitizer import note_text
+
+_READ: Final = f"""
+SELECT to_json(report)::text FROM (
+    SELECT {COLUMNS}, {sql_ms("acknowledged_at")} AS acknowledged_ms, acknowledged_by,
+        acknowledged_reason
+    FROM concord_loss WHERE {{}}) AS report ORDER BY store, id
+"""  # noqa: S608
+_OF_INCIDENT: Final = """EXISTS (SELECT FROM concord_incident i WHERE i.id = %s AND subject = store
+    AND found_at <= coalesce(ended_at, 'infinity')
+    AND coalesce(acknowledged_at, 'infinity') > started_at)"""
+# The count differs if a report with a lower id was committed after the operator's read.
+_ACKNOWLEDGE: Final = """
+WITH seen AS MATERIALIZED (
+    SELECT id FROM concord_loss WHERE store = %s AND id <= %s AND acknowledged_at IS NULL
+    ORDER BY id FOR UPDATE
+)
+UPDATE concord_loss SET acknowledged_at = now(), acknowledged_by = %s, acknowledged_reason = %s
+WHERE id IN (SELECT id FROM seen) AND (SELECT count(*) FROM seen) = %s
+"""
+# A tracker would close the incident only later, and so merge the next loss into it.
+_END_INCIDENT: Final = f"""
+UPDATE concord_incident SET ended_at = now()
+WHERE cause = '{Cause.DATA_LOST}' AND subject = %s AND ended_at IS NULL
+    AND NOT EXISTS (SELECT FROM concord_loss WHERE store = subject AND acknowledged_at IS NULL)
+"""  # noqa: S608
+
+
+@dataclass(frozen=True, slots=True)
+class StoreLoss:
+    """Some reports of one store, oldest first, and their summary."""
+
+    problem: Problem
+    reports: Sequence[Mapping[str, Any]]
+
+    @property
+    def seen(self) -> str:
+        """Identifies the unacknowledged reports for `acknowledge_loss`. Empty if there are none."""
+        ids = [each["id"] for each in self.reports if each["acknowledged_ms"] is None]
+        return f"{ids[-1]}-{len(ids)}" if ids else ""
+
+
+def read_losses(*, incident: int | None = None) -> list[StoreLoss]:
+    """Return the unacknowledged losses, or the loss of one `data_lost` incident."""
+    if incident is None:
+        statement = Statement(_READ.format("acknowledged_at IS NULL"))
+    else:
+        statement = Statement(_READ.format(_OF_INCIDENT), (incident,))
+    (result,) = database.run(conf.current().transactions.using, statement)
+    rows = [database.load_json(text) for (text,) in result.rows]
+    groups = [list(reports) for _, reports in groupby(rows, itemgetter("store"))]
+    return [StoreLoss(summarize(reports), reports) for reports in groups]
+
+
+def acknowledge_loss(store: str, seen: str, *, actor: str, reason: str) -> int:
+    """Acknowledge the reports that `StoreLoss.seen` identified, and return their number.
+
+    Later reports stay open. Return 0 if those reports have changed or are acknowledged already.
+    Raises InvalidArgument for a malformed `seen`, actor or reason.
+    """
+    with intervention(
+        Action.ACKNOWLEDGE_LOSS, object="store", name=store, actor=actor, reason=reason
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        if not store.isprintable() or not re.fullmatch("[0-9]{1,18}-[0-9]{1,9}", seen):
+            raise InvalidArgument(
+                f"{short_repr(seen)} does not identify a loss of {short_repr(store)}. Use the "
+                "value that `concord losses` prints, such as 12-3."
+            )
+        last, count = map(int, seen.split("-"))
+        note = note_text(actor, what="actor"), note_text(reason, what="reason")
+        updated, _ = database.run(
+            conf.current().transactions.using,
+            Statement(_ACKNOWLEDGE, (store, last, *note, count)),
+            Statement(_END_INCIDENT, (store,)),
+        )
+        acknowledged = int(updated.status.split()[1])
+        record.after = {"acknowledged": acknowledged}
+        return acknowledged

@@ -1,0 +1,1 @@
+"""Reads the facts about health from the servers."""

@@ -1,0 +1,194 @@
+"""Inspects one database for old outbox rows, missing grants and blocked sessions."""
+
+# ruff: noqa: S608 - only constants are interpolated
+
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, Final
+
+from django.apps import apps
+from django.db import DatabaseError, connections
+from django.db.models import Count, Max, Min
+from django.db.models.functions import Now
+
+from coordination import conf
+from coordination.connections.django_db.introspection import has_table
+from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
+from coordination.connections.postgresql.pool import PostgreSQLPool
+from coordination.exceptions import StoreUnavailable
+from coordination.health import thresholds
+from coordination.health.causes import GRANT_CHECK_ID
+from coordination.health.probes.inspections import DEADLINE_MS, Inspection
+from coordination.health.rules import database_problems
+from coordination.health.rules.database_problems import BlockerWatch, OutboxRows
+from coordination.health.sql import sql_ago, sql_ms
+from coordination.health.types import Cause, Problem
+from coordination.queues.outbox.tables import OutboxMessage
+from coordination.routers import CoordinationRouter
+from coordination.runtime import clock
+
+OUTBOX_ROWS_MAX: Final = 10_000
+OTHER_DATABASES_S: Final = 15.0
+"""How often a database is inspected in which Concord has at most an outbox."""
+
+# The audit log is meant to be closed to changes. An identity column needs no grant on its sequence.
+_MISSING_GRANTS: Final = r"""
+SELECT string_agg(p, ', '), CASE relkind WHEN 'S' THEN 'SEQUENCE' ELSE 'TABLE' END, relname
+FROM pg_class c, unnest(CASE WHEN relkind = 'S' THEN '{USAGE}'
+    WHEN relname = 'concord_audit_entry' THEN '{SELECT,INSERT}'
+    WHEN relname = 'concord_audit_head' THEN '{SELECT,INSERT,UPDATE}'
+    ELSE '{SELECT,INSERT,UPDATE,DELETE}'::text[] END) AS p
+WHERE relname LIKE 'concord\_%' AND relkind IN ('r', 'p', 'v', 'S') AND NOT relispartition
+    AND pg_table_is_visible(c.oid) AND NOT CASE WHEN relkind = 'S'
+        THEN has_sequence_privilege(c.oid, p) OR EXISTS (SELECT FROM pg_depend
+            WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'i' OFFSET 0)
+        ELSE has_table_privilege(c.oid, p) END
+GROUP BY relkind, relname
+UNION SELECT 'EXECUTE', 'FUNCTION', proname FROM pg_proc
+WHERE proname LIKE 'concord\_%' AND prorettype <> 'trigger'::regtype
+    AND NOT has_function_privilege(oid, 'EXECUTE') AND pg_function_is_visible(oid)
+UNION SELECT 'USAGE', 'SCHEMA', relnamespace::regnamespace::name FROM pg_class
+WHERE relname = 'concord_outbox' AND to_regclass('concord_outbox') IS NULL
+    AND NOT has_schema_privilege(relnamespace, 'USAGE')"""
+
+# Reads only catalogs, so no locked table blocks it. An ordinary role sees the locks of other roles'
+# sessions, but not their queries or times. A concurrent index build waits for `virtualxid` locks.
+_CATALOGS: Final = f"""
+WITH this AS (SELECT oid FROM pg_database WHERE datname = current_database()),
+locks AS MATERIALIZED (SELECT * FROM pg_locks),
+sessions AS MATERIALIZED (SELECT * FROM pg_stat_activity WHERE datid = (TABLE this)),
+waiters AS (
+    SELECT pid, pg_blocking_pids(pid) AS blockers,
+        {sql_ms("clock_timestamp() - waitstart")} AS waited_ms,
+        starts_with(query, '{STATEMENT_MARK}') OR application_name LIKE '%[concord %'
+            OR EXISTS (SELECT FROM locks l WHERE l.pid = w.pid
+                AND starts_with(l.relation::regclass::text, 'concord_')) AS is_concords
+    FROM locks w JOIN sessions USING (pid)
+    WHERE NOT granted AND locktype <> 'virtualxid' AND waitstart IS NOT NULL
+    ORDER BY waitstart LIMIT 100
+)
+SELECT json_build_object(
+    'role', current_user,
+    'grants', (SELECT json_agg(json_build_array(p, kind, name) ORDER BY name)
+        FROM ({_MISSING_GRANTS}) AS x(p, kind, name)),
+    'waiters', (SELECT json_agg(waiters) FROM waiters),
+    'transactions', (SELECT json_agg(x) FROM (
+        SELECT pid, virtualxid AS id, usename AS "user", application_name AS application,
+            {sql_ms("clock_timestamp() - xact_start")} AS age_ms
+        FROM locks JOIN sessions USING (pid)
+        WHERE virtualxid = virtualtransaction AND ($1::int > 0 OR EXISTS (TABLE waiters))) AS x),
+    'has_marks', to_regclass('concord_store_mark') IS NOT NULL,
+    'has_outbox', has_table_privilege(to_regclass('concord_outbox'), 'SELECT')
+        AND NOT current_setting('transaction_read_only')::bool
+        AND NOT EXISTS (SELECT FROM locks WHERE relation = to_regclass('concord_outbox')
+            AND database = (TABLE this) AND mode = 'AccessExclusiveLock'),
+    'defaults', ARRAY(SELECT setrole || each FROM pg_db_role_setting, unnest(setconfig) AS each
+        WHERE setdatabase IN (0, (TABLE this))
+            AND starts_with(each, 'default_transaction_read_only=') ORDER BY 1))"""
+
+_OUTBOX: Final = f"""
+SELECT store, queue, count(*), {sql_ms("statement_timestamp() - min(created_at)")}, max(error)
+FROM (SELECT * FROM concord_outbox ORDER BY id LIMIT {OUTBOX_ROWS_MAX}) AS o
+WHERE created_at < {sql_ago(thresholds.OUTBOX_MS)} GROUP BY store, queue"""
+
+
+class PostgreSQLInspection(Inspection):
+    """Inspects a PostgreSQL database with two statements.
+
+    Unless the settings name the database (`is_used`), only its outbox is inspected.
+    """
+
+    causes = frozenset({Cause.OUTBOX_STALLED, Cause.GRANT_MISSING, Cause.SESSIONS_BLOCKED})
+
+    def __init__(self, alias: str, pool: PostgreSQLPool, *, is_used: bool) -> None:
+        super().__init__()
+        self._alias, self._pool, self._is_used = alias, pool, is_used
+        self._blockers = BlockerWatch()
+        self._defaults: list[str] = []
+        self._outbox: list[OutboxRows] = []
+        self.denied: set[str] = set()
+        """The names of the tables and other objects on which a grant is missing."""
+        if not is_used:
+            self.every_s = OTHER_DATABASES_S
+
+    def _find(self) -> Iterator[Problem]:
+        watched = (len(self._blockers),)
+        ((text,),) = self._pool.run(_CATALOGS, watched, deadline_ms=DEADLINE_MS)
+        row, now_ms = json.loads(text or ""), clock.time_ms()
+        if row["has_outbox"]:
+            with suppress(StoreUnavailable):  # such as a column that a pending migration adds
+                rows: Sequence[Any] = self._pool.run(_OUTBOX, (), deadline_ms=DEADLINE_MS)
+                self._outbox = [
+                    OutboxRows(store, queue, int(count), now_ms - int(age_ms), error)
+                    for store, queue, count, age_ms, error in rows
+                ]
+        yield from database_problems.stalled_outbox(self._alias, self._outbox)
+        # ALTER DATABASE and ALTER ROLE make only new sessions read-only.
+        if row["defaults"] != self._defaults:
+            self._defaults = row["defaults"]
+            self._pool.drop()
+        if self._is_used:
+            unused = _unused_tables(self._alias) if row["grants"] else ()
+            grants = [each for each in row["grants"] or () if each[2] not in unused]
+            if conf.is_silenced(GRANT_CHECK_ID):
+                grants = []
+            self.denied = {name for _, _, name in grants}
+            yield from database_problems.missing_grants(self._alias, row["role"], grants)
+            if not (row["has_marks"] or grants) and _is_separate_store(self._alias):
+                yield database_problems.unmigrated_store(self._alias)
+            self._blockers.update(row["waiters"] or (), row["transactions"] or (), now_ms)
+            yield from self._blockers.problems(self._alias)
+
+    def _pause_s(self) -> float:
+        return 0.0 if self._blockers else super()._pause_s()
+
+
+def _is_separate_store(alias: str) -> bool:
+    settings = conf.current()
+    is_store = any(each.using == alias for each in settings.stores.values())
+    return is_store and alias != settings.transactions.using
+
+
+def _unused_tables(alias: str) -> set[str]:
+    """Return the tables that `migrate` creates in this database only for lack of a router."""
+    return {
+        model._meta.db_table
+        for model in apps.get_app_config("coordination").get_models()
+        if not model._meta.proxy
+        and not CoordinationRouter().allow_migrate(alias, "coordination", model._meta.model_name)
+    }
+
+
+class OutboxInspection(Inspection):
+    """Inspects the outbox of a database other than PostgreSQL."""
+
+    causes = frozenset({Cause.OUTBOX_STALLED})
+
+    def __init__(self, alias: str) -> None:
+        super().__init__()
+        self._alias = alias
+        self._outbox: list[OutboxRows] = []
+
+    def _find(self) -> Iterator[Problem]:
+        try:
+            if has_table(self._alias, OutboxMessage._meta.db_table):
+                self._outbox = self._read()
+        except DatabaseError:  # a busy SQLite file is no outage, and the ping reports the rest
+            connections[self._alias].close()
+        return database_problems.stalled_outbox(self._alias, self._outbox)
+
+    def _read(self) -> list[OutboxRows]:
+        rows = OutboxMessage.objects.using(self._alias)
+        if beyond := list(rows.order_by("id").values_list("id", flat=True)[OUTBOX_ROWS_MAX:][:1]):
+            rows = rows.filter(id__lt=beyond[0])
+        old = rows.filter(created_at__lt=Now() - timedelta(milliseconds=thresholds.OUTBOX_MS))
+        queues = old.values_list("store", "queue").annotate(
+            rows=Count("id"), age=Now() - Min("created_at"), last_error=Max("error")
+        )
+        now_ms = clock.time_ms()
+        return [
+            OutboxRows(store, queue, count, now_ms - age // timedelta(milliseconds=1), error)
+            for store, queue, count, age, error in queues
+        ]

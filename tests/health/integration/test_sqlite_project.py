@@ -1,0 +1,44 @@
+"""The health of a project that has only SQLite."""
+
+import json
+import subprocess
+import sys
+
+PROJECT = """
+import datetime, json, sys
+import django
+from django.conf import settings
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}
+settings.configure(INSTALLED_APPS=["coordination"], DATABASES={"default": database}, USE_I18N=False)
+django.setup()
+from django.db import connection
+from django.db.models.functions import Now
+from coordination.health.api import read_health, reset_health
+from coordination.queues.outbox.tables import OutboxMessage
+
+def report():
+    print(json.dumps([str(each.title) for each in read_health(fresh=True).problems]))
+    reset_health()
+
+with connection.schema_editor() as editor:
+    editor.create_model(OutboxMessage)
+OutboxMessage.objects.create(given={}, outgoing={})
+report()
+OutboxMessage.objects.update(created_at=Now() - datetime.timedelta(seconds=40))
+report()
+database["NAME"] = f"file:{sys.argv[1]}?mode=ro"
+report()
+"""
+
+
+def test_an_old_outbox_row_and_a_read_only_file(tmp_path):
+    command = [sys.executable, "-c", PROJECT, str(tmp_path / "db.sqlite3")]
+
+    done = subprocess.run(command, env={}, capture_output=True, text=True, timeout=120, check=False)
+
+    assert [json.loads(line) for line in done.stdout.splitlines()] == [
+        [],
+        ["Messages wait in the outbox of the database default"],
+        ["The database default rejects writes"],
+    ], done.stderr

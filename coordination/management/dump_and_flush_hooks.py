@@ -18,7 +18,6 @@ from django.db.migrations.state import ProjectState
 from django.db.models.signals import post_migrate, pre_migrate
 
 from coordination import conf
-from coordination.audit.importer import import_earlier_actions
 from coordination.connections.django_db import patches, tenants
 from coordination.routers import vendor_supports
 
@@ -77,6 +76,8 @@ def _create_functions(*, using: str, **kwargs: Any) -> None:
 
 def _fill_audit_log(*, using: str, **kwargs: Any) -> None:
     """Copy operator actions that predate the audit log into it, once `migrate` has committed."""
+    from coordination.audit.importer import import_earlier_actions
+
     if not kwargs.get("plan") or connections[using].in_atomic_block:
         return
     with suppress(ImproperlyConfigured):  # `migrate --skip-checks` works with invalid settings

@@ -61,6 +61,12 @@ class LogRelay:
             self._unfollow(key.data)
         self._selector.close()
 
+    def close_inherited(self) -> None:
+        """Close a forked child's copies of the pipes, and leave the parent's selector as it is."""
+        for key in self._selector.get_map().values():
+            key.data.pipe.close()
+        self._selector.close()
+
     def _unfollow(self, source: _ChildOutput) -> None:
         self._flush(source)
         self._selector.unregister(source.pipe)

@@ -10,9 +10,11 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
+
+from coordination.supervisor.forking import ForkedProcess
 
 _GUARD: Final = (
     "import os, signal; "
@@ -46,6 +48,16 @@ class GuardedGroup:
             process_group=self._id,
         )
 
+    def fork(self, main: Callable[[], object], detach: Callable[[], object]) -> ForkedProcess:
+        """Run `main` in a forked process in the group. See `ForkedProcess` for `detach`."""
+
+        def detach_from_guard() -> None:
+            self._close_pipe()  # or the guard would not notice that the parent has exited
+            detach()
+
+        self.keep_guarded()
+        return ForkedProcess(main, process_group=self._id, detach=detach_from_guard)
+
     def keep_guarded(self) -> None:
         """Restart the guard process if it has died.
 
@@ -64,6 +76,9 @@ class GuardedGroup:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(self._id, signal.SIGKILL)
         self.guard.wait()
+        self._close_pipe()
+
+    def _close_pipe(self) -> None:
         os.close(self._read_end)
         os.close(self._write_end)
 

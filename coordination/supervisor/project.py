@@ -22,20 +22,26 @@ def read_facts() -> ProjectFacts:
     """
     settings = conf.current()
     concurrency = str(current_app.conf.worker_concurrency)
-    caches = _using_backend(django_settings.CACHES, "WriteBackCache")
     tasks = _using_backend(getattr(django_settings, "TASKS", {}), "QueueBackend")
     return ProjectFacts(
         node=settings.node,
         has_broker=application.has_broker(),
         has_postgresql=database.is_postgresql(settings.transactions.using),
         has_peers=bool(settings.peers),
-        has_write_back_cache=bool(list(caches)),
+        has_worker_participants=any(node == settings.node for _, node in settings.participants),
+        has_callers=bool(settings.signing and settings.signing.callers),
+        has_write_back_cache=bool(cache_aliases("WriteBackCache")),
         task_queues={alias: entry.get("QUEUES", ["default"]) for alias, entry in tasks},
         has_celery_app=application.project_has_app(),
         has_celery_tasks=celery_worker.project_has_tasks(),
         default_queue=current_app.conf.task_default_queue,
         worker_concurrency=int(concurrency) if concurrency.isdecimal() else None,
     )
+
+
+def cache_aliases(class_name: str = "CoherentCache") -> list[str]:
+    """Return the aliases of the caches with this backend class; by default, all of Concord's."""
+    return [alias for alias, _ in _using_backend(django_settings.CACHES, class_name)]
 
 
 def was_never_migrated(using: str) -> bool:

@@ -1,7 +1,7 @@
 """Decides which background processes a project needs. The functions here are pure."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
@@ -67,6 +67,10 @@ class ProjectFacts:
     has_postgresql: bool = False
     """Whether the coordinator's database is PostgreSQL."""
     has_peers: bool = False
+    has_worker_participants: bool = False
+    """Whether PARTICIPANTS assigns any participant to this node's workers."""
+    has_callers: bool = False
+    """Whether SIGNING lists other services that call this node's tasks."""
     has_write_back_cache: bool = False
     task_queues: Mapping[str, Collection[str]] = field(default_factory=dict)
     """The queue names (QUEUES) of each `QueueBackend` in Django's TASKS setting, by
@@ -127,8 +131,15 @@ def why_not_needed(role: Role, facts: ProjectFacts) -> str | None:
 def needed_roles(facts: ProjectFacts) -> list[Role]:
     """Return the kinds of background process that must be running for this project to work."""
     # Without PostgreSQL, many projects have no work for a sweeper.
-    optional = () if facts.has_postgresql else (Role.SWEEP,)
+    optional = on_demand_roles(facts) + ([] if facts.has_postgresql else [Role.SWEEP])
     return [role for role in Role if why_not_needed(role, facts) is None and role not in optional]
+
+
+def on_demand_roles(facts: ProjectFacts) -> list[Role]:
+    """Return the Celery workers that the project can run, but that its settings give no work."""
+    runs_branches = facts.has_worker_participants or facts.has_peers
+    used = {Role.PREPARE: runs_branches, Role.FINISH: runs_branches, Role.CALL: facts.has_callers}
+    return [role for role in used if not used[role] and why_not_needed(role, facts) is None]
 
 
 def has_role(process: ProcessStatus, role: Role, node: str) -> bool:
@@ -170,7 +181,9 @@ def plan(
         elif (reason := why_not_needed(role, facts)) is not None:
             skipped[role] = reason
         elif role in QUEUE_SUFFIXES:
-            processes.append(_celery_worker(role, facts, instance, sizes[role], extra_queues))
+            worker = _celery_worker(role, facts, instance, sizes[role], extra_queues)
+            is_unused = not only and _is_unused(role, facts, extra_queues)
+            processes.append(_on_standby(worker) if is_unused else worker)
         elif role is Role.TASKS:
             for alias, queues in facts.task_queues.items():
                 name = role if alias == "default" else f"{role}.{alias}"
@@ -181,6 +194,17 @@ def plan(
         else:
             processes.append(ProcessSpec(name=role, role=role, arguments=(role,)))
     return RunPlan(processes=tuple(processes), skipped=skipped)
+
+
+def _is_unused(role: Role, facts: ProjectFacts, extra_queues: Sequence[str]) -> bool:
+    # A project that uses Celery may send Concord's tasks at any time, or ping its workers.
+    uses_celery = facts.has_celery_app or facts.has_celery_tasks or extra_queues
+    return role in on_demand_roles(facts) and not (role is Role.CALL and uses_celery)
+
+
+def _on_standby(worker: ProcessSpec) -> ProcessSpec:
+    detail = f"{worker.detail}; on standby until its first task"
+    return replace(worker, arguments=(*worker.arguments, "--on-demand"), detail=detail)
 
 
 def _celery_worker(

@@ -6,10 +6,11 @@ import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from coordination.runtime import clock
 from coordination.runtime.shutdown import SIGNALS
+from coordination.supervisor.forking import ForkedProcess
 from coordination.supervisor.output import LogRelay
 from coordination.supervisor.process_group import GuardedGroup
 
@@ -33,8 +34,10 @@ class SupervisedProcess:
 
     name: str
     command: Sequence[str]
+    main: Callable[[], object] | None = None
+    """If given, a forked process calls this function instead of executing the command."""
     stops_first: bool = False
-    process: subprocess.Popen[bytes] | None = None
+    process: subprocess.Popen[bytes] | ForkedProcess | None = None
     started_at: float = 0.0
     start_at: float = 0.0
     """When to start the next process, on the monotonic clock."""
@@ -65,6 +68,7 @@ class ProcessSupervisor:
         self._environment = environment
         self._logs = logs
         self._signalled_at: list[float] = []
+        self._previous_handlers: dict[signal.Signals, Any] = {}
 
     def run(self, *, drain_s: float) -> bool:
         """Keep the child processes running until a stop signal arrives, then shut them down.
@@ -84,7 +88,7 @@ class ProcessSupervisor:
 
     @contextmanager
     def _catching_signals(self) -> Iterator[None]:
-        previous = {
+        self._previous_handlers = {
             number: signal.signal(number, lambda *_: self._signalled_at.append(clock.monotonic()))
             for number in SIGNALS
             if number is not signal.SIGHUP or signal.getsignal(number) is signal.SIG_DFL
@@ -92,15 +96,25 @@ class ProcessSupervisor:
         try:
             yield
         finally:
-            for number, handler in previous.items():
-                signal.signal(number, handler)
+            self._restore_handlers()
+
+    def _restore_handlers(self) -> None:
+        for number, handler in self._previous_handlers.items():
+            signal.signal(number, handler)
+
+    def _detach_child(self) -> None:
+        self._restore_handlers()
+        self._logs.close_inherited()
 
     def _start_due(self, group: GuardedGroup) -> None:
         for child in self._children:
             if child.process is None and clock.monotonic() >= child.start_at:
                 child.started_at = clock.monotonic()
                 try:
-                    child.process = group.start(child.command, self._environment)
+                    if child.main is None:
+                        child.process = group.start(child.command, self._environment)
+                    else:
+                        child.process = group.fork(child.main, self._detach_child)
                 except OSError as error:
                     self._schedule_restart(child, f"could not be started ({error})")
                     continue
@@ -121,7 +135,7 @@ class ProcessSupervisor:
                 self._schedule_restart(child, _describe_exit(status))
             elif status not in (0, -signal.SIGTERM):
                 self._logs.log(f"{child.name} {_describe_exit(status)}")
-        if os.getpid() == 1:
+        if os.getpid() == 1:  # started by `call_command`, and so without `container_init`
             _reap_adopted([group.guard, *(child.process for child in self._children)])
 
     def _schedule_restart(self, child: SupervisedProcess, cause: str) -> None:
@@ -155,7 +169,7 @@ class ProcessSupervisor:
     def _kill_running(self) -> list[str]:
         running = {child.name: child.process for child in self._children if child.process}
         for process in running.values():
-            process.kill()
+            process.send_signal(signal.SIGKILL)
         for process in running.values():
             process.wait()
         self._logs.relay(0)
@@ -165,14 +179,14 @@ class ProcessSupervisor:
 def _terminate(children: Sequence[SupervisedProcess]) -> None:
     for child in children:
         if child.process is not None:
-            child.process.terminate()
+            child.process.send_signal(signal.SIGTERM)
 
 
 def _describe_exit(status: int) -> str:
     return f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
 
 
-def _reap_adopted(own: Sequence[subprocess.Popen[bytes] | None]) -> None:
+def _reap_adopted(own: Sequence[subprocess.Popen[bytes] | ForkedProcess | None]) -> None:
     """Reap exited processes that the supervisor adopted, so that they do not stay zombies.
 
     As the first process of a container, the supervisor inherits every process whose parent has

@@ -21,6 +21,7 @@ from celery.utils.time import maybe_make_aware
 
 from coordination import conf
 from coordination.celery_support import sending
+from coordination.connections import celery_compat
 from coordination.counters.api import counter
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.names import NAME_BYTES_MAX
@@ -60,6 +61,9 @@ class SharedScheduler(Scheduler):
         self._last_runs: dict[str, Any] = {}  # each task's last run, as read from the store
         self._is_paused = False
         super().__init__(*args, **kwargs)
+        # The system check sees neither a subclass nor `celery beat --scheduler`.
+        if not kwargs.get("lazy") and (problem := celery_compat.daylight_saving_problem(self.app)):
+            logger.warning(problem)
 
     def merge_inplace(self, b: Any) -> None:
         """Load the entries of `beat_schedule`, without dropping Celery's built-in task that deletes

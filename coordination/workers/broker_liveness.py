@@ -5,14 +5,15 @@ Only the worker's consuming connection changes, and only in settings that the pr
 
 from typing import Any, Final
 
-from celery.signals import celeryd_after_setup
+from celery.signals import celeryd_after_setup, worker_ready
 
 from coordination import conf
+from coordination.connections import celery_compat
 
 HEARTBEAT_S: Final = 5
 """RabbitMQ's heartbeat. Each side closes the connection after two such intervals of silence."""
 REDIS_OPTIONS: Final = {
-    # kombu replaces a connection whose poll has had no reply for one to two such intervals.
+    # A connection is replaced if its poll has had no reply for one to two such intervals.
     "health_check_interval": 4,
     "socket_connect_timeout": 5,
     "socket_timeout": 5,
@@ -24,7 +25,7 @@ def shorten_timeouts(worker: Any) -> None:
     app, consumer = worker.app, worker.consumer
     # Only the prefork pool sends heartbeats whatever its tasks do.
     is_prefork = worker.pool_cls.__module__ == "celery.concurrency.prefork"
-    if is_prefork and not app.conf.value_set_for("broker_heartbeat") and consumer.amqheartbeat:
+    if is_prefork and not celery_compat.is_set(app, "broker_heartbeat") and consumer.amqheartbeat:
         consumer.amqheartbeat = HEARTBEAT_S
     if app.connection_for_read().get_transport_cls().driver_type != "redis":
         return
@@ -35,6 +36,9 @@ def shorten_timeouts(worker: Any) -> None:
         return consumer.ensure_connected(connection)
 
     consumer.connection_for_read = connection_for_read
+    worker_ready.connect(
+        celery_compat.RedisPollWatchdog.start, sender=consumer, weak=False, dispatch_uid=__name__
+    )
 
 
 @celeryd_after_setup.connect(dispatch_uid=__name__)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from celery.signals import worker_ready, worker_shutdown
 
+from coordination.connections import celery_compat
 from coordination.runtime import clock
 from coordination.workers.heartbeat import INTERVAL_S, ProcessHeartbeat, host
 from coordination.workers.types import ProcessKind, ProcessStatus, RunningTask
@@ -29,18 +30,6 @@ class _CeleryWorkerReporter:
         self._started_at = self._reported_at = clock.monotonic()
         self._accepted = 0
         self.heartbeat = ProcessHeartbeat(_unique_name(consumer.hostname), self.report)
-        self._timer: Any = None
-
-    def start(self) -> None:
-        """Start sending heartbeats on a timer in the Celery worker's event loop.
-
-        A background thread is avoided because it could be holding a lock when the worker forks.
-        """
-        timer = self._consumer.timer
-        if self._timer is not None:
-            timer.cancel(self._timer)
-        self.heartbeat.send()
-        self._timer = timer.call_repeatedly(INTERVAL_S, self.heartbeat.send)
 
     def report(self) -> ProcessStatus:
         """Return the worker's current status."""
@@ -92,14 +81,13 @@ _worker: _CeleryWorkerReporter | None = None
 
 @worker_ready.connect(dispatch_uid="coordination.workers")
 def _on_worker_ready(sender: Any, **_: Any) -> None:
-    """Start or restart the worker's heartbeats when Celery sends `worker_ready`.
+    """Start sending heartbeats on a timer in the Celery worker's event loop.
 
-    Celery sends the signal again after a broker outage, which may have stopped the heartbeat timer.
+    A background thread is avoided because it could be holding a lock when the worker forks.
     """
     global _worker  # noqa: PLW0603 - a process runs only one worker
-    if _worker is None:
-        _worker = _CeleryWorkerReporter(sender)
-    _worker.start()
+    _worker = _CeleryWorkerReporter(sender)
+    celery_compat.call_repeatedly(sender, INTERVAL_S, _worker.heartbeat.send)
 
 
 @worker_shutdown.connect(dispatch_uid="coordination.workers")

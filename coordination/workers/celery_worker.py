@@ -1,5 +1,6 @@
 """Runs a Celery worker for some of Concord's queues in this process."""
 
+import gc
 import logging
 import os
 import sys
@@ -14,6 +15,7 @@ from celery.signals import celeryd_after_setup, setup_logging, worker_ready
 from coordination import conf, registry
 from coordination.celery_support import application
 from coordination.celery_support.default_routes import TASK_PREFIX
+from coordination.connections import celery_compat
 from coordination.workers import broker_liveness
 
 _DEFAULTS: Final = {
@@ -32,21 +34,50 @@ def import_tasks() -> None:
     current_app.loader.import_default_modules()
 
 
+def preload() -> None:
+    """Import the modules of Concord and Celery that every worker needs, before several fork."""
+    for name in ("apps.worker", "concurrency.prefork", "worker.components", "worker.consumer"):
+        import_module(f"celery.{name}")
+    import_module("coordination.tasks")
+    _import_stores()
+    with suppress(Exception):  # a bad broker URL must stop only the workers, which report it
+        current_app.connection_for_read().get_transport_cls()
+
+
 def project_has_tasks() -> bool:
     """Return whether any imported Celery task belongs to neither Concord nor Celery."""
     return any(not name.startswith((TASK_PREFIX, "celery.")) for name in current_app.tasks)
 
 
 def run_celery_worker(
-    queues: Sequence[str], *, hostname: str, concurrency: int, log_level: str
+    queues: Sequence[str], *, hostname: str, concurrency: int, log_level: str, on_demand: bool
 ) -> int:
-    """Consume the queues until SIGTERM or SIGINT, and return the worker's exit status."""
+    """Consume the queues until SIGTERM or SIGINT, and return the worker's exit status.
+
+    With `on_demand`, the worker and its pool start only when the first task arrives.
+    """
+    from coordination.workers.standby import WorkerStandby
+
     import_tasks()  # a task module may be what creates the project's app
     app: Any = current_app
     application.set_defaults(app, _DEFAULTS)
     for name in queues:
         if not app.amqp.queues.create_missing and name not in app.amqp.queues:
             app.amqp.queues.add(app.amqp.queues.new_missing(name))
+    if not on_demand:
+        return _consume(app, queues, hostname, concurrency, log_level)
+    standby = WorkerStandby(app, queues, name=hostname, slots=concurrency)
+    status = 0
+    if standby.wait_for_task():
+        status = _consume(app, queues, hostname, concurrency, log_level)
+    if status == 0:
+        standby.heartbeat.deregister()  # the worker does so only if it ever became ready
+    return status
+
+
+def _consume(
+    app: Any, queues: Sequence[str], hostname: str, concurrency: int, log_level: str
+) -> int:
     if not application.project_has_app() and logging.getLogger().handlers:
         setup_logging.connect(_keep_django_logging)
     worker_ready.connect(_announce_ready)
@@ -62,6 +93,7 @@ def run_celery_worker(
         without_heartbeat=True,
     )
     broker_liveness.shorten_timeouts(worker)  # also if it serves only the project's queues
+    gc.freeze()  # keeps the pages shared with the processes of the pool
     worker.start()
     return int(worker.exitcode or 0)
 
@@ -72,10 +104,8 @@ def wake_up_every_second(sender: Any, **_: Any) -> None:
 
     On RabbitMQ it would otherwise block for up to 10 seconds waiting for a message.
     """
-    # The signal fires again after each reconnect to the broker, but the timer survives.
-    worker_ready.disconnect(wake_up_every_second)
-    if (hub := getattr(sender, "hub", None)) is not None:
-        hub.timer.call_repeatedly(1.0, lambda: None)
+    if getattr(sender, "hub", None) is not None:
+        celery_compat.call_repeatedly(sender, 1.0, lambda: None)
 
 
 @celeryd_after_setup.connect(dispatch_uid=__name__)

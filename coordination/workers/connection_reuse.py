@@ -13,6 +13,7 @@ from celery.signals import celeryd_after_setup, task_postrun, task_prerun
 from django.db import connections
 
 from coordination.celery_support.default_routes import RUN_GRANTED_TASK, TASK_PREFIX
+from coordination.connections import celery_compat
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.runtime import clock
 
@@ -44,6 +45,8 @@ class ConnectionReuse(threading.local):
         """
         if not _reuses(sender) or clock.monotonic() > self._reusable_until:
             self._fixup.on_task_prerun(sender)
+            if _reuses(sender) and not sender.request.is_eager:
+                connections.close_all()  # Celery 5.5.0 keeps those younger than CONN_MAX_AGE
 
     def after_task(self, sender: Any, **_: Any) -> None:
         """Close the database connections after a task, unless they can be reused.
@@ -68,7 +71,7 @@ def _reuses(task: Any) -> bool:
 def _install(instance: Any, **_: Any) -> None:
     app = instance.app
     # With gevent each task has connections of its own, which no later task could use or close.
-    if instance.pool_cls.is_green or app.conf.value_set_for("CELERY_DB_REUSE_MAX"):
+    if instance.pool_cls.is_green or celery_compat.is_set(app, "CELERY_DB_REUSE_MAX"):
         return
     for fixup in (each.worker_fixup for each in app._fixups if hasattr(each, "worker_fixup")):
         reuse = ConnectionReuse(fixup)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from threading import Event
 from typing import Final
 
@@ -13,7 +14,8 @@ from coordination.runtime import clock
 from coordination.runtime.process_identity import identity
 from coordination.runtime.retry import RetryBackoff
 from coordination.runtime.shutdown import wait_for_stop
-from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.heartbeat_store import get_heartbeat_store, get_shutdown_store
+from coordination.workers.key_fingerprints import current_keys, known_keys
 from coordination.workers.types import ProcessKind, ProcessStatus
 
 logger = logging.getLogger(__name__)
@@ -35,6 +37,7 @@ class ProcessHeartbeat:
     def __init__(self, name: str, report: Callable[[], ProcessStatus]) -> None:
         self._name = name
         self._report = report
+        self._last: ProcessStatus | None = None
         self._pause = RetryBackoff(RETRY_AFTER_S, RETRY_AFTER_S_MAX)
 
     def send(self) -> None:
@@ -44,7 +47,9 @@ class ProcessHeartbeat:
         if self._pause.is_active or (store := get_heartbeat_store()) is None:
             return
         try:
-            store.save(self._name, self._report())
+            report = replace(self._report(), current_keys=current_keys(), known_keys=known_keys())
+            self._last = report
+            store.save(self._name, report)
             self._pause.reset()
         except CoordinationError as error:
             self._pause.begin()
@@ -54,10 +59,13 @@ class ProcessHeartbeat:
             logger.exception("The heartbeat of %s failed; retrying.", self._name)
 
     def deregister(self) -> None:
-        """Delete this process's heartbeat from the store. Called on a clean shutdown."""
+        """Replace this process's heartbeat with a record of its clean shutdown."""
         if (store := get_heartbeat_store()) is None:
             return
         try:
+            # A Celery worker cannot make a new report once its pool has stopped.
+            if self._last and (shutdowns := get_shutdown_store()):
+                shutdowns.save(self._name, self._last)
             store.remove(self._name)
         except CoordinationError as error:
             logger.info("Could not remove the heartbeat of %s: %s", self._name, error)

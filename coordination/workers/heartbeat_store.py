@@ -1,6 +1,7 @@
 """Stores each process's latest heartbeat in the Redis store of `TRANSACTIONS["MAILBOX"]`.
 
-The key `concord:{node}:workers` is a hash from process name to `<Redis time in ms> <JSON>`.
+The key `concord:{node}:workers` is a hash from process name to `<Redis time in ms> <JSON>`. A clean
+shutdown moves the entry to `concord:{node}:stopped`.
 """
 
 from __future__ import annotations
@@ -33,9 +34,9 @@ class HeartbeatStore:
     Every method can raise StoreUnavailable or OutcomeUnknown.
     """
 
-    def __init__(self, store: RedisStore, node: str) -> None:
+    def __init__(self, store: RedisStore, node: str, name: str = "workers") -> None:
         self._store = store
-        self._key = f"concord:{{{node}}}:workers"
+        self._key = f"concord:{{{node}}}:{name}"
         self._save = store.script(_SAVE)
 
     def save(self, name: str, report: ProcessStatus) -> None:
@@ -66,8 +67,15 @@ class HeartbeatStore:
 
 
 @conf.cached
-def get_heartbeat_store() -> HeartbeatStore | None:
+def get_heartbeat_store(name: str = "workers") -> HeartbeatStore | None:
     """Return the heartbeat store of this `NODE`, or None if no Redis store is configured for it."""
     settings = conf.current()
     alias = settings.transactions.mailbox
-    return None if alias is None else HeartbeatStore(registry.redis_store(alias), settings.node)
+    return (
+        None if alias is None else HeartbeatStore(registry.redis_store(alias), settings.node, name)
+    )
+
+
+def get_shutdown_store() -> HeartbeatStore | None:
+    """Return the store of the last reports of the processes that have shut down cleanly."""
+    return get_heartbeat_store("stopped")

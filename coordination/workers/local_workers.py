@@ -15,6 +15,7 @@ from coordination import conf
 from coordination.celery_support import application, routing
 from coordination.transactions.execution import worker
 from coordination.transactions.messaging import dispatch
+from coordination.transactions.participants.effect_providers import load_clients
 from coordination.transactions.recovery.lanes import Lanes
 
 THREADS: Final = 4
@@ -34,6 +35,7 @@ def unless_broker(*, finish_queued: bool) -> Iterator[None]:
     if application.has_broker():
         yield
         return
+    load_clients()
     lanes = Lanes(threads=THREADS)
     for phase in _PHASES.values():
         queue = dispatch.queue_of(phase, conf.current().node)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
@@ -55,6 +55,9 @@ class ProcessStatus:
     """Tasks started per second since the last report."""
     jobs: tuple[RunningTask, ...] = ()
     """Some of the running tasks, longest first."""
+    current_keys: Mapping[str, str] = field(default_factory=dict)
+    known_keys: Mapping[str, list[str]] = field(default_factory=dict)
+    """See `key_fingerprints`. Both are empty in the heartbeats of earlier releases."""
 
     def text(self) -> str:
         """Serialize the status as JSON."""

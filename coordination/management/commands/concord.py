@@ -11,9 +11,7 @@ from __future__ import annotations
 import argparse
 import copy
 import os
-import pkgutil
 import sys
-from importlib import import_module
 from types import ModuleType
 from typing import Any
 
@@ -24,17 +22,14 @@ from coordination.celery_support import application
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
-from coordination.management import subcommands
+from coordination.management.subcommands import load_subcommand, subcommand_names
 
 EXIT_COULD_NOT_RUN = 2
 
 
 def subcommand_modules() -> dict[str, ModuleType]:
     """Return the module of each subcommand, keyed by its name on the command line."""
-    names = sorted(module.name for module in pkgutil.iter_modules(subcommands.__path__))
-    return {
-        name.replace("_", "-"): import_module(f"{subcommands.__name__}.{name}") for name in names
-    }
+    return {name: load_subcommand(name) for name in subcommand_names()}
 
 
 def _accept_after_subcommand(
@@ -53,12 +48,23 @@ class Command(BaseCommand):
     """The `concord` management command, which dispatches to the subcommands."""
 
     help = "Run Concord's background processes, inspect its state and recover from failures."
+    _named: frozenset[str] = frozenset()
+    """The subcommands that the command line names. Without any, the parser needs all of them."""
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """Run the command line, without importing the other subcommands and their stores."""
+        self._named = frozenset(argv[2:]).intersection(subcommand_names())
+        super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Add a subparser for each subcommand."""
         djangos_options = [action for action in parser._actions if action.dest != "help"]
         subparsers = parser.add_subparsers(dest="subcommand", metavar="command", required=True)
-        for name, module in subcommand_modules().items():
+        for name in subcommand_names():
+            if self._named and name not in self._named:
+                subparsers.add_parser(name, help="")
+                continue
+            module = load_subcommand(name)
             summary = (module.__doc__ or "").strip().partition("\n")[0]
             subparser = subparsers.add_parser(name, help=summary, description=summary)
             module.add_arguments(subparser)
@@ -69,7 +75,7 @@ class Command(BaseCommand):
         return_pooled_connections()  # most subcommands only wait for their threads
         application.import_projects_app()
         try:
-            status = subcommand_modules()[options["subcommand"]].handle(options)
+            status = load_subcommand(options["subcommand"]).handle(options)
             sys.stdout.flush()
         except (CoordinationError, StatementError, DatabaseError, InterfaceError) as error:
             raise CommandError(str(error), returncode=EXIT_COULD_NOT_RUN) from error

@@ -11,7 +11,7 @@ from django.utils import translation
 
 from coordination import conf
 from coordination.checks import TAG
-from coordination.doctor import Probe, report
+from coordination.doctor import Probe, health_messages, processes, report
 from coordination.doctor.runner import probe_all
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Health
@@ -36,16 +36,20 @@ def handle(options: Mapping[str, Any]) -> None:
     """Run the system checks, check every configured server, and print the report.
 
     Exit with 1 if a server is unreachable, or if a message is an error or at least as severe as
-    `--fail-level`. The report's "Health" section does not affect the exit status.
+    `--fail-level`. The problems of the health assessment are warnings.
     """
     # The probes below contact the servers. Since Django 6.1, run_checks() without `databases` would
     # contact every database too.
     messages = list(run_checks(tags=[TAG], databases=[]))
     probes = _run_probes()
     messages += [message for probe in probes for message in probe.messages]
-    messages = [message for message in messages if not message.is_silenced()]
-    findings = report.DoctorFindings(probes, messages, _read_health() if probes else None)
+    health = _read_health() if probes else None
     with translation.override(None):  # the rest of the report is English too
+        if health is not None:
+            probes += processes.probes(health)
+            messages += health_messages.messages(health)
+        messages = [message for message in messages if not message.is_silenced()]
+        findings = report.DoctorFindings(probes, messages, health)
         sys.stdout.write(report.as_json(findings) if options["json"] else report.as_text(findings))
     level = LEVELS[options["fail_level"]]
     if not findings.is_good or any(message.level >= level for message in messages):

@@ -108,11 +108,16 @@ def _run_until(stop: threading.Event, selected: Mapping[str, WriteBackCache]) ->
 
 def _flush(alias: str, cache: WriteBackCache, stop: threading.Event) -> None:
     flusher = Flusher(cache.tiers.journal, cache.tiers.source_adapter)
+    is_idle = False
 
     def step() -> int:
-        total = 0
+        nonlocal is_idle
+        if is_idle:
+            flusher.wait_for_changes()
+        total, is_idle = 0, False
         while (done := flusher.step()) >= ROWS_MIN and not stop.is_set():
             total += done
+        is_idle = not total + done
         return total + done
 
     run_loop(

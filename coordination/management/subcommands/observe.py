@@ -14,15 +14,21 @@ from typing import Any
 from coordination import conf, registry
 from coordination.caches.observe import pipeline as caches
 from coordination.connections.django_db import database
+from coordination.connections.postgresql.pool import sharing_idle_connections
 from coordination.counters.observe import pipeline as counters
+from coordination.health.server_checks import database_pool
 from coordination.history import sampler as history
 from coordination.locks.observe import pipeline as locks
 from coordination.management.incident_threads import make_incident_threads
+from coordination.management.marked_stores import marked_stores
+from coordination.management.observer_pacing import make_threads
 from coordination.observing.committer import EventCommitter
 from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_log import EventLog
 from coordination.observing.feed import Feed
-from coordination.observing.observer import Observer
+from coordination.observing.idle.change_poller import ChangePoller
+from coordination.observing.losses.monitor import ContinuityMonitor
+from coordination.observing.observer import WAKES_ON, Observer
 from coordination.observing.pipeline import LoopRole, ObserverLoop, share_loops
 from coordination.observing.polling_loop import OUTAGE_ERRORS, JobSequence, drain
 from coordination.observing.projections import Projection
@@ -31,8 +37,10 @@ from coordination.observing.storage.compaction import HistoryCompactor
 from coordination.observing.work_share import WorkShare
 from coordination.queues.observe import pipeline as queues
 from coordination.runtime.shutdown import stop_on_signal
+from coordination.supervisor.project import cache_aliases
 from coordination.transactions.observe import pipeline as transactions
 from coordination.workers.heartbeat import send_heartbeats_until
+from coordination.workers.neighbours import announce_until
 from coordination.workers.types import ProcessKind
 
 logger = logging.getLogger(__name__)
@@ -86,7 +94,7 @@ def make_committer() -> EventCommitter:
     return EventCommitter(EventLog(_using()), _projections(), feed)
 
 
-def _make_loops(share: WorkShare) -> list[ObserverLoop]:
+def _make_loops(share: WorkShare, poller: ChangePoller | None = None) -> list[ObserverLoop]:
     using, committer = _using(), make_committer()
     observer = Observer(committer, share)
 
@@ -94,16 +102,28 @@ def _make_loops(share: WorkShare) -> list[ObserverLoop]:
         share.refresh()
         observer.maintain()
 
+    is_assigned = partial(share.has_job, "continuity")
+    continuity = ContinuityMonitor(using, marked_stores(), is_assigned, poller)
     return [
+        ObserverLoop("continuity monitor", LoopRole.AUDITOR, continuity.step),
         *(each.make_import_loop(committer, share) for each in PIPELINES if each.make_import_loop),
         *share_loops(partial(_make_jobs, using), share),
-        ObserverLoop("observer", LoopRole.OBSERVER, observer.step, maintain, observer.is_behind),
+        ObserverLoop(
+            "observer",
+            LoopRole.OBSERVER,
+            observer.step,
+            maintain,
+            observer.is_behind,
+            observer.rest,
+            WAKES_ON,
+        ),
     ]
 
 
 def _make_jobs(using: str) -> list[ObserverLoop]:
     """Return the background loops that run in only one observer process, even if several exist."""
-    jobs = [loop for pipeline in PIPELINES for loop in pipeline.make_loops(using)]
+    used = [each for each in PIPELINES if each is not caches.PIPELINE or cache_aliases()]
+    jobs = [loop for pipeline in used for loop in pipeline.make_loops(using)]
     # The pruners run rarely, so they share a thread and a database connection.
     optimistic = HistoryCompactor(using, "optimistic", audit_cursor=FEED_CURSOR)
     pruner = JobSequence(
@@ -131,13 +151,14 @@ def _run_once() -> None:
 
 def _run_until_stopped() -> None:
     gc.set_threshold(GC_ALLOCATIONS)
-    share = WorkShare(_using())
-    with stop_on_signal() as stop:
-        threads = [loop.make_thread(stop) for loop in _make_loops(share)]
+    share, poller = WorkShare(_using()), ChangePoller(_using(), database_pool(_using()))
+    with stop_on_signal() as stop, sharing_idle_connections():
+        threads = make_threads(_make_loops(share, poller), poller, stop)
         threads += make_incident_threads(_using(), stop)
         for thread in threads:
             thread.start()
         logger.info("observing and auditing node %s", conf.current().node)
+        announce_until(stop, conf.current().stores)
         send_heartbeats_until(stop, ProcessKind.OBSERVE)
         for thread in threads:
             thread.join()

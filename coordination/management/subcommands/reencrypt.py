@@ -19,6 +19,8 @@ from coordination.django_tasks import reencryption as task_results
 from coordination.exceptions import CoordinationError
 from coordination.fencing import reencryption as fencing
 from coordination.locks.continuations import reencryption as continuations
+from coordination.management import shared_reencryption
+from coordination.queues import history_reencryption
 from coordination.queues import reencryption as queues
 from coordination.runtime import clock
 from coordination.runtime.shutdown import stop_on_signal
@@ -27,7 +29,7 @@ from coordination.security.scan_progress import ScanProgress, ScanTotals
 from coordination.transactions import reencryption as transactions
 from coordination.versions import reencryption as versions
 
-# Transactions come before queues, because their messages flow there.
+# Transactions come before queues, because their messages flow there. Copies come after originals.
 PRIMITIVES = {
     "transactions": transactions.locations,
     "continuations": continuations.locations,
@@ -36,7 +38,16 @@ PRIMITIVES = {
     "optimistic values": versions.locations,
     "fenced values": fencing.locations,
     "caches": caches.locations,
+    "reasons of transactions": transactions.reason_locations,
+    "errors of continuations": continuations.reason_locations,
+    "queue history": history_reencryption.locations,
+    "failures and the feed": shared_reencryption.locations,
 }
+NOT_COVERED = """
+Not scanned: backups, log files, Celery's broker and result backend, open database transactions,
+notifications of outcomes that wait in Redis, and stores that these settings do not name.
+Never encrypted: names, keys, counters, registers, lock metadata, operators' reasons, the audit log.
+"""
 EXIT_VALUES_REMAIN, EXIT_INCOMPLETE = 1, 2
 PROGRESS_EVERY_S = 2.0
 
@@ -157,7 +168,7 @@ def _report(run: ReencryptionRun) -> int:
     """Print whether each encryption key is still needed, and return the exit status."""
     total, current = run.progress.total(), run.progress.key_id
     configured, doubt = conf.current().encryption.keys, _doubt(run, total)
-    _print("")
+    _print(NOT_COVERED)
     for key_id in [*configured, *sorted(filter(None, total.by_key.keys() - configured.keys()))]:
         count = total.by_key[key_id]
         if key_id == current:
@@ -169,7 +180,15 @@ def _report(run: ReencryptionRun) -> int:
         else:
             verdict = f"may still be needed, because {doubt}" if doubt else "is no longer needed"
         _print(f"Key {key_id!r} {verdict}.")
-    _print(f"{total.by_key[None]} values are in clear text.")
+    if places := [name for name, each in run.progress.locations.items() if each.reasons]:
+        _print(
+            f"{total.reasons} reasons of aborts and retries, such as those passed to vote_no(), "
+            f"cannot be encrypted. They stay until they are pruned, in: {'; '.join(places)}."
+        )
+    if total.by_key[None] or not (places or doubt):
+        _print(f"{total.by_key[None]} values are in clear text.")
+    else:
+        _print(f"No {'other ' if places else ''}clear text was found.")
     if doubt:
         _print(f"The result is incomplete, because {doubt}.")
     if not run.complete:

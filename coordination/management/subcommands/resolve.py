@@ -17,7 +17,7 @@ from coordination.management.command_origin import command_origin
 from coordination.transactions import operations
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.diagnostics import stuck_transactions
-from coordination.transactions.recovery import open_holds, orphans
+from coordination.transactions.recovery import manual_steps, open_holds, orphans
 from coordination.transactions.stores.backends import store
 
 NO_ROW = "no transaction row: --orphan finishes such branches as their sibling branches finished"
@@ -57,6 +57,13 @@ def add_arguments(parser: ArgumentParser) -> None:
         help="Confirm that you have repaired the transaction's heuristic outcome.",
     )
     actions.add_argument(
+        "--done-by-hand",
+        type=int,
+        metavar="BRANCH",
+        help="Stop retrying the compensation, confirm or cancel of this branch number, because "
+        "you do its work yourself.",
+    )
+    actions.add_argument(
         "--explain",
         action="store_true",
         help="Show what the transaction is waiting for. Changes nothing.",
@@ -91,7 +98,7 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
     has_action = (
         options["outcome"] or options["retry"] or options["explain"] or options["acknowledge"]
     )
-    if gid is None and has_action:
+    if gid is None and (has_action or options["done_by_hand"] is not None):
         raise CommandError(
             "The requested action needs a transaction. Pass its id (gid) as an argument."
         )
@@ -103,6 +110,15 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
     if gid is None:
         held, unreachable = open_holds.list_holds()
         return {"in_doubt": in_doubt(), "held": holds(held), "unseen": [*map(list, unreachable)]}
+    return _act_on(gid, actor, options)
+
+
+def _act_on(gid: str, actor: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    if (branch := options["done_by_hand"]) is not None:
+        operations.mark_done_by_hand(
+            gid, branch=branch, actor=actor, reason=_reason(options, Action.MARK_DONE_BY_HAND)
+        )
+        return {"gid": gid, "done_by_hand": branch}
     if options["retry"]:
         count = operations.retry_now(
             [gid], actor=actor, reason=_reason(options, Action.RETRY_TRANSACTION)
@@ -110,18 +126,19 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
         return {"gid": gid, "retried": count}
     if options["explain"]:
         explanation = stuck_transactions.explain_transaction(gid)
+        steps = {each.seq: each.participant for each in manual_steps.candidates(gid)}
         return {
             "gid": gid,
             "waits": explanation.sentence,
             "holds_up": [r.sentence for r in explanation.radius],
-        }
+        } | ({"can_be_done_by_hand": steps} if steps else {})
     if options["acknowledge"]:
         count = operations.acknowledge(
             gid, actor=actor, reason=_reason(options, Action.ACKNOWLEDGE_TRANSACTION)
         )
         return {"gid": gid, "acknowledged": count}
     if options["outcome"] is None:
-        choices = "--commit, --abort, --retry, --acknowledge or --explain"
+        choices = "--commit, --abort, --retry, --done-by-hand, --acknowledge or --explain"
         raise CommandError(f"Specify an action for the transaction: {choices}.")
     if options["orphan"]:
         finished = operations.resolve_orphan(

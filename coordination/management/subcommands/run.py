@@ -7,20 +7,24 @@ import sys
 from argparse import ArgumentParser, ArgumentTypeError
 from collections.abc import Mapping
 from contextlib import closing
+from functools import partial
 from typing import Any
 
 from django.conf import settings as django_settings
+from django.core.management import load_command_class
 from django.core.management.base import CommandError
-from django.db import connections
 
 from coordination import conf
 from coordination.celery_support import application
 from coordination.kernel.suggestions import unknown_message
+from coordination.management.subcommands import load_subcommand
 from coordination.management.subcommands.consume import parse_concurrency
 from coordination.management.subcommands.worker import parse_names
 from coordination.runtime.shutdown import POLL_S, stop_on_signal
-from coordination.supervisor import project, roles
+from coordination.supervisor import forking, project, roles
+from coordination.supervisor.container_init import own_launcher
 from coordination.supervisor.output import LogRelay
+from coordination.supervisor.process_title import set_title
 from coordination.supervisor.roles import Role, RunPlan
 from coordination.supervisor.supervision import ProcessSupervisor, SupervisedProcess
 from coordination.workers import celery_worker
@@ -46,7 +50,8 @@ def add_arguments(parser: ArgumentParser) -> None:
         action="extend",
         metavar="ROLES",
         help="Run only these roles, separated by commas (default: every role that the settings "
-        f"call for). {purposes}. The first three are Celery workers and need CELERY_BROKER_URL.",
+        f"call for). {purposes}. The first three are Celery workers and need CELERY_BROKER_URL. "
+        "A worker that is named here starts at once, without waiting on standby for a task.",
     )
     parser.add_argument(
         "--except",
@@ -85,6 +90,12 @@ def add_arguments(parser: ArgumentParser) -> None:
         "--no-prefix",
         action="store_true",
         help="Do not put the role in front of each log line, for example to keep JSON logs valid.",
+    )
+    parser.add_argument(
+        "--no-fork",
+        action="store_true",
+        help="Load the project again in each role, instead of forking the roles from this process. "
+        "This takes more memory, but the roles share nothing that the project creates on import.",
     )
     parser.add_argument(
         "--dry-run",
@@ -141,24 +152,49 @@ def handle(options: Mapping[str, Any]) -> int:
     if options["dry_run"]:
         sys.stdout.write("".join(f"{line}\n" for line in plan.describe()))
         return 0
-    command, environment = _child_command(options)
-    children = [
-        SupervisedProcess(
-            name=each.name,
-            command=[*command, *each.arguments],
-            stops_first=each.role in roles.STOPPED_FIRST,
-        )
-        for each in plan.processes
-    ]
-    names = [child.name for child in children]
+    names = [each.name for each in plan.processes]
     with closing(LogRelay(names, prefix=not options["no_prefix"])) as logs:
         for line in plan.describe():
             logs.log(line)
         if not _wait_for_tables(logs):
             return 0
-        connections.close_all()
+        if (obstacle := _prepare_fork(plan, options)) is not None:
+            logs.log(f"the roles do not share memory: {obstacle}")
+        (launcher, environment), common = _launcher(), _common_arguments(options)
+        children = [
+            SupervisedProcess(
+                name=each.name,
+                command=[*launcher, *common, *each.arguments],
+                main=None if obstacle else partial(_run_role, launcher, [*common, *each.arguments]),
+                stops_first=each.role in roles.STOPPED_FIRST,
+            )
+            for each in plan.processes
+        ]
         supervisor = ProcessSupervisor(children, environment, logs)
         return 0 if supervisor.run(drain_s=options["drain_timeout"]) else 1
+
+
+def _prepare_fork(plan: RunPlan, options: Mapping[str, Any]) -> str | None:
+    """Import the modules that the roles will share. Return why they cannot be forked, if so."""
+    forking.close_connections()
+    if options["no_fork"]:
+        return "--no-fork was given"
+    if own_launcher() is None:
+        return "another program has called this command"
+    if (obstacle := forking.why_unsafe()) is not None:
+        return obstacle
+    for each in plan.processes:
+        load_subcommand(each.arguments[0])
+    if any(each.role in roles.QUEUE_SUFFIXES for each in plan.processes):
+        celery_worker.preload()
+    return None
+
+
+def _run_role(launcher: list[str], arguments: list[str]) -> None:
+    """Run a subcommand in a forked process, which looks as if it had been started for that."""
+    sys.argv[1:], sys.orig_argv[:] = arguments, [*launcher, *arguments]
+    set_title(sys.orig_argv)
+    load_command_class("coordination", "concord").run_from_argv(sys.argv)
 
 
 def _wait_for_tables(logs: LogRelay) -> bool:
@@ -209,21 +245,22 @@ def _parsed_roles(value: str | list[Role] | None) -> list[Role]:
     return parse_roles(value) if isinstance(value, str) else value or []
 
 
-def _child_command(options: Mapping[str, Any]) -> tuple[list[str], dict[str, str]]:
-    """Return the command line prefix and the environment for starting child processes.
+def _launcher() -> tuple[list[str], dict[str, str]]:
+    """Return the command line before `concord`, and the environment, of the child processes.
 
-    The caller appends the child's `concord` subcommand. Children are started the same way as this
-    process, because a project's manage.py may set up `sys.path` or the settings.
+    Children are started the same way as this process, because a project's manage.py may set up
+    `sys.path` or the settings.
     """
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
-    if sys.argv[1:2] == ["concord"]:
-        launcher = sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1]
-        if launcher[-1] == sys.argv[0]:  # a script, which may have changed the directory
-            launcher[-1] = sys.modules["__main__"].__file__ or sys.argv[0]
-    else:  # `call_command`
-        launcher = ["-m", "django"]
+    if (launcher := own_launcher()) is None:  # `call_command`
+        launcher = [sys.executable, "-m", "django"]
         environment["PYTHONPATH"] = os.pathsep.join(sys.path)
         environment["DJANGO_SETTINGS_MODULE"] = django_settings.SETTINGS_MODULE or ""
+    return launcher, environment
+
+
+def _common_arguments(options: Mapping[str, Any]) -> list[str]:
+    """Return the arguments that precede each child's subcommand."""
     passed_on = [
         f"--{name}={options[name]}"
         for name in ("settings", "pythonpath", "verbosity")
@@ -231,4 +268,4 @@ def _child_command(options: Mapping[str, Any]) -> tuple[list[str], dict[str, str
     ]
     if options["traceback"]:
         passed_on.append("--traceback")
-    return [sys.executable, *launcher, "concord", "--skip-checks", *passed_on], environment
+    return ["concord", "--skip-checks", *passed_on]

@@ -4,17 +4,21 @@ import logging
 import threading
 from argparse import ArgumentParser
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from coordination import conf
 from coordination.caches.client import pending_deletions
 from coordination.connections.django_db import database
+from coordination.connections.postgresql.due_poller import DuePoller
+from coordination.connections.postgresql.pool import sharing_idle_connections
 from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.incident_threads import make_incident_threads
+from coordination.observing.polling_loop import run_poller
 from coordination.queues.bulk import runner
 from coordination.queues.outbox import relay
 from coordination.runtime import clock, deadlines, shutdown
@@ -24,8 +28,6 @@ from coordination.workers.heartbeat import send_heartbeats_until
 from coordination.workers.types import ProcessKind
 
 logger = logging.getLogger(__name__)
-
-RESTART_DELAY_S = 1.0
 
 SweepLoop = Callable[[threading.Event], None]
 
@@ -53,23 +55,12 @@ def handle(options: Mapping[str, Any]) -> None:
             runner.advance_all()
             retention_loop.run_once()
         return
-    loops: dict[str, SweepLoop] = {
-        "outboxes": relay.run,
-        "cache invalidations": pending_deletions.run,
-    }
-    if is_coordinator:
-        loops |= {
-            "transactions": sweeper.run,
-            "continuations": ContinuationScheduler().run,
-            "bulk queue operations": runner.run,
-            "retention": retention_loop.run,
-        }
-    loops["heartbeats"] = partial(send_heartbeats_until, kind=ProcessKind.SWEEP)
-    with shutdown.stop_on_signal() as stop, ExitStack() as running:
+    pollers = _make_pollers()
+    loops = _make_loops(pollers, using if is_coordinator else None)
+    with shutdown.stop_on_signal() as stop, sharing_idle_connections(), ExitStack() as running:
         running.enter_context(local_workers.unless_broker(finish_queued=False))
         threads = [
-            threading.Thread(target=_run_with_restarts, args=(name, run, stop), name=name)
-            for name, run in loops.items()
+            threading.Thread(target=run, args=(stop,), name=name) for name, run in loops.items()
         ]
         if is_coordinator:
             threads += make_incident_threads(using, stop)
@@ -85,13 +76,37 @@ def handle(options: Mapping[str, Any]) -> None:
         deadlines.run(running.close, until=until)
 
 
-def _run_with_restarts(name: str, run: SweepLoop, stop: threading.Event) -> None:
-    """Run a loop until `stop` is set, and restart it after an unexpected exception."""
-    while not stop.is_set():
-        try:
-            run(stop)
-        except Exception:
-            logger.exception("The sweeper's %s loop failed and will be restarted", name)
-            stop.wait(RESTART_DELAY_S)
-        finally:
-            connections.close_all()
+def _make_pollers() -> dict[str, DuePoller | None]:
+    """Return the databases to sweep. Only PostgreSQL has a poller; elsewhere each loop polls."""
+    pollers = {}
+    for using, options in connections.settings.items():
+        with suppress(ImproperlyConfigured):  # its driver is missing, so nothing uses it
+            if not options["TEST"].get("MIRROR"):
+                pollers[using] = DuePoller(using) if database.is_postgresql(using) else None
+    return pollers
+
+
+def _make_loops(
+    pollers: Mapping[str, DuePoller | None], coordinator: str | None
+) -> dict[str, SweepLoop]:
+    """Return the loops by name. Each database has its own, so a silent one delays no other."""
+    loops: dict[str, SweepLoop] = {
+        "heartbeats": partial(send_heartbeats_until, kind=ProcessKind.SWEEP)
+    }
+    for using, poller in pollers.items():
+        loops[f"outbox of {using}"] = partial(relay.run, using=using, poller=poller)
+        loops[f"cache keys of {using}"] = partial(pending_deletions.run, using=using, poller=poller)
+        if poller is not None:
+            loops[f"poller of {using}"] = partial(run_poller, poller)
+    if coordinator is None:
+        return loops
+    for using in orphans.aliases():
+        scans = partial(sweeper.run_orphan_scans, using=using, poller=pollers.get(using))
+        loops[f"orphans of {using}"] = scans
+    poller = pollers.get(coordinator)
+    return loops | {
+        "transactions": partial(sweeper.run, poller=poller),
+        "continuations": partial(ContinuationScheduler().run, poller=poller),
+        "bulk queue operations": partial(runner.run, poller=poller),
+        "retention": retention_loop.run,
+    }

@@ -1,4 +1,4 @@
-"""Check completed transactions and every primitive's history again. Exit 1 on a violation."""
+"""Check completed transactions and every primitive's history again. Exit 1 on open violations."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from coordination.caches.observe import audited_caches
 from coordination.caches.observe.checker import check_cache_reports as replay_caches
 from coordination.counters.observe.replay import replay as replay_counters
 from coordination.locks.observe.replay import replay_lock_history as replay_locks
+from coordination.management.acknowledged_findings import unacknowledged
 from coordination.observing.dropped_events import recently_dropped
 from coordination.observing.guarantee_checks.replay import ReplayResult
 from coordination.queues.observe.replay import replay as replay_queues
@@ -47,11 +48,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def handle(options: Mapping[str, Any]) -> int:
     """Check the recorded transactions and histories for violated guarantees, and print a report.
 
-    Return 0 if there is no violation, 1 if there is one, and 2 if missing data prevented a full
-    check. Raises CommandError if the given transaction id (gid) is not a completed transaction.
+    Return 1 if there is an unacknowledged violation, 2 if missing data prevented a full check, and
+    otherwise 0. Raises CommandError if a given gid is not a completed transaction.
     """
+    using = conf.current().transactions.using
     verifier = AtomicityVerifier(node=conf.current().node)
-    checked = remote_branches = requested = 0
+    checked = remote_branches = requested = acknowledged = 0
     findings: list[AtomicityFinding] = []
     unreachable: dict[str, str] = {}
     for page in _pages(options["gid"]):
@@ -59,7 +61,9 @@ def handle(options: Mapping[str, Any]) -> int:
         requested += len(page)
         checked += len(verified.checked)
         remote_branches += verified.unverifiable_branches
-        findings += verified.findings
+        still_open = audit_queries.without_recorded(using, verified.findings, keep_open=True)
+        findings += still_open
+        acknowledged += len(verified.findings) - len(still_open)
         unreachable |= verified.unreachable
     report = {
         "judged": checked,
@@ -80,11 +84,15 @@ def handle(options: Mapping[str, Any]) -> int:
     violated, unproven = bool(findings), checked < requested
     if options["gid"] is None:
         for name, result in _histories():
-            report[name] = result.as_json()
-            violated |= bool(result.findings)
+            remaining = unacknowledged(using, name.removesuffix("s"), result.findings)
+            acknowledged += len(result.findings) - len(remaining)
+            report[name] = result.as_json() | {"findings": remaining}
+            violated |= bool(remaining)
             unproven |= result.unproven
-        report["dropped_events"] = recently_dropped(conf.current().transactions.using)
+        report["dropped_events"] = recently_dropped(using)
         unproven |= bool(report["dropped_events"])
+    if acknowledged:
+        report["acknowledged"] = acknowledged
     sys.stdout.write(json.dumps(report, indent=2) + "\n" if options["json"] else _text(report))
     if violated:
         return VIOLATED
@@ -150,4 +158,6 @@ def _text(report: Mapping[str, Any]) -> str:
         "read them. Keep `concord observe` running."
         for object_type in report.get("dropped_events", ())
     ]
+    if "acknowledged" in report:
+        lines.append(f"{report['acknowledged']} acknowledged findings are not listed")
     return "\n".join(lines) + "\n"

@@ -35,6 +35,11 @@ def add_arguments(parser: ArgumentParser) -> None:
         help="Name of the worker. The machine's name is appended unless the name contains @ "
         "(default: worker-PID).",
     )
+    parser.add_argument(
+        "--on-demand",
+        action="store_true",
+        help="Wait on standby, and start the worker and its pool when the first task arrives.",
+    )
 
 
 def parse_names(text: str) -> list[str]:
@@ -54,4 +59,5 @@ def handle(options: Mapping[str, Any]) -> int:
         hostname=name if "@" in name else f"{name}@{host()}",
         concurrency=options["concurrency"],
         log_level=LOG_LEVELS[options["verbosity"]],
+        on_demand=options["on_demand"],
     )

@@ -130,6 +130,7 @@ def test_plain_celery_worker_serves_concords_tasks_and_reuses_connections_only_f
 ):
     (tmp_path / "session_tasks.py").write_text(SESSIONS)
     environment = process_environment | {"PYTHONPATH": os.pathsep.join([str(ROOT), str(tmp_path)])}
+    environment["CONN_MAX_AGE"] = "0"  # Django's default; Celery 5.5.0 keeps younger connections
     command = [sys.executable, "-m", "celery", "--app=config", "worker", "--concurrency=1"]
     command += ["--include=session_tasks"]
     sessions = tmp_path / "sessions"

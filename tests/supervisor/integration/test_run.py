@@ -50,6 +50,7 @@ print(result.get(timeout=80)["ok"])
 def make_project(tmp_path, process_environment, ledgers):
     def make(settings=""):
         environment = process_environment | {"CONCORD_FAILPOINTS_DIR": str(tmp_path)}
+        environment.pop("PYTHONPATH", None)  # the project sets its own
         files = FILES | {"orders/tasks.py": TASKS}
         return UserProject(tmp_path, POSTGRESQL + settings, files, environment)
 
@@ -108,6 +109,29 @@ def test_with_only_a_broker_url_workers_recover_call_back_and_answer(make_projec
 
 
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
+@pytest.mark.timeout(240)
+def test_task_starts_only_its_own_worker_in_a_project_without_any(make_project):
+    url = django_settings.CELERY_BROKER_URL
+    pool = "DATABASES['default']['OPTIONS'] = {'pool': True}"
+    project = make_project(f"CELERY_BROKER_URL = CELERY_RESULT_BACKEND = {url!r}\n{pool}")
+    (project.folder / "orders/tasks.py").unlink()
+    broker.clear()
+
+    def pools():
+        return [len(each.children()) for each in running.children() if each.children()]
+
+    with project.run("--except=observe,sweep", "--concurrency=call=1") as running:
+        running.wait_for("ready for tasks", count=3)
+        assert pools() == []
+        assert project.shell(BY_NAME).stdout == "True\n"
+        assert pools() == [1]
+        assert running.stop() == 0
+
+    assert "do not share memory" not in running.output
+    assert "exited" not in running.output
+
+
+@pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_nothing_starts_until_the_tables_exist(make_project):
     ledger.execute("default", "ALTER TABLE concord_event RENAME TO elsewhere")
     with ExitStack() as stack:
@@ -125,7 +149,7 @@ def test_children_get_the_settings_and_the_path_in_a_sqlite_project(tmp_path):
     other = "import sys\nfrom orders.settings import *\nprint('other settings', sys.argv[-1])"
     project = UserProject(tmp_path, files={"elsewhere/other.py": other})
 
-    with project.run("--settings=other", "--pythonpath", "elsewhere") as running:
+    with project.run("--no-fork", "--settings=other", "--pythonpath", "elsewhere") as running:
         running.wait_for("sweep   | other settings sweep")
         assert running.stop() == 0, running.output
 

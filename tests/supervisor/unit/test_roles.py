@@ -46,6 +46,24 @@ def test_settings_determine_the_processes_and_every_other_role_has_a_reason(fact
     assert set(chosen.skipped) == set(Role) - set(names.split())
 
 
+@pytest.mark.parametrize(
+    ("facts", "options", "names"),
+    [
+        ({}, {}, "prepare finish call"),
+        ({"has_worker_participants": True}, {}, "call"),
+        ({"has_peers": True, "has_callers": True}, {}, ""),
+        ({"has_celery_tasks": True}, {}, "prepare finish"),
+        ({"has_celery_app": True}, {}, "prepare finish"),
+        ({}, {"extra_queues": ["mail"]}, "prepare finish"),
+        ({}, {"only": [Role.FINISH]}, ""),
+    ],
+)
+def test_workers_that_nothing_calls_for_wait_on_standby(facts, options, names):
+    found = arguments(replace(BROKER, **facts), **options)
+
+    assert [name for name in found if "--on-demand" in found[name]] == names.split()
+
+
 def test_task_backend_that_allows_any_queue_is_skipped_with_the_fix():
     chosen = plan(replace(SQLITE, task_queues={"default": []}), instance="x")
 

@@ -12,6 +12,7 @@ import time_machine
 from celery.schedules import crontab
 from django.db.models.functions import Now
 
+from coordination.connections.celery_compat import SCHEDULES_BY_WALL_CLOCK
 from coordination.locks.continuations import scheduler
 from coordination.locks.continuations.tables import Continuation
 from coordination.queues.bulk import runner
@@ -49,6 +50,7 @@ def test_beat_restarted_in_the_repeated_hour_sends_a_daily_task_once(own_redis, 
     broker.clear()
 
 
+@pytest.mark.skipif(SCHEDULES_BY_WALL_CLOCK, reason="needs Celery 5.7, as check W270 says")
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("use_tz", "sqlite"), [(True, True), (False, True), (False, False)])
 def test_database_beats_keep_their_interval_over_the_repeated_hour(

@@ -70,7 +70,8 @@ def test_tasks_and_canvases_arrive_without_the_connections_of_the_project(app):
     for each in canvases(app):
         send(each)
 
-    assert app._pool is None
+    with app.producer_pool.acquire() as most_recent:
+        assert not most_recent.connection.connected
     assert not app.conf.broker_transport_options
     assert waiting(app) >= 6
 

@@ -1,0 +1,48 @@
+"""List the stores that have lost data, or acknowledge a loss."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from coordination.audit.api import system_user
+from coordination.exceptions import InvalidArgument
+from coordination.health.descriptions.parts import concord_command
+from coordination.health.losses import acknowledge_loss, read_losses
+from coordination.management.command_origin import command_origin
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `manage.py concord losses`."""
+    parser.add_argument(
+        "--acknowledge",
+        nargs=2,
+        metavar=("STORE", "ID"),
+        help="Acknowledge a loss as it was listed. Later findings stay open.",
+    )
+    parser.add_argument("--reason", default="", help="Reason to record in the audit log.")
+
+
+def handle(options: Mapping[str, Any]) -> int:
+    """Acknowledge a loss if requested. Then list the open ones, and return 1 if there are any."""
+    if options["acknowledge"]:
+        store, seen = options["acknowledge"]
+        with command_origin():
+            count = acknowledge_loss(store, seen, actor=system_user(), reason=options["reason"])
+        if not count:
+            raise InvalidArgument(
+                f"{store!r} has no unacknowledged loss {seen}. Run `concord losses` again."
+            )
+        sys.stdout.write(f"Acknowledged the loss {seen} of {store}.\n")
+    losses = read_losses()
+    for loss in losses:
+        problem = loss.problem
+        command = concord_command("losses", "--acknowledge", problem.subject, loss.seen)
+        names = [f"Affected: {each.kind} {each.name}" for each in problem.affected]
+        lines = [problem.title, problem.effect, *names, problem.fix, f"{command} --reason '…'"]
+        sys.stdout.write("\n  ".join(map(str, lines)) + "\n")
+    if not losses:
+        sys.stdout.write("There is no unacknowledged loss.\n")
+    return int(bool(losses))

@@ -1,0 +1,35 @@
+"""Identifies this process's keys without revealing them, so that processes can be compared.
+
+A fingerprint is `<key id>:<short HMAC>`. The fingerprint "" stands for unsigned messages.
+"""
+
+import hmac
+
+from django.utils.encoding import force_bytes
+
+from coordination import conf
+
+
+def current_keys() -> dict[str, str]:
+    """Return the fingerprints of the keys that this process writes with, by purpose."""
+    encryption, signing = conf.current().encryption, conf.current().signing
+    keys = {"signing": _fingerprint(*next(iter(signing.keys.items()))) if signing else ""}
+    if (key_id := encryption.current_key) is not None:
+        keys["encryption"] = _fingerprint(key_id, encryption.keys[key_id])
+    return keys
+
+
+def known_keys() -> dict[str, list[str]]:
+    """Return the fingerprints that this process accepts, for each purpose that it checks."""
+    encryption, signing = conf.current().encryption, conf.current().signing
+    keys = {"encryption": [_fingerprint(*each) for each in encryption.keys.items()]}
+    if signing is not None:
+        unsigned = [""] if signing.accepts_unsigned else []
+        keys["signing"] = [_fingerprint(*each) for each in signing.keys.items()] + unsigned
+    return keys
+
+
+def _fingerprint(key_id: str, secret: str | bytes) -> str:
+    return (
+        f"{key_id}:{hmac.digest(force_bytes(secret), b'concord fingerprint', 'sha256')[:4].hex()}"
+    )

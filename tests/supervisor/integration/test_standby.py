@@ -1,0 +1,86 @@
+"""A Celery worker that the settings give no work starts with its first task."""
+
+import os
+import secrets
+import threading
+from contextlib import contextmanager
+
+import pytest
+from celery import Celery
+
+from config.servers.ports import free_port
+from coordination.runtime import shutdown
+from coordination.supervisor.roles import Role, has_role
+from coordination.workers import standby
+from tests.support.dashboard.workers import forget_workers, known
+from tests.support.waiting import until
+
+
+@pytest.fixture
+def queue():
+    return f"standby{secrets.token_hex(4)}.call"
+
+
+@pytest.fixture
+def on_standby(monkeypatch, queue):
+    """Yield a list that receives the result of `wait_for_task`."""
+    stop, results = threading.Event(), []
+    monkeypatch.setattr(standby, "stop_on_signal", lambda: shutdown.stop_on_signal(stop))
+    monkeypatch.setattr(standby, "POLL_S", 0.01)
+    monkeypatch.setattr(standby, "TIMEOUT_S", 60)
+
+    @contextmanager
+    def start(app):
+        wait = standby.WorkerStandby(app, [queue], name="call@here", slots=2).wait_for_task
+        with shutdown.background_thread(lambda: results.append(wait()), name="standby", stop=stop):
+            yield results
+
+    forget_workers()
+    yield start
+    forget_workers()
+
+
+def make_app(url, **settings):
+    return Celery("shop", broker=url, set_as_current=False, fixups=[], **settings)
+
+
+@pytest.fixture(params=["redis", "rabbitmq"])
+def broker_url(request):
+    if request.param == "redis":
+        return os.environ["REDIS_URL"]
+    return request.getfixturevalue("rabbitmq_url")
+
+
+def test_standby_counts_as_its_role_and_leaves_the_first_task_to_the_worker(
+    on_standby, queue, broker_url
+):
+    with make_app(broker_url) as app, on_standby(app) as results, app.connection() as connection:
+        until(known().read, "the standby sends a heartbeat")
+        assert has_role(known().read()[0].report, Role.CALL, queue.partition(".")[0])
+        assert results == []
+
+        connection.Producer().publish("task", exchange=queue, routing_key=queue)  # not declared
+
+        until(lambda: results == [True], "the worker starts")
+        assert connection.default_channel.queue_purge(queue) == 1
+        connection.default_channel.queue_delete(queue)
+
+
+def test_task_that_a_killed_worker_held_on_redis_starts_the_worker(on_standby, queue):
+    options = {"visibility_timeout": 0.1, "global_keyprefix": queue}
+    app = make_app(os.environ["REDIS_URL"], broker_transport_options=options)
+    with app, app.connection() as connection:
+        tasks = connection.SimpleQueue(queue)
+        tasks.put("task")
+        tasks.get_nowait()
+
+        with on_standby(app) as results:
+            until(lambda: results == [True], "the worker starts")
+
+        assert tasks.clear() == 1
+
+
+@pytest.mark.parametrize("url", ["redis://127.0.0.1:{port}", "memory://"])
+def test_worker_starts_if_its_queues_cannot_be_counted(on_standby, url):
+    with make_app(url.format(port=free_port())) as app, on_standby(app) as results:
+        until(lambda: results == [True], "the worker starts")

@@ -1,6 +1,7 @@
 """The addresses of the benchmark's servers."""
 
 import os
+from urllib.parse import urlsplit
 
 
 class ServerMissing(Exception):
@@ -9,7 +10,7 @@ class ServerMissing(Exception):
 
 def redis_url(database: int = 1) -> str:
     """Return the URL of a Redis database. Concord's store uses database 1."""
-    return f"{os.environ['REDIS_URL'].rpartition('/')[0]}/{database}"
+    return urlsplit(os.environ["REDIS_URL"])._replace(path=f"/{database}").geturl()
 
 
 def postgresql_url() -> str:

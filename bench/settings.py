@@ -3,14 +3,15 @@
 import os
 from base64 import b64encode
 
+from config.server_urls import redis_database
 from config.settings import *  # noqa: F403
-from config.settings import _REDIS_SERVER, COORDINATION, DATABASES, INSTALLED_APPS, NODE
+from config.settings import COORDINATION, DATABASES, INSTALLED_APPS, NODE, REDIS_URL
 
 INSTALLED_APPS = [*INSTALLED_APPS, "bench"]
 # `bench.worker.*` runs in workers; the other participants run in the caller.
 COORDINATION = COORDINATION | {"PARTICIPANTS": [("bench.worker.*", NODE)]}
 # The hand-written baseline and the signed task's caller need a result backend.
-CELERY_RESULT_BACKEND = f"{_REDIS_SERVER}/3"
+CELERY_RESULT_BACKEND = redis_database(REDIS_URL, 3)
 # The SQLite store.
 if BENCH_FOLDER := os.environ.get("BENCH_FOLDER"):
     DATABASES["bench_sqlite"] = {

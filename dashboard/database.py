@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, TypeVar
 
 from django.db import OperationalError, connections, transaction
+from django.db.models import QuerySet
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
@@ -17,7 +19,7 @@ from coordination import conf
 
 from .limits import QUERY_S
 
-_CANCELLED = "57014"
+_CANCELLED = ("57014", "40P01")  # by the timeout, or to end a deadlock with a migration
 _TIMED_OUT = _("The database query timed out after {seconds} s.")
 _View = TypeVar("_View", bound=Callable[..., Any])
 
@@ -42,29 +44,58 @@ def without_atomic_requests(view: _View) -> _View:
 
 
 @contextmanager
-def query_timeout() -> Iterator[str]:
-    """Limit each statement in the block to `QUERY_S`, and yield the database alias.
+def query_timeout(seconds: float = QUERY_S) -> Iterator[str]:
+    """Limit each statement in the block to `seconds`, and yield the database alias.
 
     Raises:
         QueryTimeoutError: A statement was cancelled by the timeout.
     """
     using = records_alias()
     try:
-        with connections[using].execute_wrapper(_execute_with_timeout):
+        with connections[using].execute_wrapper(partial(_execute_with_timeout, seconds)):
             yield using
     except OperationalError as error:
-        if getattr(error.__cause__, "sqlstate", None) == _CANCELLED:
-            raise QueryTimeoutError(format_lazy(_TIMED_OUT, seconds=f"{QUERY_S:g}")) from error
+        if getattr(error.__cause__, "sqlstate", None) in _CANCELLED:
+            raise QueryTimeoutError(format_lazy(_TIMED_OUT, seconds=f"{seconds:g}")) from error
         raise
 
 
-def _execute_with_timeout(execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
-    """Run a statement in its own transaction, with a local statement timeout.
+def _execute_with_timeout(
+    seconds: float, _execute: Any, sql: str, params: Any, _many: bool, context: Any
+) -> Any:
+    """Send a statement and its timeout in one message, which runs as one transaction.
 
     One transaction for all statements could deadlock with a migration, because it would hold locks
     on one table while waiting for the next. A session-level timeout would leak to other clients
     through a pooler such as PgBouncer.
     """
-    with transaction.atomic(using=context["connection"].alias, savepoint=False):
-        execute(f"SET LOCAL statement_timeout = {int(QUERY_S * 1000)}", None, False, context)
-        return execute(sql, params, many, context)
+    connection, cursor = context["connection"], context["cursor"].cursor
+    with connection.wrap_database_errors:
+        # The server can neither bind nor prepare a message with several statements.
+        if params and connection.features.uses_server_side_binding:
+            sql, params = connection.ops.compose_sql(sql, params), None
+        timeout = f"SET LOCAL statement_timeout = {int(seconds * 1000)}"
+        cursor.execute(f"{timeout}; {sql}", params, prepare=False)
+        cursor.nextset()
+    return cursor
+
+
+def aggregate_each(**parts: tuple[str, QuerySet[Any, Any]]) -> dict[str, Any]:
+    """Evaluate pairs of an SQL aggregate and its rows in one statement, and return them by name.
+
+    Raises:
+        QueryTimeoutError: The statement took too long.
+    """
+    selects, params = [], list[Any]()
+    with query_timeout() as using, connections[using].cursor() as cursor:
+        for aggregate, rows in parts.values():
+            sql, values = rows.query.get_compiler(using).as_sql()
+            selects.append(f"(SELECT {aggregate} FROM ({sql}) AS part)")  # noqa: S608
+            params += values
+        cursor.execute(f"SELECT {', '.join(selects)}", params)
+        return dict(zip(parts, cursor.fetchone(), strict=True))
+
+
+def count_of(rows: QuerySet[Any], limit: int | None = None) -> tuple[str, QuerySet[Any, Any]]:
+    """Return the argument of `aggregate_each()` that counts `rows`, up to `limit`."""
+    return "count(*)", rows.order_by().values("pk")[:limit]

@@ -72,7 +72,7 @@ FRAME_BYTES: Final = 64 * 1024
 FRAMES_PER_SECOND: Final = 20
 SEND_S: Final = 5.0
 HEARTBEAT_S: Final = 5.0
-SESSION_CHECK_S: Final = 0.5
+SESSION_CHECK_S: Final = 0.8
 FOCUSED_FLUSH_S: Final = 0.05
 FLUSH_S: Final = 0.1
 PENDING_EVENTS: Final = 5_000
@@ -83,11 +83,22 @@ The browser then reconnects.
 
 # Polling, for pages without a socket. The limits on sockets and topics apply to it too.
 BROWSER_POLL_S: Final = 1.0
+REAUTHENTICATE_S: Final = 60.0
+"""How long a polling session is checked like a socket's, before the middleware is used again."""
+POLLING_SESSIONS: Final = 1_000
 SHARED_STATS_S: Final = 0.5
 """How long a web process reuses the result of a statistics query for pages that poll."""
 
 # Readers.
-STATS_POLL_S: Final = 1.0
+STATE_QUERY_S: Final = 0.5
+STATE_DEADLINE_S: Final = 4.0
+"""The server's and the client's time limit for the statement that detects changes."""
+REREAD_MS: Final = 10_000
+"""The interval at which a query is repeated without a detected change. Rates advance as often."""
+SLOW_REREAD_MS: Final = 60_000
+"""The same interval for data that does not depend on the time."""
+REUSED_RESULTS: Final = 300
+KEEP_CONNECTIONS_S: Final = 3.0
 HEALTH_POLL_S: Final = 1.0
 HEALTH_STALE_S: Final = 10.0
 """Pages show a warning if the system's health status or the coordinator's database could not be
@@ -97,12 +108,15 @@ SIDE_READ_S: Final = 2.0
 """The seconds that the overview page waits for the data of a panel that another app added, or for
 the workers' heartbeats.
 """
-IDLE_STATS_POLL_S: Final = 2.0
+STATS_POLL_S: Final = 2.0
+"""The longest wait of the statistics for the statement that detects changes."""
 POLL_BACKOFF_FACTOR: Final = 10
 """The minimum interval between runs of a polled query, as a multiple of the query's duration."""
 STREAM_BLOCK_S: Final = 2.0
 STREAM_BATCH: Final = 500
 RECORDS_POLL_S: Final = 1.0
+BUSY_POLL_S: Final = 0.03
+"""The shortest pause between two reads of changes that the Redis stream does not carry."""
 
 LISTS_REREAD_MS: Final = 10_000
 """The reload interval of the lock and counter lists.
@@ -110,7 +124,7 @@ LISTS_REREAD_MS: Final = 10_000
 Reloading is needed because a new violation or an expired lease emits no event.
 """
 
-QUEUES_REREAD_MS: Final = 2_000
+QUEUES_REREAD_MS: Final = 500
 """The reload interval of the queue list. Queue statistics are sampled and emit no event."""
 QUEUE_SILENT_MS: Final = 30_000
 """A queue whose last sample is older than this has an unknown state."""

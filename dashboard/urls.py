@@ -5,9 +5,12 @@ from __future__ import annotations
 from django.urls import path
 from django.views.generic import RedirectView
 
+from coordination.admin_base.outage_page import with_outage_page
+
 from .caches import urls as cache_urls
 from .counters import urls as counter_urls
 from .feed import polling
+from .feed.polled_routes import POLLED_ROUTES, as_polled_route
 from .history import urls as history_urls
 from .interventions import urls as intervention_urls
 from .lab import urls as lab_urls
@@ -23,18 +26,16 @@ from .verdicts import views as verdict_views
 from .wait_graph import views as wait_graph_views
 from .web import assets, favicon, languages
 from .web.login import DashboardLoginView, DashboardLogoutView
+from .web.rendering import render_outage
 from .workers import views as worker_views
 
 app_name = PACKAGE
 
-urlpatterns = [
+_DATABASE_ROUTES = [
     path("", overview_views.overview, name="overview"),
     path("login/", DashboardLoginView.as_view(), name="login"),
     path("logout/", DashboardLogoutView.as_view(), name="logout"),
-    path("language", languages.switch_language, name="language"),
-    path("concord-assets/<slug:digest>/<path:name>", assets.asset, name="asset"),
     path("feed.json", polling.poll, name="poll"),
-    path("favicon.ico", favicon.favicon, name="favicon"),
     path("workers/", worker_views.workers, name="workers"),
     path("waits/", wait_graph_views.wait_graph, name="waits"),
     path(
@@ -56,4 +57,15 @@ urlpatterns = [
     *queue_urls.urlpatterns,
     *task_result_urls.urlpatterns,
     *transaction_urls.urlpatterns,
+]
+urlpatterns = [
+    path("language", languages.switch_language, name="language"),
+    path("concord-assets/<slug:digest>/<path:name>", assets.asset, name="asset"),
+    path("favicon.ico", favicon.favicon, name="favicon"),
+    *(
+        as_polled_route(route)
+        if route.name in POLLED_ROUTES
+        else with_outage_page(route, render_outage)
+        for route in _DATABASE_ROUTES
+    ),
 ]

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -16,11 +17,11 @@ from bench.dashboard.system import (
     wait_until,
 )
 from bench.dashboard.tables import COST_COLUMNS, LATENCY_COLUMNS, FigureTable
-from bench.dashboard.viewer_cost import MeteredWeb, measure_cost, metered_web
+from bench.dashboard.viewer_cost import MeteredWeb, measure_cost, measure_polling_cost, metered_web
 from bench.harness.chunks import CaseFailed
 from bench.harness.machine_info import describe_machine
 from bench.harness.report import Goal, Report
-from bench.servers import bench_servers
+from bench.servers import bench_servers, migrate_sqlite
 from config.servers import Servers
 
 NOTES = """
@@ -28,23 +29,29 @@ One observer, one uvicorn process, headless Chromium, the servers and the load s
 The load adds to 500 Redis counters in turn, 1,000 times a second. events/s is what the observer
 sequenced; lag is the age in ms of its newest event. Change to pixel: from the return of add() on
 another counter until Chromium has painted the first frame with that value or a later one, without
-the compositor and the display. Idle: changes are over a second apart, so the observer polls at its
-slow rate. unpainted: changes still missing 10 s after the last; such a row has no percentiles.
+the compositor and the display. Idle: changes are over a second apart, so the observer has
+been waiting. unpainted: changes still missing 10 s after the last; such a row has no percentiles.
 Cost: each viewer is a different user, not a superuser, with one socket and the
 Overview's subscriptions, charts included; opening the page is not counted. Proxies count what the
-web process alone sends: SQL statements (also BEGIN, SET and COMMIT), new database connections and
-Redis commands. CPU is the web process's, in percent of one core; frames/s is per viewer. A web
-process that is short of CPU polls less often, so compare the idle table too.
+web process alone sends: queries to the coordinator's database (also BEGIN and COMMIT; a query and
+its SET LOCAL timeout are one message and count once), queries to the demo bank's databases (its
+panel and their health checks), new database connections and Redis commands. CPU is the web
+process's, in percent of one core; frames/s is per viewer. A web process that is short of CPU polls
+less often, so compare the idle table too.
 """
 PACKAGES = ("Django", "channels", "uvicorn", "websockets", "playwright")
 VIEWERS = 100
 IDLE, LOADED_DETAIL, LOADED_LIST = "counter page, idle", "counter page, load", "counter list, load"
 ONE, MANY, RATIO = "1 viewer", f"{VIEWERS} viewers", f"{VIEWERS} / 1"
+POLLING = "1 viewer, polling"
+SETTLE_S = 11
+"""The time after the load in which counters still change from "counting" to "still"."""
 
 
 def measure(*, seconds: float, broker: str) -> Report:
     """Start everything, and measure each latency and each table of costs for `seconds`."""
     with bench_servers(broker) as servers:
+        migrate_sqlite()  # or the observer would keep retrying that store
         load = os.getloadavg()[0]
         servers.run("observer", [sys.executable, "manage.py", "concord", "observe"])
         sessions = create_sessions(VIEWERS)
@@ -53,14 +60,17 @@ def measure(*, seconds: float, broker: str) -> Report:
         latency = _latency(servers, sessions[0], seconds, failures)
         with metered_web(servers) as web:
             wait_for_idle_observer()
+            time.sleep(SETTLE_S)
             idle = _cost("idle", web, sessions, seconds, failures)
+            polling = partial(measure_polling_cost, web, sessions[0], seconds=seconds / 2)
+            _add_case(idle, POLLING, polling, failures)
             with running_load(servers):
                 loaded = _cost("under load", web, sessions, seconds, failures)
         return Report(
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=(latency, idle, loaded),
-            goals=_goals({"idle": idle, "load": loaded}),
+            goals=_limits(latency, idle) + _goals({"idle": idle, "load": loaded}),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )
@@ -110,6 +120,24 @@ def _change(table: FigureTable, name: str) -> float | None:
     """Return the change in percent, up or down, because an overloaded process polls less often."""
     ratio = table.figure(RATIO, name)
     return None if ratio is None else 100 * abs(ratio - 1)
+
+
+def _limits(latency: FigureTable, idle: FigureTable) -> list[Goal]:
+    """Return the goals for the latency, and for the cost of an idle Overview."""
+    goals = [
+        Goal(f"{case}: p95 in ms", limit, latency.figure(case, "p95_ms"), at_most=True)
+        for case, limit in ((LOADED_DETAIL, 150), (LOADED_LIST, 300))
+    ]
+    return goals + [
+        Goal(
+            f"idle, {case}: {what} a second",
+            limit,
+            idle.figure(case, f"{what}_per_second"),
+            at_most=True,
+        )
+        for case in (ONE, POLLING)
+        for what, limit in (("queries", 5), ("connections", 0))
+    ]
 
 
 def _goals(costs: dict[str, FigureTable]) -> list[Goal]:

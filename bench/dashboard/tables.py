@@ -19,6 +19,7 @@ LATENCY_COLUMNS = {
 }
 COST_COLUMNS = {
     "queries_per_second": ("queries/s", ",.2f"),
+    "bank_queries_per_second": ("bank q/s", ",.2f"),
     "connections_per_second": ("connect/s", ",.2f"),
     "commands_per_second": ("Redis/s", ",.2f"),
     "cpu_percent": ("CPU %", ",.2f"),

@@ -5,8 +5,11 @@ import json
 import os
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from http import HTTPStatus
+from http.client import HTTPConnection
+from urllib.parse import urlencode, urlsplit
 
 import psutil
 from websockets.asyncio.client import ClientConnection, connect
@@ -35,6 +38,7 @@ class MeteredWeb:
     origin: str
     process: psutil.Process
     postgresql: CountingProxy
+    bank: CountingProxy
     redis: CountingProxy
 
     def totals(self) -> dict[str, float]:
@@ -42,7 +46,8 @@ class MeteredWeb:
         cpu = self.process.cpu_times()
         return {
             "queries_per_second": self.postgresql.requests,
-            "connections_per_second": self.postgresql.connections,
+            "bank_queries_per_second": self.bank.requests,
+            "connections_per_second": self.postgresql.connections + self.bank.connections,
             "commands_per_second": self.redis.requests,
             "cpu_percent": 100 * (cpu.user + cpu.system),
         }
@@ -53,10 +58,11 @@ def metered_web(servers: Servers) -> Iterator[MeteredWeb]:
     """Run a web process behind the proxies."""
     with (
         counting_proxy(os.environ["DATABASE_URL"], postgresql_messages, 5432) as postgresql,
+        counting_proxy(os.environ["DATABASE_URL"], postgresql_messages, 5432) as bank,
         counting_proxy(os.environ["REDIS_URL"], redis_messages, 6379) as redis,
     ):
         environment = {"PGSSLMODE": "disable", "PGGSSENCMODE": "disable", "REDIS_URL": redis.url}
-        server = postgresql.url.rpartition("/")[0]
+        server = bank.url.rpartition("/")[0]
         environment |= {
             "DATABASE_URL": postgresql.url,
             "BANK_A_URL": f"{server}/bank_a",
@@ -64,19 +70,36 @@ def metered_web(servers: Servers) -> Iterator[MeteredWeb]:
         }
         with running_web(servers, environment) as origin:
             process = psutil.Process(servers.pid("web"))
-            yield MeteredWeb(origin=origin, process=process, postgresql=postgresql, redis=redis)
+            yield MeteredWeb(
+                origin=origin, process=process, postgresql=postgresql, bank=bank, redis=redis
+            )
 
 
 def measure_cost(web: MeteredWeb, sessions: Sequence[str], *, seconds: float) -> Figures:
     """Open one socket for each session, and return the rates over about `seconds`.
 
     Raises:
-        CaseFailed: A socket was rejected or closed, or its updates stopped.
+        CaseFailed: A socket was rejected or closed.
     """
     try:
         return asyncio.run(_Audience(web).measure(sessions, seconds))
     except* (WebSocketException, OSError) as errors:
         raise CaseFailed(f"the viewers failed or timed out: {errors.exceptions[0]!r}") from errors
+
+
+def measure_polling_cost(web: MeteredWeb, session: str, *, seconds: float) -> Figures:
+    """Poll once a second, as a page without a socket does. Raises CaseFailed if a poll fails."""
+    path = f"/feed.json?{urlencode({'topic': TOPICS}, doseq=True)}"
+    totals = []
+    with closing(HTTPConnection(urlsplit(web.origin).netloc, timeout=START_S)) as client:
+        for _ in range(WARM_UP_S + round(seconds) + 2):
+            totals.append(Totals(at=time.monotonic(), counts=web.totals()))
+            client.request("GET", path, headers={"Cookie": f"sessionid={session}"})
+            response = client.getresponse()
+            if response.status != HTTPStatus.OK or not json.load(response)["frames"]:
+                raise CaseFailed(f"a poll returned no frames, with status {response.status}")
+            time.sleep(max(0.0, totals[-1].at + 1 - time.monotonic()))
+    return totals[-1].rates_since(totals[WARM_UP_S])
 
 
 class _Audience:
@@ -85,25 +108,21 @@ class _Audience:
     def __init__(self, web: MeteredWeb) -> None:
         self._web = web
         self._frames = 0
-        self._statistics_arrived = asyncio.Event()
 
     async def measure(self, sessions: Sequence[str], seconds: float) -> Figures:
         async with asyncio.timeout(START_S + seconds), asyncio.TaskGroup() as group:
             opened = asyncio.Barrier(len(sessions) + 1)
-            viewers = [
-                group.create_task(self._watch(session, opened, is_first=number == 0))
-                for number, session in enumerate(sessions)
-            ]
+            viewers = [group.create_task(self._watch(each, opened)) for each in sessions]
             await opened.wait()
             await asyncio.sleep(WARM_UP_S)
-            start = await self._totals_after_poll(len(sessions))
+            start = await self._totals(len(sessions))
             await asyncio.sleep(seconds)
-            end = await self._totals_after_poll(len(sessions))
+            end = await self._totals(len(sessions))
             for viewer in viewers:
                 viewer.cancel()
         return end.rates_since(start)
 
-    async def _watch(self, session: str, opened: asyncio.Barrier, *, is_first: bool) -> None:
+    async def _watch(self, session: str, opened: asyncio.Barrier) -> None:
         origin = self._web.origin
         async with connect(
             f"{origin.replace('http', 'ws', 1)}/ws/feed?language=en",
@@ -117,16 +136,10 @@ class _Audience:
             await _subscribe(socket)
             await opened.wait()
             while True:
-                text = await socket.recv()
+                await socket.recv()
                 self._frames += 1
-                # Parsing every viewer's frames would take CPU from the server.
-                if is_first and "rates" in json.loads(text).get("agg", {}):
-                    self._statistics_arrived.set()
 
-    async def _totals_after_poll(self, viewers: int) -> Totals:
-        """Read the totals when new statistics arrive, so that only whole polls are counted."""
-        self._statistics_arrived.clear()
-        await self._statistics_arrived.wait()
+    async def _totals(self, viewers: int) -> Totals:
         counts = self._web.totals() | {"frames_per_second": self._frames / viewers}
         at = time.monotonic()
         events = await asyncio.to_thread(sequenced_events)

@@ -9,6 +9,7 @@ from typing import Any, Final
 from coordination.caches.observe.records import CacheBucket, CacheRecord
 
 from ..database import query_timeout, records_alias
+from ..event_log.changes import until_changed
 from ..format.timestamps import epoch_ms
 from ..limits import CACHE_BUCKETS
 from ..lists.conditions import time_at
@@ -38,6 +39,7 @@ class CacheDetail:
     related: CacheProcesses
 
 
+@until_changed("caches")
 def all_caches(now_ms: int) -> tuple[CacheRow, ...]:
     """Return all caches: those with an unacknowledged guarantee violation first, then by name.
 

@@ -14,6 +14,7 @@ from coordination.caches.operations import KeyLocations
 from coordination.exceptions import CoordinationError
 
 from ..database import QueryTimeoutError
+from ..event_log.failures import recent_failures
 from ..event_log.freshness import read_freshness
 from ..format.guarantee_descriptions import STALENESS
 from ..format.links import cache_url
@@ -44,7 +45,8 @@ def cache_detail(request: HttpRequest, alias: str) -> HttpResponse:
     if detail is None:
         raise Http404(_("No cache named {name} was found.").format(name=alias))
     row, key = detail.row, request.GET.get("key", "")
-    nodes = _nodes_context(row)
+    nodes, found = _nodes_context(row), _lookup_context(row, key) if key else {}
+    part = found["lookup"].name if "lookup" in found else None
     return render_page(
         request,
         "cache.html",
@@ -57,7 +59,8 @@ def cache_detail(request: HttpRequest, alias: str) -> HttpResponse:
         verdict_state=get_verdict(STALENESS).state_at(now),
         violations=list_violations(STALENESS, gid=alias, limit=VIOLATION_LIMIT),
         key=key,
-        **(_lookup_context(row, key) if key else {}),
+        **found,
+        failures=recent_failures("cache", row.name, part),
         disabled_reason=disabled_reason(request, Action.INVALIDATE_CACHE),
         flush_disabled_reason=disabled_reason(request, Action.FLUSH_CACHE),
         flush_url=cache_url(alias, route="cache-flush"),

@@ -28,6 +28,7 @@ from django.db.models.functions import Concat
 from coordination.counters.observe.records import CounterRecord
 
 from ..database import query_timeout, records_alias
+from ..event_log.changes import until_changed
 from ..limits import CHANGE_ROWS, COUNTING_MS
 from ..lists.conditions import any_of, filter_to_q, name_matches, time_at
 from ..lists.filters import FilterTerm, RowFilter
@@ -114,6 +115,7 @@ def _own_value(row: CounterRecord) -> int:
     return int(row.initial if own is None and not row.shard else own or 0)
 
 
+@until_changed("counters")
 def count_by_state(now_ms: int) -> dict[str, int]:
     """Return the number of counters in each state."""
     with query_timeout() as using:

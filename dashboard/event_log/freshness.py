@@ -9,9 +9,10 @@ now. Otherwise a lease that was renewed in the meantime would look expired, for 
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, Self
 
 from coordination.health.api import read_observer_progress
+from coordination.health.types import ObserverProgress
 
 from ..format.timestamps import now_ms
 
@@ -28,6 +29,17 @@ class Freshness:
     is_lagging: bool = False
     """Whether the observer is running, but is far behind in processing events."""
 
+    @classmethod
+    def of(cls, progress: ObserverProgress) -> Self:
+        """Return the freshness that follows from the observer's progress."""
+        frozen_at_ms = progress.as_of_ms if progress.is_stale else None
+        return cls(
+            is_stale=progress.is_stale,
+            age_ms=None if progress.age_ms is None else max(0, progress.age_ms),
+            as_of_ms=now_ms() if frozen_at_ms is None else frozen_at_ms,
+            is_lagging=progress.is_lagging and not progress.is_stopped,
+        )
+
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data."""
         return asdict(self)
@@ -35,11 +47,4 @@ class Freshness:
 
 def read_freshness() -> Freshness:
     """Return whether the observer's records are stale, and the time up to which they are valid."""
-    progress = read_observer_progress()
-    frozen_at_ms = progress.as_of_ms if progress.is_stale else None
-    return Freshness(
-        is_stale=progress.is_stale,
-        age_ms=None if progress.age_ms is None else max(0, progress.age_ms),
-        as_of_ms=now_ms() if frozen_at_ms is None else frozen_at_ms,
-        is_lagging=progress.is_lagging and not progress.is_stopped,
-    )
+    return Freshness.of(read_observer_progress())

@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from coordination.queues.core.encrypted_formats import ERROR_TAG
+from coordination.queues.stores.message_encryption import readable_error
+from coordination.queues.stores.result_codes import decode_error, encode_error
 from coordination.security.redaction import redact_record
 from coordination.transactions.stores.encrypted_values import display_arguments
 
@@ -39,10 +42,13 @@ class EventRow:
         }
 
     def decrypted_data(self) -> Mapping[str, Any]:
-        """Return the event's data, with the arguments of any transaction branches decrypted.
+        """Return the event's data, with branches' arguments and messages' errors decrypted.
 
         Secrets are not masked.
         """
+        if self.object == "queue":
+            errors = self.data.keys() & {"error", "errors"}
+            return {**self.data, **{key: _readable(self.data[key]) for key in errors}}
         if self.object != "transaction" or "branches" not in self.data:
             return self.data
         branches = [
@@ -81,3 +87,10 @@ class EventRow:
             actor=self.actor,
             data=data,
         )
+
+
+def _readable(encoded: Any) -> Any:
+    if isinstance(encoded, list):
+        return [_readable(each) for each in encoded]
+    is_encrypted = isinstance(encoded, str) and ERROR_TAG in encoded
+    return encode_error(readable_error(decode_error(encoded))) if is_encrypted else encoded

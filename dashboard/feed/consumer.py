@@ -26,6 +26,7 @@ from coordination.runtime.clock import monotonic
 
 from ..database import QueryTimeoutError
 from ..format.timestamps import now_ms
+from ..format.topic_names import is_topic_name
 from ..limits import (
     FRAME_BYTES,
     FRAMES_PER_SECOND,
@@ -40,7 +41,6 @@ from .polled_stats import DOCUMENT_QUERIES
 from .session_checks import AuthCloseCode
 from .socket_subscriptions import FeedSubscriber
 from .thread_pool import run_query
-from .topic_names import is_topic_name
 from .topics import (
     DetailTopic,
     DocumentTopic,

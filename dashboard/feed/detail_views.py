@@ -57,8 +57,8 @@ class DetailData(Protocol):
 class PolledDetailView:
     """The in-memory state behind the live detail page of one queue or cache.
 
-    Queue and cache statistics are sampled and emit no events, so they are reloaded from the
-    database on every tick (once a second).
+    Queue and cache statistics are sampled and emit no events, so they are requested on every
+    tick (once a second). The queries run only after a change; see `until_changed()`.
     """
 
     def __init__(self, key: str, read: Callable[[str, int], DetailData | None]) -> None:
@@ -140,9 +140,13 @@ class EventDrivenDetailView:
         Return True if the message carried a newer record.
         """
         self._stale = True
-        if item.row is None or not self._is_newer(item.row):
+        return item.row is not None and self.apply_row(item.row)
+
+    def apply_row(self, row: ObjectRow) -> bool:
+        """Replace the object's record if `row` is newer, and return whether it was."""
+        if not self._is_newer(row):
             return False
-        self.row = item.row
+        self.row = row
         self.revision += 1
         return True
 

@@ -13,37 +13,41 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from functools import partial
+from contextlib import suppress
 from typing import Protocol
 from weakref import WeakKeyDictionary
 
+from coordination.connections.django_db.errors import UNREACHABLE, StatementError
+from coordination.connections.shared_connections import close_idle
 from coordination.exceptions import CoordinationError
+from coordination.observing.idle import viewers
+from coordination.runtime.clock import monotonic
 
+from ..database import records_alias
 from ..event_log import queries as event_queries
+from ..event_log.changes import reusing_results
 from ..event_log.rows import EventRow
 from ..format.timestamps import now_ms
 from ..limits import (
+    BUSY_POLL_S,
     CATCH_UP_EVENTS,
     FEED_LINES,
     HEALTH_POLL_S,
-    IDLE_STATS_POLL_S,
     RECENT_EVENTS,
     RECORDS_POLL_S,
     SESSION_CHECK_S,
     STATS_POLL_S,
+    STREAM_BLOCK_S,
 )
 from . import stream_reader
 from .items import FeedItem
-from .polled_stats import COUNT_QUERIES, DOCUMENT_QUERIES, PolledStats
+from .polled_stats import PolledStats
 from .polled_status import PolledStatus
-from .session_checks import unauthorized_sessions
+from .session_checks import SessionChecker
 from .thread_pool import run_query
 from .view_registry import ViewRegistry
 
 logger = logging.getLogger(__name__)
-
-POLLED_TOPICS = frozenset({"overview", *COUNT_QUERIES, *DOCUMENT_QUERIES})
-"""The WebSocket topics that include statistics which the hub polls from the database."""
 
 
 class HubSubscriber(Protocol):
@@ -80,7 +84,11 @@ class FeedHub:
         self.subscribers: set[HubSubscriber] = set()
         self._stream = stream_reader.FeedStream()
         self._tasks: list[asyncio.Task[None]] = []
+        self._is_idle = True
+        """Whether the last poll of the records found no new event."""
         self._poll_requested = asyncio.Event()
+        self._stats_due, self._tick_due = asyncio.Event(), asyncio.Event()
+        self._log_changed, self._events_applied = asyncio.Event(), asyncio.Event()
         self._ready = asyncio.Event()
 
     @property
@@ -95,8 +103,10 @@ class FeedHub:
         loops: dict[str, Callable[[], Awaitable[None]]] = {
             "feed-reader": self._read,
             "feed-board": self._poll_stats,
-            "feed-freshness": partial(self._poll_status, self.status.refresh_freshness),
-            "feed-health": partial(self._poll_status, self.status.refresh_health),
+            "feed-records": self._poll_records,
+            "feed-health": self._poll_health,
+            "feed-shards": self._follow_shards,
+            "feed-viewers": _announce_viewers,
             "feed-clock": self._run_ticks,
             "feed-sessions": self._check_sessions,
         }
@@ -105,11 +115,12 @@ class FeedHub:
         ]
 
     async def stop(self) -> None:
-        """Cancel the background tasks and close the Redis connection."""
+        """Cancel the background tasks and close the connections."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._stream.aclose()
+        close_idle()
 
     async def wait_until_loaded(self) -> ViewRegistry:
         """Wait until the hub has loaded its initial state, then return the `ViewRegistry` with the
@@ -134,22 +145,39 @@ class FeedHub:
         while True:
             try:
                 if not self._stream.exists:
-                    await self._poll_event_log()
+                    await self._follow_event_log()
                     continue
                 items = await self._stream.read(self.seq)
             except CoordinationError as error:
                 logger.warning(
                     "The feed stream is unavailable; polling the event log instead: %s", error
                 )
-                await self._poll_event_log()
+                await self._follow_event_log()
                 continue
             self._set_stale(stale=False)
             if items:
                 await self._process(items)
-            else:
-                await self._poll_event_log(wait=False)
+            elif self._may_have_missed_events():
+                await self._poll_event_log()
 
-    async def _poll_event_log(self, *, wait: bool = True) -> None:
+    def _may_have_missed_events(self) -> bool:
+        position = self.status.records.position if self.status.records else None
+        return position is None or (position.seq, position.epoch) != (self.seq, self.epoch)
+
+    async def _follow_event_log(self) -> None:
+        """Wait briefly for new events in the event log, and read them as long as more arrive."""
+        if not (await _wait(self._log_changed, RECORDS_POLL_S) or self.stale):
+            return
+        pause_s, retry_stream_at = BUSY_POLL_S, monotonic() + STREAM_BLOCK_S
+        while pause_s < RECORDS_POLL_S and not (
+            self._stream.exists and monotonic() > retry_stream_at
+        ):
+            seq = self.seq
+            await self._poll_event_log()
+            pause_s = BUSY_POLL_S if self.seq != seq else pause_s * 2
+            await _wait(self._log_changed, pause_s)
+
+    async def _poll_event_log(self) -> None:
         """Poll the database's event log once, which also finds events missing from Redis."""
         try:
             position = await stream_reader.position()
@@ -161,8 +189,6 @@ class FeedHub:
             await self._resync("epoch")
         elif position.seq > self.seq:
             await self._catch_up()
-        if wait:
-            await asyncio.sleep(RECORDS_POLL_S)
 
     async def _process(self, items: Sequence[FeedItem]) -> None:
         new_items = [item for item in items if item.event.seq > self.seq]
@@ -189,6 +215,10 @@ class FeedHub:
             self.lag_ms = max(0, now - item.event.at_ms)
             self.recent_events.append(item.event.brief())
             self.registry.apply(item, as_of_ms)
+        self._events_applied.set()
+        if self._is_idle:  # further events wait for the next poll
+            self._is_idle = False
+            self.request_poll()
         self._wake()
 
     async def _resync(self, reason: str) -> None:
@@ -197,7 +227,7 @@ class FeedHub:
         Each WebSocket gets a `resync` message with `reason`, then a snapshot of each subscribed
         topic.
         """
-        await self.status.refresh_freshness()
+        await self.status.refresh_records()
         position = await stream_reader.position()
         self.seq, self.epoch = position.seq, position.epoch
         latest = await run_query(event_queries.latest_events, FEED_LINES)
@@ -220,42 +250,82 @@ class FeedHub:
 
     # Periodic tasks
 
-    async def _poll_status(self, refresh: Callable[[], Awaitable[None]]) -> None:
+    async def _poll_health(self) -> None:
         while True:
-            await refresh()
+            await self.status.refresh_health()
             self._wake()
             await asyncio.sleep(HEALTH_POLL_S)
 
-    async def _poll_stats(self) -> None:
-        if self.status.freshness is None:
-            await self.status.refresh_freshness()
+    async def _poll_records(self) -> None:
+        """Poll the records for changes, and then wake the tasks that read them."""
         while True:
-            topics = {name for each in self.subscribers for name in each.topics}
-            await self.stats.refresh(topics, self.status.as_of_ms)
-            self._wake()
-            polled = topics & POLLED_TOPICS
+            before = self.status.records
             try:
-                async with asyncio.timeout(STATS_POLL_S if polled else IDLE_STATS_POLL_S):
-                    await self._poll_requested.wait()
-            except TimeoutError:
-                continue
-            self._poll_requested.clear()
+                await self.status.refresh_records()
+            finally:
+                if self.ready and self._may_have_missed_events():
+                    self._log_changed.set()
+            after = self.status.records
+            self._is_idle = not (before and after) or before.position == after.position
+            self._stats_due.set()
+            self._tick_due.set()
+            self._wake()
+            await _wait(self._poll_requested, RECORDS_POLL_S)
+
+    async def _poll_stats(self) -> None:
+        while True:
+            await _wait(self._stats_due, STATS_POLL_S if self.status.freshness else None)
+            topics = {name for each in self.subscribers for name in each.topics}
+            started_at = monotonic()
+            with reusing_results(self.status.records):
+                await self.stats.refresh(topics, self.status.as_of_ms)
+            self._wake()
+            # Slow queries must not run back to back.
+            await asyncio.sleep(min(RECORDS_POLL_S, monotonic() - started_at))
 
     async def _run_ticks(self) -> None:
         await self._ready.wait()
         while True:
-            if await self.registry.tick(self.status.as_of_ms):
+            await _wait(self._tick_due, STATS_POLL_S)
+            with reusing_results(self.status.records):
+                if await self.registry.tick(self.status.as_of_ms):
+                    self._wake()
+
+    async def _follow_shards(self) -> None:
+        while True:
+            await _wait(self._events_applied, None)
+            started_at = monotonic()
+            if await self.registry.reload_sharded_counters(self.status.as_of_ms):
                 self._wake()
-            await asyncio.sleep(1)
+                await asyncio.sleep(BUSY_POLL_S + monotonic() - started_at)
 
     async def _check_sessions(self) -> None:
+        checker = SessionChecker()
         while True:
             keys = {each.session_key for each in self.subscribers}
-            close_codes = await run_query(unauthorized_sessions, keys) if keys else {}
+            close_codes = await run_query(checker.unauthorized, keys) if keys else {}
             for subscriber in tuple(self.subscribers):
                 if subscriber.session_key in close_codes:
                     subscriber.close_with(close_codes[subscriber.session_key])
             await asyncio.sleep(SESSION_CHECK_S)
+
+
+async def _announce_viewers() -> None:
+    """Make the observers pass on changes at once. If this fails, pages only update later."""
+    while True:
+        with suppress(StatementError, *UNREACHABLE):
+            await run_query(viewers.announce, records_alias())
+        await asyncio.sleep(viewers.ANNOUNCE_EVERY_S)
+
+
+async def _wait(event: asyncio.Event, timeout_s: float | None) -> bool:
+    """Wait until `event` is set or the time is up. Clear it, and return whether it was set."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    was_set = event.is_set()
+    event.clear()
+    return was_set
 
 
 async def _run_forever(name: str, run: Callable[[], Awaitable[None]]) -> None:

@@ -179,6 +179,11 @@ class LiveListSet(Generic[Row]):
         self._views: dict[str, LiveList[Row]] = {}
         self._time_dependent: dict[str, Row] = {}
 
+    @property
+    def is_in_use(self) -> bool:
+        """Whether any page shows one of the lists."""
+        return bool(self._views)
+
     async def acquire(self, row_filter: RowFilter) -> LiveList[Row]:
         """Return the loaded list for a filter, and increase its reference count.
 

@@ -76,9 +76,9 @@ class PolledStats:
     async def refresh(self, topics: Collection[str], as_of_ms: int) -> None:
         """Query the statistics that `topics` need, and the counts in the navigation menu."""
         if "overview" in topics:
-            overview = await run_query(overview_queries.read_overview, as_of_ms)
-            self.overview = overview.to_json()
-            self.overview_revision += 1
+            overview = (await run_query(overview_queries.read_overview, as_of_ms)).to_json()
+            self.overview_revision += overview != (self.overview or {}) | {"at": overview["at"]}
+            self.overview = overview
         self.navigation_counts = await run_query(navigation.navigation_counts, as_of_ms)
         for name, count in COUNT_QUERIES.items():
             if name in topics:

@@ -11,7 +11,8 @@ from typing import Any
 from coordination.health.api import read_health
 from coordination.runtime.clock import monotonic
 
-from ..event_log.freshness import Freshness, read_freshness
+from ..event_log.changes import RecordsDigest, read_digest
+from ..event_log.freshness import Freshness
 from ..format.problems import health_json
 from ..format.timestamps import now_ms
 from ..limits import HEALTH_STALE_S
@@ -24,6 +25,8 @@ class PolledStatus:
     def __init__(self) -> None:
         self._health: dict[str, Any] | None = None
         self.freshness: Freshness | None = None
+        self.records: RecordsDigest | None = None
+        """The result of the last poll for changes, or None if that poll failed."""
         self.revision = 0
         """A counter that increases when the polled status changes in a way that browsers must be
         sent immediately, without waiting for the next periodic heartbeat message.
@@ -53,9 +56,14 @@ class PolledStatus:
         freshness = self.freshness
         return freshness.as_of_ms if freshness is not None and freshness.is_stale else now_ms()
 
-    async def refresh_freshness(self) -> None:
-        """Poll how up to date the observer's records are, and store the result in `freshness`."""
-        freshness, previous = await run_query(read_freshness), self.freshness
+    async def refresh_records(self) -> None:
+        """Poll whether the observer's records have changed, and how up to date they are."""
+        try:
+            self.records = await run_query(read_digest)
+        except Exception:
+            self.records = None
+            raise
+        freshness, previous = self.records.freshness, self.freshness
         if freshness.age_ms is None and previous is not None and previous.age_ms is not None:
             # The database is unreachable, which `is_overdue` reports if it lasts.
             return

@@ -2,7 +2,7 @@
 
 `GET feed.json?topic=locks&filter=order` returns `{"frames": [...]}`: a heartbeat, and a snapshot or
 an error for each topic. A rejected request returns `{"error": "..."}` with status 400, 401, 403 or
-429, in the cases in which a socket would be closed.
+429, in the cases in which a socket would be closed, and 503 while the database is down.
 """
 
 from __future__ import annotations
@@ -22,15 +22,14 @@ from coordination.health.api import read_health
 from coordination.runtime.clock import monotonic
 
 from ..database import QueryTimeoutError, without_atomic_requests
-from ..event_log import queries as event_queries
-from ..event_log.freshness import read_freshness
+from ..event_log.changes import RecordsDigest, read_digest, reusing_results
 from ..format.problems import health_json
 from ..format.timestamps import now_ms
+from ..format.topic_names import is_topic_name
 from ..limits import BROWSER_POLL_S, SOCKETS_PER_USER, TOPICS_PER_SOCKET
 from ..lists.filters import FilterError
 from ..web.permissions import VIEW_PERMISSION, can_view
 from .snapshots import NAVIGATION_COUNTS, read_snapshot
-from .topic_names import is_topic_name
 from .topics import Frame
 
 logger = logging.getLogger(__name__)
@@ -67,7 +66,11 @@ _RATE_LIMIT: Final = PollRateLimit()
 def poll(request: HttpRequest) -> JsonResponse:
     """Return a page's current live data over HTTP, for a browser that has no WebSocket."""
     try:
-        return _check_request(request) or JsonResponse({"frames": _read_frames(request)})
+        if rejection := _check_request(request):
+            return rejection
+        state = read_digest()
+        with reusing_results(state):
+            return JsonResponse({"frames": _read_frames(request, state)})
     except DatabaseError as error:
         # With a 500 response, Django would email the admins once a second for each open tab.
         logger.warning("A poll of the dashboard could not read the database: %r", error)
@@ -94,9 +97,8 @@ def _reject(status: HTTPStatus, message: str) -> JsonResponse:
     return JsonResponse({"error": message}, status=status)
 
 
-def _read_frames(request: HttpRequest) -> list[Frame]:
-    position = event_queries.feed_position()
-    freshness = read_freshness()
+def _read_frames(request: HttpRequest, state: RecordsDigest) -> list[Frame]:
+    position, freshness = state.position, state.freshness
     try:
         counts = NAVIGATION_COUNTS.read(freshness.as_of_ms)
     except QueryTimeoutError:

@@ -1,8 +1,8 @@
 """Check in one batch whether the sessions of open sockets are still valid.
 
 A socket outlives the request that opened it, so logouts, password changes, deactivated users and
-revoked permissions must be polled for. With the database session engine, a check takes three
-queries for any number of sockets. Other engines load each session separately, and custom permission
+revoked permissions must be polled for. With the database session engine, a check takes one
+query for any number of sockets. Other engines load each session separately, and custom permission
 checks run once per user.
 """
 
@@ -22,10 +22,11 @@ from django.contrib.auth import (
 )
 from django.contrib.sessions.backends.base import SessionBase
 from django.contrib.sessions.backends.db import SessionStore as DatabaseSession
+from django.db.models import Exists, QuerySet
 from django.utils import timezone
 from django.utils.crypto import constant_time_compare
 
-from ..web.permissions import filter_viewers
+from ..web.permissions import can_view, with_view_permission
 
 
 class AuthCloseCode(IntEnum):
@@ -35,44 +36,56 @@ class AuthCloseCode(IntEnum):
     FORBIDDEN = 4403
 
 
-def unauthorized_sessions(keys: Iterable[str]) -> dict[str, AuthCloseCode]:
-    """Return the WebSocket close code for each session key that is no longer authorized.
+class SessionChecker:
+    """Checks sessions repeatedly. Its methods block, so they must not run in the event loop."""
 
-    This function does blocking I/O, so it must not run in the event loop.
-    """
-    session_keys = set(keys)
-    sessions = _load(session_keys)
-    users = _users(sessions.values())
-    viewer_ids = {str(user.pk) for user in filter_viewers(users.values())}
-    close_codes: dict[str, AuthCloseCode] = {}
-    for key in session_keys:
-        data = sessions.get(key, {})
-        user_id = str(data.get(SESSION_KEY, ""))
-        user = users.get(user_id)
-        if user is None or not user.is_active or not _session_hash_is_valid(user, data):
-            close_codes[key] = AuthCloseCode.SIGNED_OUT
-        elif user_id not in viewer_ids:
-            close_codes[key] = AuthCloseCode.FORBIDDEN
-    return close_codes
+    def __init__(self) -> None:
+        self._rows: list[Any] = []
+        """The database rows of the sessions at the last check."""
 
+    def unauthorized(self, keys: Iterable[str]) -> dict[str, AuthCloseCode]:
+        """Return the WebSocket close code for each session key that is no longer authorized."""
+        session_keys = set(keys)
+        users = self.signed_in_users(session_keys)
+        return {
+            key: AuthCloseCode.FORBIDDEN if key in users else AuthCloseCode.SIGNED_OUT
+            for key in session_keys
+            if key not in users or not can_view(users[key])
+        }
 
-def _load(keys: set[str]) -> dict[str, Mapping[str, Any]]:
-    store: type[SessionBase] = import_module(settings.SESSION_ENGINE).SessionStore
-    if store is DatabaseSession:
-        model = DatabaseSession.get_model_class()
-        rows = model.objects.filter(session_key__in=keys, expire_date__gt=timezone.now())
-        return {row.session_key: row.get_decoded() for row in rows}
-    return {key: store(key).load() for key in keys}
-
-
-def _users(sessions: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    known = [data for data in sessions if data.get(BACKEND_SESSION_KEY) in _backends()]
-    ids = {data[SESSION_KEY] for data in known if SESSION_KEY in data}
-    return {str(user.pk): user for user in get_user_model()._default_manager.filter(pk__in=ids)}
+    def signed_in_users(self, keys: set[str]) -> dict[str, Any]:
+        """Return the active user of each session that is still valid."""
+        users = with_view_permission(get_user_model()._default_manager.all())
+        store: type[SessionBase] = import_module(settings.SESSION_ENGINE).SessionStore
+        if store is not DatabaseSession:
+            return _users_of({key: store(key).load() for key in keys}, users)
+        model, rows = DatabaseSession.get_model_class(), self._rows
+        current = model.objects.filter(session_key__in=keys, expire_date__gt=timezone.now())
+        if rows and keys == {row.session_key for row in rows} and current.db == users.db:
+            # The query for the users also verifies that every session is unchanged.
+            unchanged = current.filter(session_data__in=[row.session_data for row in rows])
+            if found := _users_of(_decode(rows), users.filter(Exists(unchanged[len(rows) - 1 :]))):
+                return found
+        self._rows = rows = list(current)
+        return _users_of(_decode(rows), users)
 
 
-def _backends() -> list[str]:
-    return list(settings.AUTHENTICATION_BACKENDS)
+def _decode(rows: Iterable[Any]) -> dict[str, Mapping[str, Any]]:
+    return {row.session_key: row.get_decoded() for row in rows}
+
+
+def _users_of(sessions: Mapping[str, Mapping[str, Any]], users: QuerySet[Any]) -> dict[str, Any]:
+    ids = {
+        key: str(data[SESSION_KEY])
+        for key, data in sessions.items()
+        if SESSION_KEY in data and data.get(BACKEND_SESSION_KEY) in settings.AUTHENTICATION_BACKENDS
+    }
+    active = {str(user.pk): user for user in users.filter(pk__in=ids.values()) if user.is_active}
+    return {
+        key: active[pk]
+        for key, pk in ids.items()
+        if pk in active and _session_hash_is_valid(active[pk], sessions[key])
+    }
 
 
 def _session_hash_is_valid(user: Any, data: Mapping[str, Any]) -> bool:

@@ -13,8 +13,15 @@ from coordination.runtime.clock import monotonic
 
 from ..counters import queries as counter_queries
 from ..event_log import queries as event_queries
+from ..event_log.changes import until_changed
 from ..format.timestamps import now_ms
-from ..limits import FEED_LINES, PAGE_ROWS, POLL_BACKOFF_FACTOR, SHARED_STATS_S
+from ..limits import (
+    FEED_LINES,
+    PAGE_ROWS,
+    POLL_BACKOFF_FACTOR,
+    SHARED_STATS_S,
+    SLOW_REREAD_MS,
+)
 from ..lists.filters import parse_filter
 from ..locks import queries as lock_queries
 from ..overview import navigation
@@ -75,31 +82,46 @@ def read_snapshot(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]
         QueryTimeoutError: A query took too long.
     """
     if topic == "overview":
-        events = [event.brief().to_json() for event in event_queries.latest_events(FEED_LINES)]
-        return {"agg": _OVERVIEW.read(as_of_ms), "ev": events, "gap": 0}
+        return {"agg": _OVERVIEW.read(as_of_ms), "ev": _latest_events(), "gap": 0}
     if topic in DOCUMENT_QUERIES:
         return {"agg": _STATISTICS[topic].read(now_ms())}
     if topic in GRAMMARS:
-        row_filter = parse_filter(filter_text, GRAMMARS[topic])
-        rows, more = _LIST_QUERIES[topic](row_filter, now_ms=as_of_ms, limit=PAGE_ROWS)
-        agg = {"counts": _STATISTICS[topic].read(as_of_ms)}
-        return {"rows": [row.to_json() for row in rows], "capped": more, "agg": agg}
+        rows = _read_list(topic, filter_text, as_of_ms)
+        return rows | {"agg": {"counts": _STATISTICS[topic].read(as_of_ms)}}
     kind, _, key = topic.partition(":")
+    if kind in POLLED_QUERIES:
+        return _read_sampled_object(kind, key)
     return _read_transaction(key) if kind == "transaction" else _read_object(kind, key)
 
 
+@until_changed(period_ms=SLOW_REREAD_MS)
+def _latest_events() -> list[dict[str, Any]]:
+    return [event.brief().to_json() for event in event_queries.latest_events(FEED_LINES)]
+
+
+@until_changed("locks", "counters", "queues")
+def _read_list(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]:
+    row_filter = parse_filter(filter_text, GRAMMARS[topic])
+    rows, more = _LIST_QUERIES[topic](row_filter, now_ms=as_of_ms, limit=PAGE_ROWS)
+    return {"rows": [row.to_json() for row in rows], "capped": more}
+
+
+@until_changed()
 def _read_transaction(gid: str) -> dict[str, Any]:
     events = [event.to_json() for event in event_queries.transaction_events(gid)]
     row = transaction_queries.get_row(gid)
     return {"rows": [] if row is None else [row.to_detail_json()], "ev": events}
 
 
+def _read_sampled_object(kind: str, key: str) -> dict[str, Any]:
+    detail = POLLED_QUERIES[kind](key, now_ms())
+    if detail is None:
+        return {"rows": [], "agg": {}}
+    return {"rows": [detail.row.to_detail_json()], "agg": detail.related.to_json()}
+
+
+@until_changed()
 def _read_object(kind: str, key: str) -> dict[str, Any]:
-    if kind in POLLED_QUERIES:
-        detail = POLLED_QUERIES[kind](key, now_ms())
-        if detail is None:
-            return {"rows": [], "agg": {}}
-        return {"rows": [detail.row.to_detail_json()], "agg": detail.related.to_json()}
     read_record, read_related = EVENT_DRIVEN_QUERIES[kind]
     row = read_record(key)
     rows = [] if row is None else [row.to_detail_json()]

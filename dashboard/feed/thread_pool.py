@@ -1,8 +1,7 @@
 """Run blocking queries from the feed's event loop in a thread pool.
 
 Channels' single thread-sensitive executor is avoided, so that a slow filter cannot delay the
-session check. Database connections are closed after each query, because no request cycle closes
-them in these threads.
+session check.
 """
 
 from __future__ import annotations
@@ -11,7 +10,9 @@ import asyncio
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
-from django.db import connections
+from coordination.connections.shared_connections import close_idle
+
+from ..kept_connections import kept_connections
 
 _Parameters = ParamSpec("_Parameters")
 _Result = TypeVar("_Result")
@@ -21,11 +22,18 @@ async def run_query(
     query: Callable[_Parameters, _Result], *args: _Parameters.args, **kwargs: _Parameters.kwargs
 ) -> _Result:
     """Run `query` in a thread and return its result."""
+    is_cancelled = False
 
     def run() -> _Result:
         try:
-            return query(*args, **kwargs)
+            with kept_connections():
+                return query(*args, **kwargs)
         finally:
-            connections.close_all()
+            if is_cancelled:  # the hub has stopped, and could not close a connection in use
+                close_idle()
 
-    return await asyncio.to_thread(run)
+    try:
+        return await asyncio.to_thread(run)
+    except asyncio.CancelledError:
+        is_cancelled = True
+        raise

@@ -143,7 +143,6 @@ class ViewRegistry:
         """Run the once-a-second refresh of all lists and detail pages. Return True if any
         changed.
         """
-        await self._reload_sharded_counters(now)
         changed = False
         for lists in self._lists.values():
             changed |= await lists.tick(now)
@@ -160,12 +159,17 @@ class ViewRegistry:
         for view in self._all_detail_views():
             await view.refresh()
 
-    async def _reload_sharded_counters(self, now: int) -> None:
-        if not self._changed_sharded:
-            return
-        changed, self._changed_sharded = sorted(self._changed_sharded), set()
-        for row in (await run_query(counter_queries.get_rows, changed)).values():
-            self._lists["counters"].apply(row, now)
+    async def reload_sharded_counters(self, now: int) -> bool:
+        """Read the totals of changed sharded counters that a page may show. Return True if any."""
+        changed, self._changed_sharded = self._changed_sharded, set()
+        lists, pages = self._lists["counters"], self._objects["counter"]
+        keys = sorted(changed if lists.is_in_use else changed & pages.keys())
+        rows = await run_query(counter_queries.get_rows, keys) if keys else {}
+        for key, row in rows.items():
+            lists.apply(row, now)
+            if isinstance(page := pages.get(key), EventDrivenDetailView):
+                page.apply_row(row)
+        return bool(keys)
 
     def _all_detail_views(self) -> list[TransactionDetailView | ObjectDetailView]:
         objects = (view for views in self._objects.values() for view in views.values())

@@ -58,6 +58,10 @@ GUARANTEES: Final[Mapping[str, GuaranteeText]] = {
             ),
             _("The prepared transactions that remain in each database."),
             _("The recorded events, which must have no missing version and exactly one outcome."),
+            _(
+                "The newest 1,000 transactions again every 10 seconds, which the verdict requires, "
+                "and older ones in turn. A database's restart or failover starts a new audit."
+            ),
         ),
         cannot_see=(
             _("Unfinished transactions. They are counted as in doubt and are not audited."),
@@ -84,11 +88,13 @@ GUARANTEES: Final[Mapping[str, GuaranteeText]] = {
             ),
             _("The fencing tokens of each lock, which must increase."),
             _("Writes with a stale token, which must have been rejected."),
+            _("Each lock's holders and last token in its store, against those in its events."),
         ),
         cannot_see=(
             _("Writes to resources that do not check the fencing token."),
             _("Overlaps that are shorter than the error of the store's clock."),
             _("Work that a holder did after its lease expired, where no token was checked."),
+            _("Waiters, and locks that have no recorded event."),
         ),
     ),
     COUNTING: GuaranteeText(
@@ -112,6 +118,7 @@ GUARANTEES: Final[Mapping[str, GuaranteeText]] = {
         ),
         cannot_see=(
             _("Windows and rate limits, whose counts expire."),
+            _("Counters that have no recorded event."),
             _(
                 "Stores in a PostgreSQL database other than the coordinator's. The evidence lists "
                 "them."
@@ -140,9 +147,18 @@ GUARANTEES: Final[Mapping[str, GuaranteeText]] = {
             _("The location of each message. A message without one would never be delivered."),
             _("Acks: an acked message must have no further ack, attempt or failure."),
             _("Deliveries: a message may be delivered only while no consumer holds it."),
+            _("Totals, against earlier counts and the events since then. They must never fall."),
+            _(
+                "On RabbitMQ, the ready messages, against earlier counts and the deliveries since"
+                " then."
+            ),
         ),
         cannot_see=(
-            _("RabbitMQ queues, which report the number of ready messages but no totals."),
+            _(
+                "On RabbitMQ: duplicates, messages in flight or waiting for a retry, and losses "
+                "smaller than the prefetch limits plus a few seconds of publishing."
+            ),
+            _("Changes to the content or due time of a stored message."),
             _("The effects of a consumer that did its work and crashed before its ack."),
             _(
                 "Effects that occurred more than a day after the ack, or while events were being "
@@ -173,6 +189,10 @@ GUARANTEES: Final[Mapping[str, GuaranteeText]] = {
             _("Reads in the last two seconds before a process was killed."),
             _("Staleness smaller than the clock error, which the evidence lists."),
             _("Values that were already outdated when they were written to the cache."),
+            _(
+                "Changes to the content of a cached value, a journal entry or a flushed row, and "
+                "deleted dead letters."
+            ),
         ),
     ),
 }

@@ -37,7 +37,7 @@ QUEUE_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
     "unknown": (_("Unknown"), "unknown", "unknown", False),
     "paused": (_("Paused"), "pause", "wait", False),
     "dead": (_("Dead letters"), "mail", "wait", False),
-    "backing_up": (_("Backing up"), "bar", "wait", False),
+    "backing_up": (_("Backlog"), "bar", "wait", False),
     "flowing": (_("Flowing"), "ok", "ok", True),
     "idle": (_("Idle"), "ended", "idle", True),
     "letters": (_("Dead-letter queue"), "queue", "idle", True),

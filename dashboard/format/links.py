@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import urlencode
 
-from coordination.counters.core.events import parse_counter_key
+from coordination.health.object_names import name_in
 
 from ..package import reverse_page
 
@@ -41,25 +41,17 @@ def _named_url(route: str, *segments: str, name: str) -> str:
     return f"{url}?{urlencode({'name': name})}"
 
 
-def message_url(store: str, message: str, *, route: str = "message") -> str:
-    """Return the URL of a message's page, or of the action named by `route`."""
-    return reverse_page(route, store, message)
+def message_url(store: str, message: str, *, route: str = "message", queue: str = "") -> str:
+    """Return the URL of a message's page, or of the action named by `route`.
+
+    With the `queue` that holds the message, the page works even if the message has no record.
+    """
+    return reverse_page(route, store, message) + (queue and f"?{urlencode({'queue': queue})}")
 
 
 def cache_url(alias: str, *, route: str = "cache") -> str:
     """Return the URL of a cache's page, or of the action named by `route`."""
     return reverse_page(route, alias)
-
-
-def object_name(kind: str, key: str) -> str:
-    """Extract the name of a lock, counter or queue from its key, such as `<store> <name>`.
-
-    For any other `kind` of object, return `key` unchanged.
-    """
-    if kind == "counter":
-        return parse_counter_key(key)[1]
-    fields_before = {"lock": 2, "queue": 1}.get(kind, 0)
-    return key.split(" ", fields_before)[-1]
 
 
 def object_url(kind: str, name: str) -> str:
@@ -70,6 +62,6 @@ def object_url(kind: str, name: str) -> str:
         return cache_url(name)
     if kind == "lock":
         return lock_key_url(name)
-    if kind in {"counter", "queue"}:
-        return _named_url(kind, name.partition(" ")[0], name=object_name(kind, name))
+    if kind in {"counter", "queue", "dead-letters"}:
+        return _named_url(kind, name.partition(" ")[0], name=name_in(kind, name))
     return reverse_page("transaction", name)

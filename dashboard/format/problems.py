@@ -44,13 +44,17 @@ class ProblemLink:
 _UNFINISHED: Final = ProblemLink(
     _("View unfinished transactions"), "transactions", "?q=state:voting,in_doubt,applying,undoing"
 )
+_ABORTED: Final = ProblemLink(_("View aborted transactions"), "transactions", "?q=state:aborted")
 _LINKS: Final = {
     **dict.fromkeys(WORKER_CAUSES, ProblemLink(_("View workers"), "workers")),
     Cause.COMMITS_STOPPED: ProblemLink(_("View transactions"), "transactions"),
-    Cause.ABORTS_SPIKING: ProblemLink(
-        _("View aborted transactions"), "transactions", "?q=state:aborted"
-    ),
+    Cause.ABORTS_SPIKING: _ABORTED,
+    Cause.PARTICIPANT_FAILING: _ABORTED,
+    Cause.ORPHAN_BRANCH: ProblemLink(_("View verdict"), "verdicts", "atomicity/"),
+    Cause.OUTBOX_STALLED: ProblemLink(_("View queues"), "queues"),
+    Cause.CACHE_UNREACHABLE: ProblemLink(_("View caches"), "caches"),
     Cause.IN_DOUBT: ProblemLink(_("Resolve transactions"), "transactions", "?q=state:in_doubt"),
+    Cause.DATA_LOST: ProblemLink(_("Review and acknowledge"), "incidents", "losses/"),
     Cause.STUCK: _UNFINISHED,
     Cause.HEURISTIC: ProblemLink(_("Review outcomes"), "transactions", "?q=state:heuristic"),
     Cause.DEADLOCK: ProblemLink(_("View deadlocks"), "waits"),
@@ -64,13 +68,19 @@ def problem_link(problem: Problem) -> ProblemLink | None:
     """
     match problem.cause:
         case Cause.DEAD_LETTERS:
-            return ProblemLink(_("Review dead letters"), "queue", "#dead-letters", problem.subject)
+            return ProblemLink(_("Review dead letters"), "dead-letters", key=problem.subject)
         case Cause.CONSUMER_MISSING | Cause.BACKLOG:
             return ProblemLink(_("View queue"), "queue", key=problem.subject)
         case Cause.CACHE_UNFLUSHED:
             return ProblemLink(_("View cache"), "cache", key=problem.subject)
         case Cause.VERDICT_VIOLATED:
             return ProblemLink(_("Review violations"), "verdicts", f"{problem.subject}/")
+        case Cause.VERDICT_OVERDUE:
+            return ProblemLink(_("View verdict"), "verdicts", f"{problem.subject}/")
+        case Cause.LOCK_STUCK:
+            return ProblemLink(_("View lock"), "lock", key=problem.subject)
+        case Cause.KEY_MISSING if "processes" in problem.params:
+            return ProblemLink(_("View workers"), "workers")
         case _:
             return _LINKS.get(problem.cause)
 

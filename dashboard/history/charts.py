@@ -20,9 +20,11 @@ from coordination.history.series import SPAN_MAX_S, ChartGrid, choose_grid, comp
 from coordination.observing.tables import Cursor
 from coordination.runtime.clock import monotonic
 
-from ..database import query_timeout
+from ..database import aggregate_each, count_of, query_timeout
+from ..event_log.changes import current_digest, until_changed
 from ..event_log.freshness import read_freshness
 from ..format.timestamps import epoch_ms
+from ..limits import SLOW_REREAD_MS
 from ..lists.conditions import time_at
 from .markers import read_markers
 
@@ -118,6 +120,7 @@ class ChartCache:
 CHARTS: Final = ChartCache()
 
 
+@until_changed("history", period_ms=SLOW_REREAD_MS)
 def read_charts(key: str, now_ms: int) -> ChartDocument | None:
     """Read the chart data for `key` from the database.
 
@@ -135,43 +138,40 @@ def read_charts(key: str, now_ms: int) -> ChartDocument | None:
     if not 0 < end_s - start_s <= SPAN_MAX_S:
         return None
     grid = choose_grid(start_s, end_s, now_s)
-    as_of_s = read_freshness().as_of_ms // 1000
+    state = current_digest()
+    as_of_s = (state.freshness if state else read_freshness()).as_of_ms // 1000
+    totals = HistoryBucket.objects.filter(key=TOTAL)
+    candidates = list(Primitive) if group == "all" else []
+    found = aggregate_each(
+        sampled_s=("max(seq)", Cursor.objects.filter(name=TIME_CURSOR)),
+        **{each.value: count_of(totals.filter(primitive=each.value), 1) for each in candidates},
+    )
+    primitives = [each for each in Primitive if each == group or found.get(each)]
+    until_s = min(as_of_s, found["sampled_s"] or 0)
     with query_timeout() as using:
-        cursors = Cursor.objects.using(using).filter(name=TIME_CURSOR)
-        until_s = min(as_of_s, cursors.values_list("seq", flat=True).first() or 0)
-        primitives = _primitives(using, group)
-        series = {
-            each.value: _read_series(using, each, object_key, grid, until_s) for each in primitives
-        }
+        series = _read_series(using, primitives, object_key, grid, until_s)
         markers = read_markers(using, start_s * 1000, end_s * 1000, group, object_key)
     times = {"from_ms": start_s, "to_ms": end_s, "first_ms": grid.start_s, "step_ms": grid.step_s}
     content = {name: seconds * 1000 for name, seconds in times.items()}
     return ChartDocument(content | {"series": series} | markers)
 
 
-def _primitives(using: str, group: str) -> list[Primitive]:
-    if group != "all":
-        return [each for each in Primitive if each == group]
-    totals = HistoryBucket.objects.using(using).filter(key=TOTAL)
-    return [each for each in Primitive if totals.filter(primitive=each.value).exists()]
-
-
 def _read_series(
-    using: str, primitive: Primitive, key: str, grid: ChartGrid, until_s: int
-) -> dict[str, list[float | None]]:
+    using: str, primitives: list[Primitive], key: str, grid: ChartGrid, until_s: int
+) -> dict[str, dict[str, list[float | None]]]:
     rows = HistoryBucket.objects.using(using).filter(
-        primitive=primitive.value,
+        primitive__in=[each.value for each in primitives],
         key=key,
         length_s=grid.bucket_s,
         start__gte=time_at(ms=grid.start_s * 1000),
         # The last point covers a whole step, even if the range ends before it does.
         start__lt=time_at(ms=(grid.end_s + grid.step_s) * 1000),
     )
-    buckets = (
-        (
-            (epoch_ms(start) or 0) // 1000,
-            {name: n for name, n in zip(MEASUREMENTS, values, strict=True) if n is not None},
-        )
-        for start, *values in rows.values_list("start", *MEASUREMENTS)
-    )
-    return compute_series(primitive, buckets, grid, complete_until_s=until_s)
+    buckets: dict[str, list[tuple[int, dict[str, int]]]] = {each: [] for each in primitives}
+    for primitive, start, *values in rows.values_list("primitive", "start", *MEASUREMENTS):
+        measured = {name: n for name, n in zip(MEASUREMENTS, values, strict=True) if n is not None}
+        buckets[primitive].append(((epoch_ms(start) or 0) // 1000, measured))
+    return {
+        each.value: compute_series(each, buckets[each], grid, complete_until_s=until_s)
+        for each in primitives
+    }

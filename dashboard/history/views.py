@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from django.http import Http404, HttpRequest, HttpResponse
+from contextlib import suppress
+
+from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
+from coordination.health.types import Cause
+
+from ..database import QueryTimeoutError
 from ..format.links import object_url
+from ..format.problems import problem_link
+from ..format.timestamps import now_ms
+from ..format.topic_names import is_topic_name
 from ..package import reverse_page
 from ..web.page import render_page
 from ..web.permissions import viewer_required
+from .charts import CHARTS
 from .incident_context import chart_period, read_interventions, read_transactions
 from .incidents import get_incident
+from .losses import loss_context
 
 
 @require_safe
@@ -23,13 +33,24 @@ def history(request: HttpRequest) -> HttpResponse:
 
 @require_safe
 @viewer_required
+def charts(request: HttpRequest) -> JsonResponse:
+    """Return the first data of a `history:` topic, or no rows. The live feed reports any error."""
+    topic, document = request.GET.get("topic", ""), None
+    if is_topic_name(topic):
+        with suppress(QueryTimeoutError):
+            document = CHARTS.read(topic.removeprefix("history:"), now_ms())
+    return JsonResponse({"rows": [] if document is None else [document.to_json()]})
+
+
+@require_safe
+@viewer_required
 def incident_detail(request: HttpRequest, incident_id: int) -> HttpResponse:
     """Render an incident's page, with its period's charts, operator actions and transactions."""
     incident = get_incident(incident_id)
     if incident is None:
         raise Http404(_("There is no incident {id}. Old ones are deleted.").format(id=incident_id))
     from_ms, to_ms = chart_period(incident)
-    problem = incident.problem
+    problem, is_loss = incident.problem, incident.cause == Cause.DATA_LOST
     affected = problem.affected if problem else ()
     return render_page(
         request,
@@ -44,7 +65,9 @@ def incident_detail(request: HttpRequest, incident_id: int) -> HttpResponse:
         },
         incident=incident,
         problem=problem,
+        link=problem and problem_link(problem),
         affected=[(each.name, object_url(each.kind, each.key)) for each in affected],
         interventions=read_interventions(from_ms, to_ms),
         transactions=read_transactions(incident),
+        **(loss_context(request, incident.id) if is_loss else {"losses": ()}),
     )

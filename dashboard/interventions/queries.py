@@ -12,8 +12,8 @@ from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABE
 from coordination.admin_base.audit_log import audited_actions
 from coordination.audit.actions import Action
 from coordination.audit.tables import EntryStatus
+from coordination.health.object_names import name_in
 
-from ..format.links import object_name
 from ..lists.conditions import any_of, filter_to_q, time_at
 from ..lists.export import time_value
 from ..lists.filters import FilterGrammar, FilterTerm, RowFilter, TimeSource
@@ -31,7 +31,7 @@ INTERVENTION_GRAMMAR: Final = FilterGrammar(
     choices={
         "type": (
             *("transaction", "lock", "counter", "queue", "cache", "worker", "violation"),
-            *("acceptor", "task"),
+            *("acceptor", "task", "store"),
         ),
         "result": tuple(_RESULTS),
         "via": tuple(ENTRY_POINT_LABELS),
@@ -65,7 +65,7 @@ def latest_interventions(
     if kind:
         records = records.filter(object=kind)
     if key:
-        records = records.filter(name=object_name(kind, key))
+        records = records.filter(name=name_in(kind, key))
         prefix = {"lock": ("store", "kind"), "counter": ("store",), "queue": ("store",)}
         for field, value in zip(prefix.get(kind, ()), key.split(" "), strict=False):
             records = records.filter(final_before__contains={field: value})

@@ -48,7 +48,8 @@ class ListAddress:
         """Return the URL, with additional query parameters."""
         pairs = {"q": self.row_filter, "sort": self.sort, **query}
         encoded = urlencode({name: str(value) for name, value in pairs.items() if value})
-        return f"{self.path}?{encoded}" if encoded else self.path
+        separator = "&" if "?" in self.path else "?"
+        return f"{self.path}{separator}{encoded}" if encoded else self.path
 
     def filtered(self, row_filter: RowFilter) -> str:
         """Return the URL with another filter."""

@@ -90,6 +90,12 @@ class ListPage(Generic[Row, Cursor]):
     """
     template: str = ""
     """The template's name, if it is not `<name>.html`."""
+    path: str = ""
+    """The list's URL, if its route has arguments."""
+    is_live: bool = True
+    """False for a list that has `queries` but no feed topic."""
+    summarize: Callable[[ListAddress], Mapping[str, Any]] | None = None
+    """Returns template data about all the rows that match the filter."""
 
     def as_view(
         self, context: Callable[[HttpRequest], Mapping[str, Any]] = lambda request: {}
@@ -114,7 +120,7 @@ class ListPage(Generic[Row, Cursor]):
         if "suggest" in query:
             return self._suggest(query["suggest"], query.get("text", ""))
         text = f"{query.get('q', '').strip()} {query.get('add', '').strip()}".strip()
-        address = ListAddress(path=reverse_page(self.name))
+        address = ListAddress(path=self.path or reverse_page(self.name))
         try:
             if request.method == "POST":
                 return self._export_selection(request)
@@ -190,13 +196,14 @@ class ListPage(Generic[Row, Cursor]):
             "older": address.url(older=page.older) if page.older else "",
             "newer": address.url(newer=page.newer) if page.newer else "",
             "alternatives": [(str(each), address.filtered(each)) for each in meant],
+            **(self.summarize(address) if self.summarize else {}),
         }
         return self._render(
             request,
             address,
             context | page_context,
             counts=count(now) if count else {},
-            live_rows=rows if is_first and queries is self.queries else None,
+            live_rows=rows if self.is_live and is_first and queries is self.queries else None,
         )
 
     def _render(
@@ -226,6 +233,7 @@ class ListPage(Generic[Row, Cursor]):
                 "live": live,
                 "snapshot": not live,
                 "keys": controls.filter_keys(self.grammar, table.suggestions if table else ()),
+                **context.pop("data", {}),
             },
             "order": order,
             "live": live,
@@ -235,7 +243,7 @@ class ListPage(Generic[Row, Cursor]):
             "first": address.url(),
             "sort": address.sort or "",
             "unsorted": replace(address, sort=None).url(),
-            "can_be_live": self.queries is not None,
+            "can_be_live": self.is_live and self.queries is not None,
             "sort_links": links,
             "sorts": {link["column"].key: controls.sort_header(link) for link in links},
             "time_range": controls.time_range(address) if self.grammar.time else None,

@@ -31,6 +31,7 @@ from django.db.models.functions import Collate
 from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusal
 
 from ..database import query_timeout, records_alias
+from ..event_log.changes import until_changed
 from ..limits import ENDING_MS, ENDING_SHARE, GRANT_ROWS, REFUSAL_ROWS
 from ..lists.conditions import (
     any_member_matches,
@@ -129,6 +130,7 @@ def _refusals(key: str) -> tuple[LockRefusalRow, ...]:
     return tuple(map(LockRefusalRow.from_record, queryset[:REFUSAL_ROWS]))
 
 
+@until_changed("locks")
 def count_by_state(now_ms: int) -> dict[str, int]:
     """Return the number of locks in each state, and the number that have waiters."""
     with query_timeout() as using:

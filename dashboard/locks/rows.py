@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import pgettext_lazy
 
 from coordination.locks.core.types import ResourceKind
+from coordination.locks.observe.record_state import WaiterTimeouts
 from coordination.locks.observe.records import LockGrant, LockRefusal
 from coordination.security.redaction import redact
 from coordination.translatable import Text
@@ -85,6 +86,7 @@ class LockClaimRow:
     waited_ms: int | None
     revoked_ms: int | None
     revoke_reason: str
+    timeouts: WaiterTimeouts | None
 
     @classmethod
     def from_record(cls, data: Mapping[str, Any]) -> LockClaimRow:
@@ -106,6 +108,7 @@ class LockClaimRow:
             waited_ms=data.get("waited_ms"),
             revoked_ms=epoch_ms(data.get("revoked_at")),
             revoke_reason=data.get("revoke_reason") or "",
+            timeouts=data.get("timeouts"),
         )
 
     @property

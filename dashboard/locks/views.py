@@ -18,6 +18,7 @@ from coordination.audit.actions import Action
 from coordination.locks import actions
 from coordination.locks.operations import GRACE_S
 
+from ..event_log.failures import recent_failures
 from ..event_log.freshness import read_freshness
 from ..format import labels
 from ..format.guarantee_descriptions import EXCLUSION
@@ -159,6 +160,7 @@ def lock_detail(request: HttpRequest, store: str, kind: str, name: str = "") -> 
         queue=[(each, now - (each.since_ms or now)) for each in row.waiters[:WAITER_ROWS]],
         past=[(grant, grant.status_at(now), grant.held_ms(now)) for grant in grants],
         omitted=sum(grant.omitted for grant in grants),
+        failures=recent_failures("lock", key),
         refusals=history.refusals,
         verdict=verdict,
         verdict_state=verdict_state,

@@ -15,6 +15,8 @@ from django.db import connections
 
 from coordination.runtime.clock import monotonic
 
+from ..kept_connections import kept_connections
+
 _Value = TypeVar("_Value")
 
 
@@ -61,7 +63,8 @@ class BackgroundReads(Generic[_Value]):
 def _run(read: Callable[[], _Value], future: Future[_Value]) -> None:
     try:
         try:
-            value = read()
+            with kept_connections():
+                value = read()
         finally:
             connections.close_all()
     except Exception as error:  # noqa: BLE001 - raised again in the caller's thread

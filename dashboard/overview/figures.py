@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from django.db.models import Count, Max, Q, Sum
+from django.db.models import Max, Q, Sum
 from django.utils.translation import gettext_lazy as _
 
 from coordination.caches.observe.records import CacheBucket, CacheRecord
@@ -19,7 +19,8 @@ from coordination.translatable import Text
 from coordination.workers.types import ProcessKind, ProcessStatus
 
 from ..counters import queries as counter_queries
-from ..database import QueryTimeoutError, query_timeout
+from ..database import QueryTimeoutError, aggregate_each, count_of, query_timeout
+from ..event_log.changes import until_changed
 from ..limits import SIDE_READ_S
 from ..lists.conditions import time_at
 from ..wait_graph import queries as wait_graph_queries
@@ -96,23 +97,26 @@ def _rate_window(column: str, as_of_ms: int) -> Q:
     return Q(**{f"{column}__gte": start, f"{column}__lt": end})
 
 
+@until_changed("locks")
 def _lock_figures(as_of_ms: int) -> tuple[Figure, ...]:
-    with query_timeout() as using:
-        records = LockRecord.objects.using(using)
-        if not records.exists():
-            return ()
-        held = records.filter(until__gt=time_at(ms=as_of_ms), holding__gt=0).count()
-        waiters = records.filter(waiting__gt=0).aggregate(sum=Sum("waiting", default=0))["sum"]
-        recent = LockGrant.objects.using(using).filter(_rate_window("granted_at", as_of_ms))
-        grants = recent.aggregate(sum=Count("id") + Sum("omitted", default=0))["sum"]
-        rejected = LockRefusal.objects.using(using).filter(at__gte=time_at(ms=as_of_ms - _HOUR_MS))
-        stale_writes = rejected.exclude(what="release").count()
+    records = LockRecord.objects.all()
+    recent = LockGrant.objects.filter(_rate_window("granted_at", as_of_ms))
+    rejected = LockRefusal.objects.filter(at__gte=time_at(ms=as_of_ms - _HOUR_MS))
+    found = aggregate_each(
+        used=count_of(records, 1),
+        held=count_of(records.filter(until__gt=time_at(ms=as_of_ms), holding__gt=0)),
+        waiters=("sum(waiting)", records.filter(waiting__gt=0).values("waiting")),
+        grants=("count(*) + coalesce(sum(omitted), 0)", recent.values("omitted")),
+        stale_writes=count_of(rejected.exclude(what="release")),
+    )
+    if not found["used"]:
+        return ()
     return (
-        Figure(_("Held"), held),
-        Figure(_("Waiters"), waiters),
-        Figure(_("Grants"), grants / _RATE_WINDOW_S, "rate"),
+        Figure(_("Held"), found["held"]),
+        Figure(_("Waiters"), found["waiters"] or 0),
+        Figure(_("Grants"), _per_second(found["grants"]), "rate"),
         Figure(_("Deadlocks"), len(wait_graph_queries.current_deadlocks()), alarm="bad"),
-        Figure(_("Stale writes rejected, 1 h"), stale_writes),
+        Figure(_("Stale writes rejected, 1 h"), found["stale_writes"]),
     )
 
 
@@ -127,33 +131,31 @@ def _counter_figures(as_of_ms: int) -> tuple[Figure, ...]:
     )
 
 
+@until_changed("queues")
 def _queue_figures(as_of_ms: int) -> tuple[Figure, ...]:
     is_letters = Q(key__endswith=DEAD_LETTER_SUFFIX)
-    with query_timeout() as using:
-        depth = QueueRecord.objects.using(using).aggregate(
-            queues=Count("key"),
-            waiting=Sum("ready", filter=~is_letters, default=0),
-            reserved=Sum("in_flight", filter=~is_letters, default=0),
-        )
-        if not depth["queues"]:
-            return ()
-        # Several queues can share one dead-letter queue, and each reports all of its messages.
-        sources = QueueRecord.objects.using(using).filter(~is_letters, dead__gt=0)
-        dead = {
-            (store, letters or key): count
-            for store, key, letters, count in sources.values_list(
-                "store", "key", "dead_letter", "dead"
-            )
-        }
-        buckets = QueueBucket.objects.using(using).filter(_rate_window("start", as_of_ms))
-        traffic = buckets.exclude(is_letters).aggregate(
-            incoming=Sum("published"), outgoing=Sum("acked")
-        )
+    queues = QueueRecord.objects.exclude(is_letters)
+    buckets = QueueBucket.objects.filter(_rate_window("start", as_of_ms)).exclude(is_letters)
+    found = aggregate_each(
+        used=count_of(QueueRecord.objects.all(), 1),
+        ready=("sum(ready)", queues.values("ready")),
+        in_flight=("sum(in_flight)", queues.values("in_flight")),
+        dead=(
+            "json_agg(json_build_array(store, key, dead_letter, dead))",
+            queues.filter(dead__gt=0),
+        ),
+        published=("sum(published)", buckets.values("published")),
+        acked=("sum(acked)", buckets.values("acked")),
+    )
+    if not found["used"]:
+        return ()
+    # Several queues can share one dead-letter queue, and each reports all of its messages.
+    dead = {(store, letters or key): count for store, key, letters, count in found["dead"] or ()}
     return (
-        Figure(_("Ready"), depth["waiting"]),
-        Figure(_("In flight"), depth["reserved"]),
-        Figure(_("Published"), _per_second(traffic["incoming"]), "rate"),
-        Figure(_("Acked"), _per_second(traffic["outgoing"]), "rate"),
+        Figure(_("Ready"), int(found["ready"] or 0)),
+        Figure(_("In flight"), int(found["in_flight"] or 0)),
+        Figure(_("Published"), _per_second(found["published"]), "rate"),
+        Figure(_("Acked"), _per_second(found["acked"]), "rate"),
         Figure(_("Dead letters"), sum(dead.values()), alarm="wait"),
     )
 
@@ -162,6 +164,7 @@ def _per_second(count: int | None) -> float | None:
     return None if count is None else int(count) / _RATE_WINDOW_S
 
 
+@until_changed("caches")
 def _cache_figures(as_of_ms: int) -> tuple[Figure, ...]:
     with query_timeout() as using:
         journals = list(CacheRecord.objects.using(using).values_list("journal", flat=True))

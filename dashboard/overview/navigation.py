@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-from django.db.models import Model, QuerySet
+from typing import Any, Final
 
 from coordination.caches.observe.records import CacheRecord
 from coordination.counters.observe.records import CounterRecord
@@ -15,16 +13,17 @@ from coordination.locks.observe.records import LockRecord
 from coordination.queues.observe.records import QueueRecord
 from coordination.transactions.observe.records import TransactionRecord
 
-from ..database import query_timeout
+from ..database import aggregate_each, count_of
+from ..event_log.changes import until_changed
 from ..format.guarantee_descriptions import COUNTING, EXCLUSION
 from ..format.problems import WORKER_CAUSES, with_symptoms
-from ..limits import COUNT_MAX
-from ..verdicts.queries import count_open_violations, list_violations
+from ..limits import COUNT_MAX, VIOLATION_ROWS
+from ..transactions.queries import in_doubt_records
+from ..verdicts.queries import open_violations
 from ..wait_graph import queries as wait_graph_queries
 from .figures import live_processes
-from .transaction_rates import summarize_in_doubt
 
-NAVIGATION_COUNT_KEYS: Final = (
+NAVIGATION_COUNT_KEYS: Final[tuple[str, ...]] = (
     *("doubt", "broken", "disputed", "miscounted", "deadlocks", "queues", "caches", "workers"),
     *("total_locks", "total_counters", "total_queues", "total_caches", "total_transactions"),
     "total_workers",
@@ -40,30 +39,31 @@ def navigation_counts(as_of_ms: int) -> dict[str, int]:
     problems = {problem.key for problem in with_symptoms(read_health())}
     queues = {subject for cause, subject in problems if cause in QUEUE_CAUSES}
     caches = {subject for cause, subject in problems if cause is Cause.CACHE_UNFLUSHED}
-    with query_timeout() as using:
-        counts = {
-            "doubt": summarize_in_doubt(using, as_of_ms).count,
-            "broken": count_open_violations(),
-            "disputed": len(list_violations(EXCLUSION, open_only=True)),
-            "miscounted": len(list_violations(COUNTING, open_only=True)),
-            "queues": len(queues | _disputed_keys(QueueRecord.objects.using(using))),
-            "caches": len(caches | _disputed_keys(CacheRecord.objects.using(using))),
-            "total_locks": _total(LockRecord.objects.using(using)),
-            "total_counters": _total(CounterRecord.objects.using(using).filter(shard=0)),
-            "total_queues": _total(QueueRecord.objects.using(using)),
-            "total_caches": _total(CacheRecord.objects.using(using)),
-            "total_transactions": _total(TransactionRecord.objects.using(using)),
-        }
-    return counts | {
+    records = count_records(as_of_ms)
+    return {key: records[key] for key in NAVIGATION_COUNT_KEYS if key in records} | {
+        "queues": len(queues.union(records["disputed_queues"] or ())),
+        "caches": len(caches.union(records["disputed_caches"] or ())),
         "deadlocks": len(wait_graph_queries.current_deadlocks()),
         "workers": sum(cause in WORKER_CAUSES for cause, _ in problems),
         "total_workers": len(live_processes() or ()),
     }
 
 
-def _disputed_keys(records: QuerySet[QueueRecord] | QuerySet[CacheRecord]) -> set[str]:
-    return set(records.exclude(disputed="").values_list("key", flat=True))
-
-
-def _total(records: QuerySet[Model]) -> int:
-    return records.order_by()[: COUNT_MAX + 1].count()
+@until_changed()
+def count_records(as_of_ms: int) -> dict[str, Any]:
+    """Return the totals that the menu and the overview share. May raise QueryTimeoutError."""
+    in_doubt, violations, most = in_doubt_records(as_of_ms), open_violations(), COUNT_MAX + 1
+    return aggregate_each(
+        doubt=count_of(in_doubt, most),
+        doubt_since=("min(begun_at)", in_doubt.values("begun_at")[:1]),
+        broken=count_of(violations, VIOLATION_ROWS),
+        disputed=count_of(violations.filter(verdict=EXCLUSION), VIOLATION_ROWS),
+        miscounted=count_of(violations.filter(verdict=COUNTING), VIOLATION_ROWS),
+        disputed_queues=("array_agg(key)", QueueRecord.objects.exclude(disputed="").values("key")),
+        disputed_caches=("array_agg(key)", CacheRecord.objects.exclude(disputed="").values("key")),
+        total_locks=count_of(LockRecord.objects.all(), most),
+        total_counters=count_of(CounterRecord.objects.filter(shard=0), most),
+        total_queues=count_of(QueueRecord.objects.all(), most),
+        total_caches=count_of(CacheRecord.objects.all(), most),
+        total_transactions=count_of(TransactionRecord.objects.all(), most),
+    )

@@ -11,19 +11,20 @@ from concord_dashboard import panels
 from concord_dashboard.panels import Panel
 from coordination.health.api import read_health
 from coordination.health.types import Health
-from coordination.transactions.observe.records import TransactionRecord
 
 from ..database import query_timeout
+from ..event_log.changes import until_changed
 from ..format.problems import attention_json
-from ..format.timestamps import now_ms
+from ..format.timestamps import epoch_ms, now_ms
 from ..history.incidents import IncidentRow, recent_incidents
 from ..interventions.queries import latest_interventions
 from ..interventions.rows import InterventionRow
-from ..limits import INCIDENT_ROWS, INTERVENTION_ROWS, SIDE_READ_S
-from ..verdicts.queries import VerdictRow, all_verdicts, count_open_violations
+from ..limits import INCIDENT_ROWS, INTERVENTION_ROWS, SIDE_READ_S, SLOW_REREAD_MS
+from ..verdicts.queries import VerdictRow, all_verdicts
 from .background_reads import BackgroundReads
 from .figures import FigureGroup, read_figures
-from .transaction_rates import InDoubtSummary, RateBucket, read_rates, summarize_in_doubt
+from .navigation import count_records
+from .transaction_rates import InDoubtSummary, RateBucket, read_rates
 
 _PANELS: Final = BackgroundReads[Panel](SIDE_READ_S)
 
@@ -76,15 +77,15 @@ def read_overview(as_of_ms: int) -> OverviewData:
     # These can wait for other servers, so they come before the values that age.
     health, app_panels, figures = read_health(), _read_panels(), read_figures(as_of_ms)
     with query_timeout() as using:
-        verdicts = all_verdicts()
+        verdicts, totals = all_verdicts(), count_records(as_of_ms)
         return OverviewData(
             at_ms=now_ms(),
             health=health,
             incidents=_past_incidents(),
             verdicts=verdicts,
-            broken=max(count_open_violations(), sum(each.violations for each in verdicts)),
-            has_transactions=TransactionRecord.objects.using(using).exists(),
-            doubt=summarize_in_doubt(using, as_of_ms),
+            broken=max(totals["broken"], sum(each.violations for each in verdicts)),
+            has_transactions=totals["total_transactions"] > 0,
+            doubt=InDoubtSummary(count=totals["doubt"], oldest_ms=epoch_ms(totals["doubt_since"])),
             rates=read_rates(using, as_of_ms),
             figures=figures,
             interventions=_interventions(using),
@@ -102,6 +103,7 @@ def _read_panels() -> tuple[Panel, ...]:
     return tuple(found.get(source.key) or source.unknown() for source in sources)
 
 
+@until_changed(period_ms=SLOW_REREAD_MS)
 def _past_incidents() -> tuple[IncidentRow, ...]:
     try:
         return tuple(recent_incidents(limit=INCIDENT_ROWS, ended_only=True))
@@ -110,6 +112,7 @@ def _past_incidents() -> tuple[IncidentRow, ...]:
         return ()
 
 
+@until_changed(period_ms=SLOW_REREAD_MS)
 def _interventions(using: str) -> tuple[InterventionRow, ...]:
     try:
         return latest_interventions(using, limit=INTERVENTION_ROWS)

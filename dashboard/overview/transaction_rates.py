@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from coordination.transactions.observe.records import RollUp, TransactionRecord
+from coordination.transactions.observe.records import RollUp
 
+from ..event_log.changes import until_changed
 from ..format.labels import WINDOWS
 from ..format.timestamps import epoch_ms
-from ..limits import COUNT_MAX, HISTORY_BUCKETS, IN_DOUBT_AFTER_MS
+from ..limits import HISTORY_BUCKETS
 from ..lists.conditions import time_at
-from ..transactions.queries import PREPARED
 
 BUCKET_MS: Final = 5_000
 
@@ -47,18 +47,7 @@ class InDoubtSummary:
     oldest_ms: int | None
 
 
-def summarize_in_doubt(using: str, as_of_ms: int) -> InDoubtSummary:
-    """Count the transactions that are in doubt at `as_of_ms`. Counting stops after `COUNT_MAX`."""
-    undecided = TransactionRecord.objects.using(using).filter(
-        ended_at__isnull=True, outcome__isnull=True
-    )
-    before = time_at(ms=as_of_ms - IN_DOUBT_AFTER_MS)
-    queryset = undecided.filter(PREPARED, begun_at__lt=before).order_by("begun_at")
-    oldest = queryset.values_list("begun_at", flat=True).first()
-    count = queryset[: COUNT_MAX + 1].count() if oldest is not None else 0
-    return InDoubtSummary(count=count, oldest_ms=epoch_ms(oldest))
-
-
+@until_changed(period_ms=BUCKET_MS)
 def read_rates(using: str, now_ms: int) -> tuple[RateBucket, ...]:
     """Return the transaction counts of the last complete five-second intervals, oldest first.
 

@@ -1,4 +1,4 @@
-"""Reads the values that the page of a transaction, lock, message or task shows masked."""
+"""Reads the values that the page of a transaction, lock, message, cache or task shows masked."""
 
 from __future__ import annotations
 
@@ -9,18 +9,21 @@ from typing import Any, Final
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from coordination.caches.observe.records import CacheRecord
 from coordination.locks.observe.records import LockRecord
 from coordination.queues import operations
 from coordination.queues.observe.records import MessageRecord
 from coordination.queues.operations import QueueRef
+from coordination.queues.stores.message_encryption import readable_error
+from coordination.security import failures
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.translatable import Text
 
 from ..database import records_alias
 from ..event_log.queries import transaction_events
-from ..format.links import lock_key_url, message_url
+from ..format.links import cache_url, lock_key_url, message_url
 from ..package import reverse_page
-from ..queues.detail_queries import message_rows
+from ..queues.detail_queries import locate_message
 from ..queues.message_content import readable_body
 from ..task_results.backends import task_backends
 from ..task_results.details import find_stored_task, task_values
@@ -42,6 +45,16 @@ class PayloadSource:
     read: Callable[[str], Values]
 
 
+def _failures(object_type: str, name: str) -> Values:
+    for failure in failures.recent(object_type, name):
+        yield failure.step, failure.texts["traceback"] or failure.texts["error"]
+
+
+def _cache(alias: str) -> Values:
+    for record in CacheRecord.objects.using(records_alias()).filter(key=alias):
+        yield from _failures("cache", record.name)
+
+
 def _transaction(gid: str) -> Values:
     for event in transaction_events(gid):
         data = event.decrypted_data()
@@ -56,33 +69,41 @@ def _transaction(gid: str) -> Values:
         for branch in record.branches:
             yield _("Reason"), branch.get("reason")
             yield _("Error"), branch.get("error")
+    yield from _failures("transaction", gid)
 
 
 def _lock(key: str) -> Values:
     for record in LockRecord.objects.using(records_alias()).filter(key=key):
         for claim in (*record.holders, *record.waiters):
             yield _("Metadata of {owner}").format(owner=claim.get("owner")), claim.get("metadata")
+    yield from _failures("lock", key)
 
 
 def _message(name: str) -> Values:
-    store, message_id = _split(name)
-    rows = message_rows(store, message_id)
+    store, message_id, holder = _split(name)
+    rows, _stored = locate_message(store, message_id, holder)
     for row in rows:
         queue = QueueRef(store=store, name=row.queue)
         if row.is_in_queue and (stored := operations.find_message(queue, message_id)):
             yield _("Body"), readable_body(stored.body)
             yield _("Headers"), dict(stored.headers)
-            yield _("Error"), stored.error
+            yield _("Error"), readable_error(stored.error or "")
     records = MessageRecord.objects.using(records_alias())
     for record in records.filter(message=message_id, key__in=[row.key for row in rows]):
         for error in (record.error, *(step.get("error") for step in record.life)):
-            yield _("Error"), error
+            yield _("Error"), readable_error(error or "")
+    yield from _failures("message", f"{store} {message_id}")
 
 
-def _split(name: str) -> tuple[str, str]:
-    """Split a queue message's `"<store alias> <message id>"` name into those two parts."""
-    store, _space, message_id = name.partition(" ")
-    return store, message_id
+def _split(name: str) -> tuple[str, str, str]:
+    """Split a message's name into its store's alias, its id and its queue, which is optional."""
+    store, message_id, queue = (*name.split(" ", 2), "", "")[:3]
+    return store, message_id, queue
+
+
+def _message_url(name: str) -> str:
+    store, message_id, queue = _split(name)
+    return message_url(store, message_id, queue=queue)
 
 
 def _task(result_id: str) -> Values:
@@ -103,9 +124,8 @@ SOURCES: Final[Mapping[str, PayloadSource]] = {
         _transaction,
     ),
     "lock": PayloadSource(gettext_lazy("Locks"), "locks", lock_key_url, _lock),
-    "message": PayloadSource(
-        gettext_lazy("Queues"), "queues", lambda name: message_url(*_split(name)), _message
-    ),
+    "cache": PayloadSource(gettext_lazy("Caches"), "caches", cache_url, _cache),
+    "message": PayloadSource(gettext_lazy("Queues"), "queues", _message_url, _message),
     "task": PayloadSource(
         gettext_lazy("Task results"),
         "task-results",

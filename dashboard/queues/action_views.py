@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import secrets
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from django.core.exceptions import BadRequest
@@ -17,26 +20,39 @@ from coordination.admin_base.operator_actions import (
 )
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
-from coordination.exceptions import CoordinationError
-from coordination.queues import actions
+from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.queues import actions, operations
 from coordination.queues.bulk.tables import BulkAction
 from coordination.queues.core.events import queue_key
+from coordination.queues.core.types import Capability
 from coordination.queues.observe import sampler
 from coordination.queues.operations import QueueRef
 from coordination.queues.selection import (
     SCAN_MAX,
     PickOutcome,
+    encode_previewed,
 )
 
 from ..database import records_alias
 from ..format.links import queue_url
 from ..format.timestamps import now_ms
-from ..web.actions import ActionPage, action_view, named, redirect_with_message, run_action
+from ..lists.filters import FilterError, parse_filter
+from ..web.actions import (
+    ActionPage,
+    action_view,
+    disabled_reason,
+    named,
+    redirect_with_message,
+    run_action,
+)
 from ..web.permissions import viewer_required
 from ..web.rendering import render_template
 from .action_labels import DONE_LABELS, OUTCOMES, action_label
+from .dead_letter_queries import GRAMMAR, DeadLetterSearch
+from .list_queries import get_row
 from .message_export import export_response
 
+_DIALOG_ERRORS: Final = 3
 _OUTCOMES_KEY: Final = "concord_message_outcomes"
 _SELECTION_ACTIONS: Final = {
     BulkAction.REDRIVE: actions.redrive,
@@ -56,6 +72,62 @@ ACTIONS: Final = ActionPage(
 )
 
 
+def button_data(request: HttpRequest, queue: QueueRef) -> dict[str, Any]:
+    """Return what the script of the buttons needs: their URLs, and why each may be disabled."""
+    return {
+        "able": unsupported_actions(queue),
+        "denied": {
+            verb.value: disabled_reason(request, action.audited_as)
+            for verb, action in _SELECTION_ACTIONS.items()
+        },
+        "urls": {
+            each: queue_url(queue.store, queue.name, route=f"queue-{each}")
+            for each in ("confirm", "export")
+        },
+    }
+
+
+def unsupported_actions(queue: QueueRef) -> dict[str, str]:
+    """Return, for each action, why the queue's store does not support it, or an empty string."""
+    try:
+        capabilities = operations.capabilities(queue)
+    except CoordinationError as error:
+        message = str(error)
+        return dict.fromkeys(("pause", "move", "pick", "export", "redrive", "purge"), message)
+    unsupported = _("Store {store} does not support this action").format(store=queue.store)
+    unreadable = _("Store {store} cannot read messages without consuming them")
+    return {
+        "pause": "" if Capability.PAUSE in capabilities else unsupported,
+        "move": "" if Capability.MOVE in capabilities else unsupported,
+        "pick": "" if Capability.PICK in capabilities else unsupported,
+        "export": "" if Capability.PEEK in capabilities else unreadable.format(store=queue.store),
+        "redrive": "",
+        "purge": "",
+    }
+
+
+def _with_matches(
+    queue: QueueRef, form: Mapping[str, str]
+) -> tuple[Mapping[str, str], Counter[str]]:
+    """Add to a form the dead letters that match its filter now, unless they are already fixed.
+
+    Return the form, and the number of added dead letters for each error pattern.
+    """
+    selection = actions.posted_selection(queue, form)
+    if selection.matching is None or selection.previewed:
+        return form, Counter()
+    try:
+        row_filter = parse_filter(selection.matching, GRAMMAR)
+    except FilterError as error:
+        raise InvalidArgument(str(error)) from error
+    found = DeadLetterSearch(selection, exact=True).matching(row_filter)
+    if form.get("verb") == BulkAction.REDRIVE and not selection.source:
+        sources = set(operations.source_queues(selection.queue))
+        found = [each for each in found if each.message.source in sources]
+    previewed = encode_previewed(selection.queue, [each.message for each in found])
+    return {**form, "previewed": previewed}, Counter(each.group.pattern for each in found)
+
+
 def _posted_action(request: HttpRequest) -> Action:
     return _SELECTION_ACTIONS[_posted_verb(request)].audited_as
 
@@ -69,7 +141,8 @@ def confirm_view(
     action = _SELECTION_ACTIONS[verb]
     assert action.preview is not None
     try:
-        found = action.preview(attempt)
+        form, errors = _with_matches(queue, attempt.form)
+        found = action.preview(replace(attempt, form=form))
         has_dead_letter_queue = queue.queue.declared.dead_letter is not None
     except CoordinationError as error:
         return render_template(request, "actions/queue_notice.html", {"text": str(error)})
@@ -88,6 +161,9 @@ def confirm_view(
         "selection": found.selection,
         "confirm": confirmation_text(found.count) if action.confirm else "",
         "op": secrets.token_hex(12),
+        "reorders": Capability.PICK not in operations.capabilities(queue),
+        "errors": errors.most_common(_DIALOG_ERRORS),
+        "has_more_errors": len(errors) > _DIALOG_ERRORS,
         "scan_max": SCAN_MAX,
         "reason_min": REASON_LENGTH_MIN,
         "reason_max": REASON_LENGTH_MAX,
@@ -101,7 +177,8 @@ def export_view(request: HttpRequest, store: str, name: str = "") -> HttpRespons
     """Download the selected messages with their bodies and headers."""
     queue = QueueRef(store=store, name=name or request.GET.get("name", ""))
     try:
-        return export_response(actions.posted_selection(queue, request.POST.dict()), request)
+        form, _errors = _with_matches(queue, request.POST.dict())
+        return export_response(actions.posted_selection(queue, form), request)
     except CoordinationError as error:
         text = _("Nothing was exported: {error}").format(error=error)
         return redirect_with_message(request, queue_url(store, queue.name), text, failed=True)
@@ -113,6 +190,8 @@ def apply_view(
 ) -> HttpResponse:
     """Redrive, move or purge the selected messages, after the operator has confirmed it."""
     verb, url, started_ms = _posted_verb(request), ACTIONS.url(attempt), now_ms()
+    if attempt.name.isprintable() and get_row(queue_key(store, attempt.name)) is None:
+        url = queue_url(store, attempt.name, route="dead-letters")  # this page needs no record
 
     def after(attempt: ActionAttempt, applied: ActionResult) -> None:
         selection, result = applied.value

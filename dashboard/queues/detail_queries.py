@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from django.db.models import Count, Q
 
 from coordination.exceptions import CoordinationError
+from coordination.queues import operations
 from coordination.queues.bulk.tables import BulkAction, QueueSweep
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
-from coordination.queues.core.types import BATCH_MAX, MessageState
+from coordination.queues.core.types import PeekedMessage
 from coordination.queues.observe.projection import MessageRecordState
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.operations import QueueRef
 
 from ..database import query_timeout, records_alias
+from ..event_log.changes import until_changed
 from ..limits import (
     BULK_OPERATION_ROWS,
     MESSAGE_ROWS,
@@ -26,6 +28,7 @@ from ..limits import (
     SPARK_BUCKETS,
 )
 from . import list_queries
+from .dead_letter_queries import is_declared
 from .message_rows import BulkOperationRow, MessageRow
 from .rows import QueueBucketRow, QueueDisplayRow
 
@@ -69,11 +72,6 @@ class QueueActivity:
     buckets: tuple[QueueBucketRow, ...]
     flight: tuple[MessageRow, ...]
     """The messages in flight, ordered by lease expiry."""
-    letters: tuple[MessageRow, ...]
-    """The queue's dead letters, newest first.
-
-    Each has the attempt count from the queue in which it failed, not from the dead-letter queue.
-    """
     dead_letters: DeadLetterSummary
     latest: tuple[MessageRow, ...]
     sweeps: tuple[BulkOperationRow, ...]
@@ -83,7 +81,6 @@ class QueueActivity:
         return {
             "buckets": [each.to_json() for each in self.buckets],
             "flight": [each.to_json() for each in self.flight],
-            "letters": [each.to_json() for each in self.letters],
             "dead_letters": self.dead_letters.to_json(),
             "latest": [each.to_json() for each in self.latest],
             "sweeps": [each.to_json() for each in self.sweeps],
@@ -98,6 +95,7 @@ class QueueDetail:
     related: QueueActivity
 
 
+@until_changed("queues")
 def queue_detail(key: str, now_ms: int) -> QueueDetail | None:
     """Return a queue's data, or None if it has no record. May raise QueryTimeoutError."""
     with query_timeout():
@@ -105,11 +103,10 @@ def queue_detail(key: str, now_ms: int) -> QueueDetail | None:
         if row is None:
             return None
         rates = list_queries.recent_buckets([key], now_ms=now_ms, count=RATE_BUCKETS).get(key, ())
-        summary, letters = _dead_letters(row)
+        summary = _dead_letters(row)
         related = QueueActivity(
             buckets=rates,
             flight=_in_flight(key),
-            letters=letters,
             dead_letters=summary,
             latest=_latest(key),
             sweeps=_bulk_operations(row, summary),
@@ -124,6 +121,30 @@ def message_rows(store: str, message_id: str) -> tuple[MessageRow, ...]:
     queryset = MessageRecord.objects.using(records_alias()).filter(message=message_id)
     rows = [MessageRow.from_record(row) for row in queryset.order_by("id")]
     return tuple(row for row in rows if row.store == store)
+
+
+def locate_message(
+    store: str, message_id: str, queue: str = ""
+) -> tuple[tuple[MessageRow, ...], PeekedMessage | None]:
+    """Return a message's rows, and the message itself if the store has it in `queue`.
+
+    The store's answer replaces the records where they are missing or behind.
+    """
+    if not f"{message_id}{queue}".isprintable():
+        return (), None
+    rows, ref, stored = message_rows(store, message_id), QueueRef(store=store, name=queue), None
+    with suppress(CoordinationError):
+        if queue and is_declared(ref):
+            stored = operations.find_message(ref, message_id)
+    if stored is None or any(each.queue == queue and each.is_in_queue for each in rows):
+        return rows, stored
+    earlier = (
+        replace(each, state=MessageRecordState.DEAD)
+        if each.is_in_queue and each.queue == stored.source
+        else each
+        for each in rows
+    )
+    return (*earlier, MessageRow.from_store(ref, stored)), stored
 
 
 def find_messages(message_id: str, *, limit: int) -> list[MessageRow]:
@@ -158,8 +179,8 @@ def _in_flight(key: str) -> tuple[MessageRow, ...]:
     return _rows(queryset.only(*_LIST_COLUMNS).order_by("until", "id")[:MESSAGE_ROWS])
 
 
-def _dead_letters(row: QueueDisplayRow) -> tuple[DeadLetterSummary, tuple[MessageRow, ...]]:
-    """Return a summary and the newest rows of the dead letters to show on a queue's page.
+def _dead_letters(row: QueueDisplayRow) -> DeadLetterSummary:
+    """Return a summary of the dead letters to show on a queue's page.
 
     These are the messages that failed in the queue or, for a dead-letter queue, the messages in it.
     """
@@ -170,7 +191,7 @@ def _dead_letters(row: QueueDisplayRow) -> tuple[DeadLetterSummary, tuple[Messag
     )
     sources = tuple(records.order_by("name").values_list("name", flat=True)[:SOURCES_MAX])
     if not sources and not row.is_dead_letter_queue:
-        return DeadLetterSummary(), ()
+        return DeadLetterSummary()
     length = row.held if is_holder else row.dead
     newest = _newest(f"{row.store} {holder.name}").values("id")[: MESSAGES_SCANNED if length else 0]
     present = MessageRecord.objects.using(records_alias()).filter(
@@ -181,50 +202,12 @@ def _dead_letters(row: QueueDisplayRow) -> tuple[DeadLetterSummary, tuple[Messag
     if row.is_dead_letter_queue:
         count = row.ready + row.delayed
     elif is_holder:
-        present = present.exclude(source="")
         count = length - by_source[""] if by_source.total() == length else None
     else:
-        present = present.filter(source=row.name)
         is_exclusive = sources == (row.name,) and holder.name.endswith(DEAD_LETTER_SUFFIX)
         own = by_source[row.name] if by_source.total() == length else None
         count = length if is_exclusive and own is None else own
-    letters = _rows(present.only(*_LIST_COLUMNS).order_by("-id")[:MESSAGE_ROWS])
-    if by_source.total() > length:
-        letters = _still_stored(holder, letters, length=length)
-    summary = DeadLetterSummary(holder=holder.name, sources=sources, count=count)
-    return summary, _with_original_attempts(letters)
-
-
-def _still_stored(
-    holder: QueueRef, letters: tuple[MessageRow, ...], *, length: int
-) -> tuple[MessageRow, ...]:
-    """Return only those dead letters that are still in the dead-letter queue `holder`.
-
-    The observer's records may list messages that were just removed. The list is returned unfiltered
-    if the store does not respond, or if the queue's `length` is too large to read in one batch.
-    """
-    if length >= BATCH_MAX:
-        return letters
-    try:
-        stored = {
-            each.id for state in MessageState for each in holder.queue.peek(BATCH_MAX, state=state)
-        }
-    except CoordinationError:
-        return letters
-    return tuple(each for each in letters if each.message in stored)
-
-
-def _with_original_attempts(letters: Sequence[MessageRow]) -> tuple[MessageRow, ...]:
-    """Return the dead letters with the attempt count and error from the queue where each failed."""
-    queryset = MessageRecord.objects.using(records_alias()).filter(
-        message__in=[each.message for each in letters]
-    )
-    rows = {(each.key, each.message): each for each in _rows(queryset.only(*_LIST_COLUMNS))}
-    originals = [rows.get((f"{each.store} {each.source}", each.message), each) for each in letters]
-    return tuple(
-        replace(each, attempts=original.attempts, error=each.error or original.error)
-        for each, original in zip(letters, originals, strict=True)
-    )
+    return DeadLetterSummary(holder=holder.name, sources=sources, count=count)
 
 
 def _newest(key: str) -> Any:

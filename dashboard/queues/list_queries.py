@@ -28,6 +28,7 @@ from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.observe.records import QueueBucket, QueueRecord
 
 from ..database import query_timeout, records_alias
+from ..event_log.changes import until_changed
 from ..limits import BACKING_UP_MS, QUEUE_BUSY_MS, QUEUE_SILENT_MS, SPARK_BUCKETS
 from ..lists.conditions import any_of, filter_to_q, name_matches, time_at
 from ..lists.export import time_value
@@ -89,6 +90,7 @@ def recent_buckets(
     }
 
 
+@until_changed("queues")
 def count_by_state(now_ms: int) -> dict[str, int]:
     """Return the number of queues in each state."""
     with query_timeout() as using:
@@ -97,6 +99,7 @@ def count_by_state(now_ms: int) -> dict[str, int]:
         return dict.fromkeys(QUEUE_STATES, 0) | dict(states)
 
 
+@until_changed("queues")
 def _read_page(
     row_filter: RowFilter, cursor: RankCursor | None, *, backwards: bool, now_ms: int, limit: int
 ) -> list[QueueDisplayRow]:

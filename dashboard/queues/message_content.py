@@ -7,8 +7,10 @@ from dataclasses import replace
 from typing import Any
 
 from coordination.django_tasks import value_encoding
+from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core.types import PeekedMessage
-from coordination.security.redaction import redact
+from coordination.queues.stores.message_encryption import readable_error
+from coordination.security.redaction import redact, redact_text
 
 
 def masked_message(message: PeekedMessage) -> PeekedMessage:
@@ -19,8 +21,13 @@ def masked_message(message: PeekedMessage) -> PeekedMessage:
         message,
         body=message.body if masked == readable else masked,
         headers=redact(message.headers),
-        error=redact(message.error),
+        error=message.error and masked_error(message.error),
     )
+
+
+def masked_error(stored: str) -> str:
+    """Return a message's error as the pages show it: decrypted, in plain words and masked."""
+    return redact_text(storable(readable_error(stored)))
 
 
 def readable_body(body: Any) -> Any:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import gzip
+import io
 import json
+from collections.abc import Iterator
 from dataclasses import fields
 from datetime import UTC, date, datetime, time
 from typing import Any, Final
@@ -21,6 +24,8 @@ from coordination.queues.selection import Selection, export
 from .message_content import masked_message
 
 EXPORT_MIB_MAX: Final = 64
+"""A larger export is sent as a gzip file, which may have this size too."""
+_FIELDS: Final = tuple(each.name for each in fields(PeekedMessage))
 
 
 def export_response(selection: Selection, request: HttpRequest) -> HttpResponse:
@@ -40,33 +45,42 @@ def export_response(selection: Selection, request: HttpRequest) -> HttpResponse:
 
 
 def _download(selection: Selection, *, masks: bool) -> HttpResponse:
-    waiting: dict[int, bytes] = {}
-    in_flight: dict[int, bytes] = {}
-    size = 0
-    for seq, stored in export(selection):
-        message = masked_message(stored) if masks else stored
-        line = _encode({each.name: getattr(message, each.name) for each in fields(PeekedMessage)})
-        (in_flight if message.state is MessageState.IN_FLIGHT else waiting)[seq] = line
-        size += len(line)
-        if size > EXPORT_MIB_MAX * 2**20:
-            raise InvalidArgument(
-                _(
-                    "The messages are larger than {size} MiB, which is too much to export. Move "
-                    "them to another queue to keep them."
-                ).format(size=EXPORT_MIB_MAX)
-            )
-    queue, now = selection.queue, datetime.now(UTC)
-    content = b'{"store": %s, "queue": %s, "exported_at": %s,\n"messages": %s,\n"in_flight": %s}\n'
-    parts = (*map(_encode, (queue.store, queue.name, now)), _array(waiting), _array(in_flight))
-    response = HttpResponse(content % parts, content_type="application/json")
-    name = slugify(queue.name.replace(".", "-"))[:80] or "messages"
-    disposition = content_disposition_header(True, f"{name}-{now:%Y%m%dT%H%M%SZ}.json")
-    response["Content-Disposition"] = disposition or "attachment"
+    now, size_max = datetime.now(UTC), EXPORT_MIB_MAX * 2**20
+    packed, size = io.BytesIO(), 0
+    with gzip.open(packed, "wb", compresslevel=1) as file:
+        for part in _parts(selection, now, masks=masks):
+            size += file.write(part)
+            if packed.tell() > size_max:
+                raise InvalidArgument(
+                    _(
+                        "The messages are larger than {size} MiB, which is too much to export. "
+                        "Move them to another queue to keep them."
+                    ).format(size=EXPORT_MIB_MAX)
+                )
+    stem = slugify(selection.queue.name.replace(".", "-"))[:80] or "messages"
+    name = f"{stem}-{now:%Y%m%dT%H%M%SZ}.json"
+    if size > size_max:
+        response = HttpResponse(packed.getvalue(), content_type="application/gzip")
+        name += ".gz"
+    else:
+        response = HttpResponse(gzip.decompress(packed.getvalue()), content_type="application/json")
+    response["Content-Disposition"] = content_disposition_header(True, name) or "attachment"
     return response
 
 
-def _array(lines: dict[int, bytes]) -> bytes:
-    return b"[\n%s\n]" % b",\n".join(lines[seq] for seq in sorted(lines)) if lines else b"[]"
+def _parts(selection: Selection, now: datetime, *, masks: bool) -> Iterator[bytes]:
+    about = tuple(map(_encode, (selection.queue.store, selection.queue.name, now)))
+    yield b'{"store": %s, "queue": %s, "exported_at": %s,\n"messages": [' % about
+    in_flight, separator = [], b"\n"
+    for stored in export(selection):
+        message = masked_message(stored) if masks else stored
+        line = _encode({name: getattr(message, name) for name in _FIELDS})
+        if message.state is MessageState.IN_FLIGHT:
+            in_flight.append(line)
+        else:
+            yield separator + line
+            separator = b",\n"
+    yield b'\n],\n"in_flight": [%s]}\n' % b",\n".join(in_flight)
 
 
 def _encode(value: Any) -> bytes:

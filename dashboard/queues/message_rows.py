@@ -6,13 +6,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Self
 
+from django.utils import timezone
+
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.queues.core.events import queue_key
+from coordination.queues.core.types import MessageState, PeekedMessage
 from coordination.queues.observe.projection import MessageRecordState
 from coordination.queues.observe.records import MessageRecord
+from coordination.queues.operations import QueueRef
 from coordination.security.redaction import redact_record, redact_text
 
 from ..format.timestamps import epoch_ms
+from .message_content import masked_error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,11 +58,32 @@ class MessageRow:
             taken_ms=epoch_ms(row.taken_at),
             until_ms=epoch_ms(row.until),
             ended_ms=epoch_ms(row.ended_at),
-            error=redact_text(row.error),
+            error=masked_error(row.error),
             source=row.source,
             changed_ms=epoch_ms(row.changed_at) or 0,
-            life=tuple(redact_record(row.life)),
+            life=tuple(
+                redact_record(step) | {"error": masked_error(step.get("error") or "")}
+                for step in row.life
+            ),
         )
+
+    @classmethod
+    def from_store(cls, queue: QueueRef, stored: PeekedMessage) -> Self:
+        """Build the row of a message that has no record."""
+        is_reserved = stored.state is MessageState.IN_FLIGHT
+        unsaved = MessageRecord(
+            key=queue_key(queue.store, queue.name),
+            message=stored.id,
+            state=MessageRecordState.IN_FLIGHT if is_reserved else MessageRecordState.WAITING,
+            attempts=stored.attempts,
+            priority=stored.priority,
+            group=stored.group or "",
+            error=stored.error or "",
+            source=stored.source or "",
+            changed_at=timezone.now(),
+            life=[],
+        )
+        return cls.from_record(unsaved)
 
     @property
     def store(self) -> str:

@@ -19,6 +19,7 @@ from coordination.queues.core.types import BATCH_MAX, PeekedMessage
 from coordination.queues.observe.projection import MessageRecordState
 from coordination.queues.operations import QueueRef
 
+from ..event_log.failures import recent_failures
 from ..format.links import message_url, queue_url
 from ..format.timestamps import epoch_ms
 from ..limits import BODY_CHARS
@@ -27,7 +28,7 @@ from ..web.actions import ActionPage, disabled_reason
 from ..web.page import render_page
 from ..web.permissions import may, viewer_required
 from . import detail_queries
-from .action_views import resample
+from .action_views import resample, unsupported_actions
 from .message_content import masked_message
 from .message_rows import MessageRow
 
@@ -49,7 +50,7 @@ class MessageBody:
     headers: str = ""
     state: str = ""
     last_error: str = ""
-    """The error of the last attempt. The observer's record lacks its text if it is encrypted."""
+    """The error of the last attempt."""
     cut: bool = False
     error: str = ""
     """Why the body is unavailable, for example because the store cannot be reached."""
@@ -61,11 +62,12 @@ class MessageBody:
 @viewer_required
 def message_detail(request: HttpRequest, store: str, message_id: str) -> HttpResponse:
     """Render a message's page, with its body from the store and its history from the records."""
-    rows = detail_queries.message_rows(store, message_id)
+    rows, stored = detail_queries.locate_message(store, message_id, request.GET.get("queue", ""))
     if not rows:
         raise _not_found(store, message_id)
     last = _current_row(rows)
-    body = _fetch_body(last)
+    body = _format_body(masked_message(stored)) if stored else _fetch_body(last)
+    failures = recent_failures("message", f"{store} {message_id}")
     return render_page(
         request,
         "message.html",
@@ -79,7 +81,10 @@ def message_detail(request: HttpRequest, store: str, message_id: str) -> HttpRes
         message=last,
         places=rows,
         life=_history(rows),
-        attempts=max(each.attempts for each in rows),
+        attempts=max([*(each.attempts for each in rows), *(each.attempt for each in failures)]),
+        failures=failures,
+        reveal_name=f"{store} {message_id} {last.queue}" if stored else f"{store} {message_id}",
+        dead_letters_url=queue_url(store, last.source or last.queue, route="dead-letters"),
         body=body,
         **_actions_context(request, last, has_left=body.has_left),
     )
@@ -147,6 +152,9 @@ def _actions_context(request: HttpRequest, row: MessageRow, *, has_left: bool) -
     unavailable = reserved or (
         "" if row.is_in_queue and not has_left else _("The message is no longer in a queue")
     )
+    unavailable = (
+        unavailable or unsupported_actions(QueueRef(store=row.store, name=row.queue))["pick"]
+    )
     not_dead = unavailable or ("" if row.source else _("The message is not a dead letter"))
     return {
         "disabled_reasons": {
@@ -168,15 +176,23 @@ def _actions_context(request: HttpRequest, row: MessageRow, *, has_left: bool) -
 def _displayed_row(attempt: ActionAttempt) -> MessageRow:
     """Return the message's row in the queue that the form names, since a message can move."""
     message_id = attempt.details["message_id"]
-    for row in detail_queries.message_rows(attempt.store, message_id):
+    for row in reversed(detail_queries.locate_message(attempt.store, message_id, attempt.name)[0]):
         if row.queue == attempt.name:
             return row
     raise _not_found(attempt.store, message_id)
 
 
+def _url_after(attempt: ActionAttempt) -> str:
+    """Return the message's page. Without a record, it has none once it has left its queue."""
+    message_id = attempt.details["message_id"]
+    if detail_queries.message_rows(attempt.store, message_id):
+        return message_url(attempt.store, message_id)
+    return queue_url(attempt.store, attempt.name, route="dead-letters")
+
+
 ACTIONS: Final = ActionPage(
     lambda request, **_route: ("queue", request.POST.get("queue", "")),
-    lambda attempt: message_url(attempt.store, attempt.details["message_id"]),
+    _url_after,
     after=resample,
     record=_displayed_row,
 )

@@ -5,13 +5,15 @@ from django.urls import path
 from coordination.queues import actions, message_actions
 from coordination.queues.bulk.tables import BulkAction
 
-from . import action_views, message_views, views
+from . import action_views, dead_letter_views, message_views, views
 
 _on_queue, _on_message = action_views.ACTIONS.view, message_views.ACTIONS.view
 
 # A queue's name may contain slashes, so the action comes before the name in the path.
 _QUEUE_ROUTES = {
     "queue": ("queues", views.queue_detail),
+    "dead-letters": ("dead-letters", dead_letter_views.dead_letter_list),
+    "queue-errors": ("queue-errors", dead_letter_views.error_groups_view),
     "queue-pause": ("queue-paused", _on_queue(actions.pause)),
     "queue-resume": ("queue-resumed", _on_queue(actions.resume)),
     "queue-redrive": ("queue-redriven", _on_queue(actions.on_whole_queue(BulkAction.REDRIVE))),
@@ -40,8 +42,10 @@ urlpatterns = [
         path(f"{prefix}/<str:store>/", view, name=f"{name}-odd")
         for name, (prefix, view) in _QUEUE_ROUTES.items()
     ),
+    # `str` is the released route. The id of another publisher's message may contain a slash.
     *(
-        path(f"{prefix}/<str:store>/<str:message_id>", view, name=name)
+        path(f"{prefix}/<str:store>/<{converter}:message_id>", view, name=name)
+        for converter in ("str", "path")
         for name, (prefix, view) in _MESSAGE_ROUTES.items()
     ),
 ]

@@ -11,9 +11,6 @@ from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_safe
 
 from coordination.audit.actions import Action
-from coordination.exceptions import CoordinationError
-from coordination.queues import operations
-from coordination.queues.core.types import Capability
 from coordination.queues.operations import QueueRef
 
 from ..database import QueryTimeoutError
@@ -33,7 +30,8 @@ from ..web.page import render_page
 from ..web.permissions import may, viewer_required
 from ..web.timeouts import render_timeout
 from . import detail_queries
-from .action_views import pop_outcomes
+from .action_views import button_data, pop_outcomes
+from .dead_letter_views import error_groups, no_groups
 from .list_queries import LIST, TABLE
 from .rows import (
     BUCKET_MS,
@@ -44,7 +42,8 @@ from .rows import (
     QueueState,
 )
 
-ACTIONS: Final = ("pause", "resume", "confirm", "export", "go-on", "stop")
+ACTIONS: Final = ("pause", "resume", "errors", "go-on", "stop")
+_INLINE_GROUPS_MAX: Final = 2_000
 # The label of each total in the table that compares incoming and outgoing messages.
 _TOTAL_LABELS: Final = {
     "published": _("Published"),
@@ -130,7 +129,9 @@ def queue_detail(request: HttpRequest, store: str, name: str = "") -> HttpRespon
     if detail is None:
         text = gettext("No queue named {name} was found in store {store}.")
         raise Http404(text.format(name=name, store=store))
-    row, unsupported = detail.row, _unsupported_actions(detail.row)
+    row, ref = detail.row, QueueRef(store=store, name=name)
+    buttons = button_data(request, ref)
+    groups = _error_groups(ref, detail, now, can_peek=not buttons["able"]["export"])
     outcomes, removed = pop_outcomes(request, queue_url(store, name))
     return render_page(
         request,
@@ -141,12 +142,8 @@ def queue_detail(request: HttpRequest, store: str, name: str = "") -> HttpRespon
         data={
             "key": key,
             "row": row.to_detail_json(),
-            "able": unsupported,
-            "denied": {
-                "redrive": disabled_reason(request, Action.REDRIVE_QUEUE),
-                "move": disabled_reason(request, Action.MOVE_QUEUE),
-                "purge": disabled_reason(request, Action.PURGE_QUEUE),
-            },
+            **buttons,
+            "has_groups": not groups["groups_note"],
             "removed": removed,
             **detail.related.to_json(),
         },
@@ -159,27 +156,25 @@ def queue_detail(request: HttpRequest, store: str, name: str = "") -> HttpRespon
         verdict_state=get_verdict(BALANCE).state_at(now),
         violations=list_violations(BALANCE, gid=key),
         dead_letter_queue_url=_dead_letter_queue_url(row),
-        **_actions_context(request, row, unsupported),
+        **_actions_context(request, row, buttons["able"]),
+        **groups,
+        dead_letters_url=queue_url(store, name, route="dead-letters"),
     )
 
 
-def _unsupported_actions(row: QueueDisplayRow) -> dict[str, str]:
-    """Return, for each action, why the queue's store does not support it, or an empty string."""
-    try:
-        capabilities = operations.capabilities(QueueRef(store=row.store, name=row.name))
-    except CoordinationError as error:
-        message = str(error)
-        return dict.fromkeys(("pause", "move", "pick", "export", "redrive", "purge"), message)
-    unsupported = gettext("Store {store} does not support this action").format(store=row.store)
-    unreadable = gettext("Store {store} cannot read messages without consuming them")
-    return {
-        "pause": "" if Capability.PAUSE in capabilities else unsupported,
-        "move": "" if Capability.MOVE in capabilities else unsupported,
-        "pick": "" if Capability.PICK in capabilities else unsupported,
-        "export": "" if Capability.PEEK in capabilities else unreadable.format(store=row.store),
-        "redrive": "",
-        "purge": "",
-    }
+def _error_groups(
+    ref: QueueRef, detail: detail_queries.QueueDetail, now: int, *, can_peek: bool
+) -> dict[str, Any]:
+    """Return the errors of the dead letters if that is quick. Otherwise the script loads them."""
+    row, summary = detail.row, detail.related.dead_letters
+    if not can_peek:
+        return no_groups(gettext("Browse the dead letters to see their errors."))
+    if summary.count == 0:
+        return no_groups()
+    length = row.held if summary.holder == row.name else row.dead
+    if length > _INLINE_GROUPS_MAX or row.state_at(now) is QueueState.UNKNOWN:
+        return no_groups(gettext("Loading…"))
+    return error_groups(ref)
 
 
 def _balance_sheet(row: QueueDisplayRow) -> dict[str, Any] | None:

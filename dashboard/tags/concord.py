@@ -12,6 +12,7 @@ from django.utils.safestring import SafeString, mark_safe
 
 from coordination import conf
 from coordination.admin_base.reveal import reveal_refusal
+from coordination.health.object_names import name_in
 from coordination.translatable import Text
 
 from ..database import QueryTimeoutError
@@ -182,7 +183,7 @@ def key_name(key: str, kind: str = "lock") -> str:
     """Return the name of a lock, counter or queue from its key, without the store alias or other
     parts.
     """
-    return links.object_name(kind, key)
+    return name_in(kind, key)
 
 
 @register.filter

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
+from itertools import chain, repeat
 from typing import Any
 
 from coordination.connections.django_db.deadlines import statement_deadline
@@ -11,8 +12,10 @@ from coordination.django_tasks import value_encoding
 from coordination.django_tasks.row_encryption import decrypt_for_display
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.text_sanitizer import storable
-from coordination.security.redaction import redact, redact_text
+from coordination.security.redaction import redact
+from coordination.security.tracebacks import redact_traceback
 
+from ..event_log.failures import FailureRow
 from ..format.timestamps import epoch_ms
 from ..limits import BODY_CHARS
 from .backends import TaskBackends
@@ -25,14 +28,6 @@ class FormattedValue:
 
     text: str
     is_cut: bool
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FailedAttempt:
-    """The exception of one failed attempt."""
-
-    exception: str
-    traceback: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +44,7 @@ class TaskResultDetail:
     args: FormattedValue
     kwargs: FormattedValue
     value: FormattedValue
-    errors: tuple[FailedAttempt, ...]
+    errors: tuple[FailureRow, ...]
     """The most recent failures, newest first."""
 
 
@@ -126,12 +121,25 @@ def _detail(stored: TaskRow) -> TaskResultDetail:
         args=_format_value(values.args),
         kwargs=_format_value(values.kwargs),
         value=_format_value(values.value),
-        errors=tuple(
-            FailedAttempt(
-                exception=error["exception_class_path"], traceback=redact_text(error["traceback"])
-            )
-            for error in reversed(values.errors)
-        ),
+        errors=_failures(stored),
+    )
+
+
+def _failures(stored: TaskRow) -> tuple[FailureRow, ...]:
+    """Pair the errors with their attempts: each one that ended without success left an error."""
+    attempts = list(enumerate(stored.workers, start=1))
+    if stored.status in ("RUNNING", "SUCCESSFUL") and len(attempts) > len(stored.errors):
+        attempts.pop()
+    return tuple(
+        FailureRow(
+            error=error["exception_class_path"],
+            traceback=redact_traceback(error["traceback"]),
+            attempt=attempt,
+            worker=worker,
+        )
+        for error, (attempt, worker) in zip(
+            reversed(stored.errors), chain(reversed(attempts), repeat((1, ""))), strict=False
+        )
     )
 
 

@@ -12,6 +12,7 @@ from django.utils.translation import gettext, gettext_lazy, pgettext_lazy
 
 from coordination.security.redaction import redact_text
 from coordination.transactions.core.types import SKIPPED_REASON
+from coordination.transactions.observe.projection import DONE_BY_HAND
 from coordination.translatable import Text
 
 from ..format.timestamps import epoch_ms
@@ -96,6 +97,11 @@ class TransactionBranchRow:
         return self.vote == "no" and self.reason.startswith(SKIPPED_REASON)
 
     @property
+    def is_done_by_hand(self) -> bool:
+        """Whether an operator ended the branch's compensation, confirm or cancel."""
+        return self.phase == DONE_BY_HAND
+
+    @property
     def is_heuristic(self) -> bool:
         """Whether the branch's result contradicts the transaction's commit or abort decision."""
         return self.actual is not None and self.actual.startswith("heuristic_")
@@ -114,6 +120,8 @@ class TransactionBranchRow:
         """
         if self.skipped:
             return gettext("Skipped")
+        if self.is_done_by_hand:
+            return gettext("Done by hand")
         if self.actual is not None:
             return _RESULTS.get(self.actual, self.actual)
         return gettext("Prepared") if self.prepared else gettext("Pending")

@@ -19,7 +19,8 @@ from coordination import conf
 from coordination.transactions.core.types import Mode
 from coordination.transactions.observe.records import TransactionRecord
 
-from ..database import query_timeout, records_alias
+from ..database import aggregate_each, count_of, query_timeout, records_alias
+from ..event_log.changes import until_changed
 from ..limits import COUNT_MAX, IN_DOUBT_AFTER_MS
 from ..lists.conditions import (
     any_member_matches,
@@ -94,19 +95,21 @@ def get_rows(gids: list[str]) -> dict[str, TransactionDisplayRow]:
     return {row["gid"]: TransactionDisplayRow.from_record(row) for row in queryset}
 
 
+def in_doubt_records(now_ms: int) -> QuerySet[TransactionRecord]:
+    """Return the transactions that are in doubt at `now_ms`, oldest first."""
+    undecided = TransactionRecord.objects.filter(ended_at__isnull=True, outcome__isnull=True)
+    before = time_at(ms=now_ms - IN_DOUBT_AFTER_MS)
+    return undecided.filter(PREPARED, begun_at__lt=before).order_by("begun_at")
+
+
+@until_changed()
 def count_by_state(now_ms: int) -> dict[str, int]:
     """Return the number of transactions in each state. Counting stops after `COUNT_MAX`."""
-    since = time_at(ms=now_ms) - timedelta(seconds=1)
-    counts: dict[str, int] = {}
-    with query_timeout() as using:
-        records = TransactionRecord.objects.using(using)
-        for state in TRANSACTION_STATES:
-            if state == TransactionDisplayState.IN_DOUBT:
-                queryset = records.filter(PREPARED, outcome__isnull=True, begun_at__lt=since)
-                queryset = queryset.filter(ended_at__isnull=True)
-            else:
-                queryset = records.filter(state=state)
-            counts[state] = queryset.order_by()[: COUNT_MAX + 1].count()
+    records = {state: TransactionRecord.objects.filter(state=state) for state in TRANSACTION_STATES}
+    records["in_doubt"] = in_doubt_records(now_ms)
+    counts = aggregate_each(
+        **{state: count_of(rows, COUNT_MAX + 1) for state, rows in records.items()}
+    )
     counts["voting"] = max(0, counts["voting"] - counts["in_doubt"])
     return counts
 

@@ -55,6 +55,8 @@ def summarize(row: SummarizedTransaction) -> str:
         sentences = _heuristic(row)
     else:
         sentences = _committed(row) if row.outcome == "committed" else _aborted(row)
+    if row.ended_ms is not None and any(branch.is_done_by_hand for branch in row.branches):
+        sentences.insert(0, _("Resolved by hand."))
     return " ".join(sentences)
 
 

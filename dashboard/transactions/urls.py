@@ -11,6 +11,7 @@ _TRANSACTION_ROUTES = {
     "transaction-retry-all": ("retry-all", views.retry_all),
     "transaction-acknowledge": ("acknowledge", views.acknowledge),
     "transaction-resolve": ("resolve", views.resolve),
+    "transaction-done-by-hand": ("done-by-hand", views.mark_done_by_hand),
 }
 # The first pattern is part of the released routes. The second also allows underscores in NODE.
 _GID_PATTERNS = (r"(?P<gid>[a-z0-9-]{1,64})", r"(?P<gid>[a-z0-9_-]{1,64})")

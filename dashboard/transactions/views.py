@@ -15,11 +15,15 @@ from coordination.admin_base.operator_actions import ActionAttempt, confirmation
 from coordination.audit.actions import Action
 from coordination.connections.django_db.database import StatementError
 from coordination.exceptions import CoordinationError
+from coordination.security.encryption import HIDDEN
 from coordination.transactions import actions
+from coordination.transactions.core.types import BranchSnapshot
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
+from coordination.transactions.recovery import manual_steps
 
 from ..event_log import queries as event_queries
+from ..event_log.failures import FailureRow, recent_failures
 from ..event_log.freshness import read_freshness
 from ..event_log.rows import EventRow
 from ..format import labels
@@ -42,6 +46,7 @@ from ..web.actions import (
 )
 from ..web.page import render_page
 from ..web.permissions import viewer_required
+from .branch_rows import TransactionBranchRow
 from .queries import LIST, get_row, get_rows
 from .rows import (
     TRANSACTION_GRAMMAR,
@@ -64,6 +69,8 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
     now, progress = freshness.as_of_ms, _progress(row)
     outcome = row.outcome or (progress.outcome if progress else None)
     has_ended = row.ended_ms is not None or (progress is not None and progress.ended)
+    failures = recent_failures("transaction", gid)
+    errors = _hidden_errors(row, failures)
     return render_page(
         request,
         "transaction.html",
@@ -75,6 +82,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
             "row": row.to_detail_json(),
             "events": [event.to_json() for event in events],
             "outcome": outcome,
+            "errors": [[each.error or each.reason, text] for each, text in errors.items()],
             "payload_chars": PAYLOAD_CHARS,
         },
         freshness=freshness,
@@ -84,8 +92,11 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
         age_ms=row.age_ms(now),
         applied=sum(branch.actual is not None for branch in row.branches),
         violations=list_violations(ATOMICITY, gid=gid),
-        explanation=_explanation(row),
+        failures=failures,
+        explanation=_explanation(row, errors),
+        manual_steps=_manual_steps(gid) if outcome and not has_ended else [],
         disabled_reasons={
+            "by_hand": disabled_reason(request, Action.MARK_DONE_BY_HAND),
             "act": disabled_reason(request, Action.ACKNOWLEDGE_TRANSACTION),
             "retry": disabled_reason(
                 request,
@@ -119,6 +130,7 @@ _ACTIONS: Final = ActionPage(
 )
 retry = _ACTIONS.view(actions.retry)
 resolve = _ACTIONS.view(actions.resolve)
+mark_done_by_hand = _ACTIONS.view(actions.mark_done_by_hand)
 acknowledge = _ACTIONS.view(actions.acknowledge)
 
 
@@ -162,7 +174,21 @@ def _progress(row: TransactionDisplayRow) -> TransactionProgress | None:
         return None
 
 
-def _explanation(row: TransactionDisplayRow) -> Explanation | None:
+def _hidden_errors(
+    row: TransactionDisplayRow, failures: list[FailureRow]
+) -> dict[TransactionBranchRow, str]:
+    """Return the latest error of each branch whose row lacks its text, because of encryption."""
+    latest = {each.part: each.error for each in reversed(failures)}
+    return {
+        branch: latest[str(branch.seq)]
+        for branch in row.branches
+        if str(branch.seq) in latest and HIDDEN in (branch.error or branch.reason)
+    }
+
+
+def _explanation(
+    row: TransactionDisplayRow, errors: dict[TransactionBranchRow, str]
+) -> Explanation | None:
     """Explain what the transaction is waiting for.
 
     Return None if the transaction has no next step or the query fails.
@@ -173,7 +199,16 @@ def _explanation(row: TransactionDisplayRow) -> Explanation | None:
         explanation = stuck_transactions.explain_transaction(row.gid, language=get_language())
     except (CoordinationError, StatementError):
         return None
-    return explanation if explanation.next else None
+    texts = {f"{each.label}: {each.error}": f"{each.label}: {errors[each]}" for each in errors}
+    blocks = tuple(texts.get(block, block) for block in explanation.blocks)
+    return replace(explanation, blocks=blocks) if explanation.next else None
+
+
+def _manual_steps(gid: str) -> list[BranchSnapshot]:
+    try:
+        return manual_steps.candidates(gid)
+    except (CoordinationError, StatementError):
+        return []
 
 
 def _transaction_url(gid: str) -> str:

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from django.utils.functional import lazy
 from django.utils.translation import gettext_lazy as _
 
+from coordination.observing.guarantee_checks.comparisons import (
+    Comparison,
+    saved_comparisons,
+)
+from coordination.security.redaction import redact_text
 from coordination.translatable import Text
 
-from ..format.humanize import number
+from ..format.humanize import duration, number
 from ..format.timestamps import epoch_ms
 
 _LABELS: Final[dict[str, Text]] = {
@@ -26,8 +32,6 @@ _LABELS: Final[dict[str, Text]] = {
     "changes": _("Changes"),
     "op_ids": _("Op ids"),
     "by_hand": _("Manual changes"),
-    "compared_with_stores": _("Compared with stores"),
-    "not_compared": _("Not compared"),
     "stores_not_seen": _("Stores not monitored"),
     "last_change_at": _("Last change"),
     "queues": _("Queues"),
@@ -44,28 +48,128 @@ _LABELS: Final[dict[str, Text]] = {
     "last_read_at": _("Last read"),
     "gaps": _("Gaps in the events"),
     "last_gap_at": _("Last gap"),
+    "dropped": _("Pruned before the audit"),
     "unreadable": _("Unreadable events"),
     "findings_left_out": _("Violations not stored"),
     "behind": _("Events not yet checked"),
     "unimported": _("Events not yet imported"),
 }
+_VIOLATION_LABELS: Final[dict[str, Text]] = {
+    "at": _("Time"),
+    "version": _("Version"),
+    "id": _("Op id"),
+    "store": _("In the store"),
+    "events": _("According to the events"),
+    "left": _("After the previous change"),
+    "began": _("Start of this change"),
+    "base": _("Baseline value"),
+    "sum": _("Sum of the changes"),
+    "amount": _("Amount"),
+    "after": _("New value"),
+    "minimum": _("Minimum"),
+    "maximum": _("Maximum"),
+    "holds": _("Grants"),
+    "token": _("Token"),
+    "last": _("Previous token"),
+    "census": _("Message counts"),
+    "message": _("Message"),
+    "messages": _("Messages"),
+    "event": _("Event"),
+    "had": _("Previous delivery"),
+    "taken": _("New delivery"),
+    "acked": _("Acked"),
+    "process": _("Process"),
+    "key": _("Key"),
+    "read": _("Version read"),
+    "newest": _("Newest version"),
+    "read_at_us": _("Time of the read (µs)"),
+    "written_at_us": _("Time of the write (µs)"),
+    "bound_us": _("Staleness bound (µs)"),
+    "error_us": _("Clock error (µs)"),
+    "asked": _("Notification missed"),
+    "acknowledged": _("Acknowledged"),
+    "journal": _("In the journal"),
+    "dead": _("Dead letters"),
+    "missing": _("Missing"),
+    "oldest_s": _("Age of the oldest (s)"),
+    "database": _("Database"),
+    "transaction": _("Transaction"),
+    "branch_gid": _("Branch"),
+    "participant": _("Participant"),
+    "mode": _("Mode"),
+    "form": _("Branch type"),
+    "outcome": _("Outcome"),
+    "vote": _("Vote"),
+    "actual": _("Branch outcome"),
+    "reason": _("Reason"),
+    "witness": _("Witness row"),
+    "barrier": _("Barrier rows"),
+    "prepared": _("Prepared now"),
+    "age_s": _("Time prepared (s)"),
+    "ended": _("Transaction finished"),
+    "found_in": _("Found in"),
+    "written_at": _("Time of the write"),
+    "decided_at": _("Time of the decision"),
+    "finished_at": _("Time of completion"),
+    "first_version": _("First version"),
+    "last_version": _("Newest version"),
+    "outcomes_in_events": _("Outcomes in the events"),
+}
+_seconds: Callable[[float], Text] = lazy(lambda seconds: duration(round(seconds * 1000)), str)
 
 
 def evidence_facts(evidence: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the numbers and strings in a verdict's evidence, as dicts for display.
 
-    Each dict has a `label`, and either a `text` or a timestamp in `ms`.
+    Each dict has a `label`, and either a `text` or a timestamp in `ms`. Entries without a label
+    are the auditor's own bookkeeping.
     """
-    names = [name for name in dict.fromkeys([*_LABELS, *evidence]) if name != "also"]
     return [
         _fact(name, value)
-        for name in names
+        for name in _LABELS
         if isinstance(value := evidence.get(name), int | float | str) and value != ""
     ]
 
 
+def violation_facts(evidence: Mapping[str, Any]) -> list[tuple[Text, Any]]:
+    """Return the label and the value of each entry in a violation's evidence."""
+    return [
+        (_VIOLATION_LABELS.get(name) or name.replace("_", " ").capitalize(), value)
+        for name, value in evidence.items()
+    ]
+
+
+def comparison_facts(evidence: Mapping[str, Any]) -> list[list[dict[str, Any]]]:
+    """Return, for each store, what was compared and when, in the form of `evidence_facts`."""
+    return [_comparison(each) for each in saved_comparisons(evidence)]
+
+
+def _comparison(each: Comparison) -> list[dict[str, Any]]:
+    values: list[tuple[Text, Any]] = [
+        (_("Store"), each.store),
+        (_("Last comparison"), each.batch_at_s or _("never")),
+    ]
+    if each.all_since_s is not None:
+        values += [
+            (_("Records in the last full round"), number(each.names)),
+            (_("All compared since"), each.all_since_s),
+            (_("Length of that round"), _seconds(each.round_s) if each.round_s else _("one pass")),
+        ]
+    if each.done:
+        values.append((_("Records in the current round"), number(each.done)))
+    values.append((_("Maximum age of a comparison"), _seconds(each.within_s)))
+    if each.error:
+        values.append((_("Error"), redact_text(each.error)))
+    return [
+        {"label": label, "text": "", "ms": round(value * 1000)}
+        if isinstance(value, int | float)
+        else {"label": label, "text": value, "ms": None}
+        for label, value in values
+    ]
+
+
 def _fact(name: str, value: float | str) -> dict[str, Any]:
-    label = _LABELS.get(name, name)
-    if name in _LABELS and name.endswith("_at") and isinstance(value, str):
+    label = _LABELS[name]
+    if name.endswith("_at") and isinstance(value, str):
         return {"label": label, "text": "", "ms": epoch_ms(value)}
     return {"label": label, "text": number(value) if isinstance(value, int) else value, "ms": None}

@@ -20,12 +20,13 @@ from coordination.security.redaction import redact_record
 from coordination.translatable import Text
 
 from ..database import records_alias
+from ..event_log.changes import current_digest, until_changed
 from ..format.guarantee_descriptions import ATOMICITY, GUARANTEES
 from ..format.humanize import number
 from ..format.links import object_url
 from ..format.timestamps import epoch_ms
-from ..limits import VIOLATION_ROWS
-from .evidence import evidence_facts
+from ..limits import SLOW_REREAD_MS, VIOLATION_ROWS
+from .evidence import comparison_facts, evidence_facts, violation_facts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +87,11 @@ class VerdictRow:
         """The values that the auditor stored as evidence for this result, with display labels."""
         return evidence_facts(self.evidence)
 
+    @property
+    def comparisons(self) -> list[list[dict[str, Any]]]:
+        """For each store, what the auditor compared with it and when, with display labels."""
+        return comparison_facts(self.evidence)
+
     def is_outdated_at(self, now_ms: int) -> bool:
         """Return whether the last check is more than two check periods old.
 
@@ -119,6 +125,7 @@ class VerdictRow:
             "caption": self.caption,
             "summary": self.summary,
             "facts": self.facts,
+            "comparisons": self.comparisons,
         }
 
 
@@ -138,6 +145,11 @@ class ViolationDisplayRow:
     acknowledged_ms: int | None
     acknowledged_by: str
     acknowledged_reason: str
+
+    @property
+    def facts(self) -> list[tuple[Text, Any]]:
+        """The evidence, with display labels."""
+        return violation_facts(self.evidence)
 
     @property
     def guarantee(self) -> Text:
@@ -160,7 +172,10 @@ def get_verdict(name: str) -> VerdictRow:
 
     Its state is UNPROVEN if no auditor has checked that guarantee yet.
     """
-    row = Verdict.objects.using(records_alias()).filter(name=name).first()
+    return _verdict(name, Verdict.objects.using(records_alias()).filter(name=name).first())
+
+
+def _verdict(name: str, row: Verdict | None) -> VerdictRow:
     if row is None:
         return VerdictRow(
             name=name,
@@ -193,11 +208,10 @@ def _with_acknowledgements(verdict: VerdictRow) -> VerdictRow:
 
     Without this, an acknowledgement would not show until the auditor checks the guarantee again.
     """
-    violations = Violation.objects.using(records_alias()).filter(verdict=verdict.name)
-    acknowledged = violations.filter(acknowledged_at__isnull=False).count()
+    acknowledged = _count_violations(verdict.name, is_open=False)
     if acknowledged <= verdict.acknowledged:
         return verdict
-    still_open = violations.filter(acknowledged_at__isnull=True).count()
+    still_open = _count_violations(verdict.name, is_open=True)
     verdict = replace(verdict, violations=still_open, acknowledged=acknowledged)
     if still_open:
         return verdict
@@ -205,21 +219,35 @@ def _with_acknowledgements(verdict: VerdictRow) -> VerdictRow:
     return replace(verdict, stored=VerdictState.CHECKING, reason=reason)
 
 
+@until_changed(period_ms=SLOW_REREAD_MS)
+def _count_violations(name: str, *, is_open: bool) -> int:
+    violations = Violation.objects.using(records_alias()).filter(verdict=name)
+    return violations.filter(acknowledged_at__isnull=is_open).count()
+
+
 def all_verdicts() -> tuple[VerdictRow, ...]:
     """Return the latest check result of each guarantee that an auditor has checked.
 
     Atomicity is always included, even before its first check.
     """
-    written = set(Verdict.objects.using(records_alias()).values_list("name", flat=True))
-    return tuple(get_verdict(name) for name in GUARANTEES if name == ATOMICITY or name in written)
+    if (state := current_digest()) is None:
+        rows = Verdict.objects.using(records_alias()).in_bulk()
+    else:
+        fields = Verdict._meta.concrete_fields
+        rows = {
+            row["name"]: Verdict(**{each.name: each.to_python(row[each.name]) for each in fields})
+            for row in state.verdicts
+        }
+    return tuple(
+        _verdict(name, rows.get(name)) for name in GUARANTEES if name in (ATOMICITY, *rows)
+    )
 
 
-def count_open_violations() -> int:
-    """Return the number of unacknowledged violations, up to `VIOLATION_ROWS`."""
-    queryset = Violation.objects.using(records_alias()).filter(
+def open_violations() -> QuerySet[Violation]:
+    """Return the unacknowledged violations."""
+    return Violation.objects.using(records_alias()).filter(
         verdict__in=list(GUARANTEES), acknowledged_at__isnull=True
     )
-    return queryset.order_by()[:VIOLATION_ROWS].count()
 
 
 def list_violations(

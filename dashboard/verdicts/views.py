@@ -14,6 +14,7 @@ from django.views.decorators.http import require_safe
 
 from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
 from coordination.audit.actions import Action
+from coordination.observing.guarantee_checks.comparisons import BATCH_WITHIN_S
 from coordination.observing.operations import acknowledge as acknowledge_violations
 from coordination.observing.verdict_state import VerdictState
 from coordination.translatable import Text
@@ -62,6 +63,7 @@ def verdict_detail(request: HttpRequest, name: str) -> HttpResponse:
         violations=violations,
         databases=_databases(record),
         in_doubt=record.evidence.get("in_doubt", []),
+        batch_within_s=round(BATCH_WITHIN_S),
         promise=GUARANTEES[name],
         of_events=name != ATOMICITY,
         every=[(row, *VERDICTS[row.state_at(now, is_data_stale=is_stale)]) for row in verdicts],

@@ -12,8 +12,9 @@ from coordination.locks.core.wait_graph import ContendedResource, Contender, Wai
 from coordination.locks.observe.records import LockDeadlock, LockRecord
 
 from ..database import query_timeout
+from ..event_log.changes import until_changed
 from ..format.timestamps import epoch_ms, to_datetime
-from ..limits import CONTENDED_ROWS, DEADLOCK_ROWS, WAIT_ROWS
+from ..limits import CONTENDED_ROWS, DEADLOCK_ROWS, SLOW_REREAD_MS, WAIT_ROWS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +82,7 @@ class WaitGraphData:
         }
 
 
+@until_changed()
 def read_wait_graph() -> WaitGraphData:
     """Return the current wait-for graph of locks.
 
@@ -114,6 +116,7 @@ def read_wait_graph() -> WaitGraphData:
     )
 
 
+@until_changed(period_ms=SLOW_REREAD_MS)
 def current_deadlocks() -> tuple[WaitCycle, ...]:
     """Return the cycles in the current wait-for graph."""
     with query_timeout() as using:

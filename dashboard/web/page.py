@@ -113,6 +113,7 @@ def _script_settings(
         "workers": reverse_page("workers"),
         "verdicts": reverse_page("verdicts"),
         "messages": reverse_page("message", "s", "m").removesuffix("s/m"),
+        "dead_letters": reverse_page("dead-letters", "s", "q").removesuffix("s/q"),
         "queue_silent_ms": limits.QUEUE_SILENT_MS,
         "queue_busy_ms": limits.QUEUE_BUSY_MS,
         "backing_up_ms": limits.BACKING_UP_MS,

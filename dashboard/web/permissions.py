@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import wraps
 from http import HTTPStatus
 from typing import Any, Concatenate, Final, ParamSpec
@@ -11,7 +11,7 @@ from django.conf import settings
 from django.contrib.auth import get_backends, get_user_model
 from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied
-from django.db.models import Q
+from django.db.models import Exists, OuterRef, QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import resolve_url
 from django.utils.translation import gettext_lazy as _
@@ -36,7 +36,8 @@ def viewing_refusal(user: Any) -> Text:
     """Return why `user` may not view the dashboard, or an empty string if the user may."""
     if tenants.current():
         return _("The dashboard shows data of all tenants. Open it in the public schema.")
-    if user.is_authenticated and user.is_active and VIEW_DASHBOARD.is_held_by(user):
+    is_granted = getattr(user, "concord_may_view", False)  # see `with_view_permission()`
+    if user.is_authenticated and user.is_active and (is_granted or VIEW_DASHBOARD.is_held_by(user)):
         return ""
     return missing_permission(VIEW_DASHBOARD)
 
@@ -46,24 +47,22 @@ def can_view(user: Any) -> bool:
     return not viewing_refusal(user)
 
 
-def filter_viewers(users: Collection[Any]) -> list[Any]:
-    """Return the users who may view the dashboard.
+def with_view_permission(users: QuerySet[Any]) -> QuerySet[Any]:
+    """Annotate `users`, so that `can_view()` needs no query for those who have the permission.
 
-    If the project uses Django's default permission checks, one query finds the users who have the
-    permission. The remaining users are checked one by one, because another authentication backend
-    may grant it.
+    This applies if the project uses Django's default permission checks. The remaining users are
+    checked one by one, because another authentication backend may grant the permission.
     """
-    granted: set[Any] = set()
-    if not tenants.current() and (backend := _default_permission_backend()) is not None:
-        new, old = (
-            Q(pk__in=backend.with_perm(f"coordination.{codename}", is_active=None).values("pk"))
-            for codename in (VIEW_DASHBOARD.codename, VIEW_DASHBOARD.legacy)
+    if (backend := _default_permission_backend()) is None:
+        return users
+    new, old = (
+        Exists(
+            backend.with_perm(f"coordination.{codename}", is_active=None).filter(pk=OuterRef("pk"))
         )
-        holders = get_user_model()._default_manager.filter(new | old)
-        granted = set(
-            holders.filter(pk__in=[each.pk for each in users]).values_list("pk", flat=True)
-        )
-    return [user for user in users if (user.pk in granted and user.is_active) or can_view(user)]
+        for codename in (VIEW_DASHBOARD.codename, VIEW_DASHBOARD.legacy)
+    )
+    annotated: QuerySet[Any] = users.annotate(concord_may_view=new | old)
+    return annotated
 
 
 def _default_permission_backend() -> Any:

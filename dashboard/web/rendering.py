@@ -37,7 +37,7 @@ def template_name(name: str) -> str:
 
 
 def render_template(
-    request: HttpRequest, name: str, context: Mapping[str, Any], *, status: int = 200
+    request: HttpRequest | None, name: str, context: Mapping[str, Any], *, status: int = 200
 ) -> HttpResponse:
     """Render one of the dashboard's templates, or the project's override of it."""
     if PACKAGE == "dashboard" and apps.is_installed(PACKAGE):
@@ -46,6 +46,11 @@ def render_template(
     extend = _extend_engine.__wrapped__ if settings.DEBUG else _extend_engine
     template = extend(_project_engine()).get_template(template_name(name))
     return HttpResponse(template.render(make_context(dict(context), request)), status=status)
+
+
+def render_outage(context: Mapping[str, Any]) -> str:
+    """Return the page that names an outage of the database."""
+    return render_template(None, "outage.html", context).content.decode()
 
 
 def _project_engine() -> Engine | None:

@@ -3,7 +3,9 @@ import { t } from "./i18n.js";
 
 const two = (value) => String(value).padStart(2, "0");
 
-export const number = (value) => Math.round(value).toLocaleString("en-US");
+const GROUPED = new Intl.NumberFormat("en-US");
+
+export const number = (value) => GROUPED.format(Math.round(value));
 
 export const capped = (value, most) => (value > most ? `${number(most)}+` : number(value));
 

@@ -67,7 +67,8 @@ export const queueUrl = (store, name) => namedUrl(shell.queues, store, name);
 export const cacheUrl = (alias) => `${shell.caches}${alias.split("/").map(encodeURIComponent).join("/")}/`;
 
 // The URL and the display name of the object of an event or intervention.
-const ADDRESSES = { lock: lockUrl, counter: counterUrl, queue: (key) => queueUrl(storeOf(key), queueName(key)), cache: cacheUrl, worker: () => shell.workers };
+const ADDRESSES = { lock: lockUrl, counter: counterUrl, queue: (key) => queueUrl(storeOf(key), queueName(key)), cache: cacheUrl, worker: () => shell.workers,
+  "dead-letters": (key) => namedUrl(shell.dead_letters, storeOf(key), queueName(key)) };
 const NAMES = { lock: keyName, counter: counterName, queue: queueName, cache: (alias) => alias, worker: (name) => name };
 export const objectUrl = (object, name) => (ADDRESSES[object] ?? transactionUrl)(name);
 export const nameOf = (object, name) => (NAMES[object] ?? tail)(name);

@@ -92,8 +92,10 @@ def open_tab(browser: Browser) -> OpenTab:
         page = context.new_page()
         page.set_default_timeout(WAIT_MS)
         watch = ConsoleMonitor(page, web)
-        yield page
-        context.close()
+        try:
+            yield page
+        finally:
+            context.close()
         assert not watch.problems, "\n".join(watch.problems)
 
     return open_page

@@ -11,6 +11,7 @@ from coordination.observing.records import Verdict
 from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
 from tests.support.dashboard.transactions import Story, heuristic, in_doubt, many, observe
 from tests.support.dashboard.users import PASSWORD, Web, operator, viewer
+from tests.support.waiting import until
 
 pytestmark = MARKS
 
@@ -174,3 +175,24 @@ def test_no_page_has_a_broken_link(web: Web, open_tab: OpenTab) -> None:
             assert "#" not in links, address
             todo += [link for link in links if link.startswith("/") and link.count("?") == 0]
         assert len(seen) >= 9
+
+
+def test_a_slow_handshake_after_a_long_outage_is_not_dropped(web, open_tab):
+    with open_tab(web, viewer()) as page:
+        page.clock.install()
+        page.add_init_script("""
+            window.WebSocket = class extends WebSocket {
+                constructor(url) { super(url); window.liveSocket = this; }
+            };
+        """)
+        live(page, "/incidents/")
+        page.clock.pause_at(page.evaluate("Date.now()") / 1000 + 60)
+        # The server goes silent, and no later handshake is answered.
+        page.evaluate("""() => {
+            liveSocket.onmessage = null;
+            window.sockets = [];
+            window.WebSocket = class { constructor() { sockets.push(this); } close() {} send() {} };
+        }""")
+        until(lambda: page.clock.run_for(1_000) or page.evaluate("sockets.length"), "a new socket")
+        page.clock.run_for(14_000)
+        assert page.evaluate("sockets.length") == 1

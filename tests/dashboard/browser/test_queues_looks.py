@@ -26,6 +26,9 @@ def test_the_list_of_queues(web: Web, open_tab: OpenTab, emails: QueueRecord) ->
         expect(page.locator("#rows tr").nth(1)).to_contain_text("Dead letters")
         expect(page.locator("#rows .flow").first).to_have_count(1)
         take(page, "queues")
+        page.set_viewport_size({"width": 1200, "height": 900})
+        expect(page.locator("#asof")).to_be_in_viewport(ratio=1)
+        expect(page.locator("#rows .tag").first).to_be_in_viewport(ratio=1)
         for address in ("/", "/queues/?q=state:dead%20-name:x.*", "/queues/database/invoices"):
             live(page, address)
             examine(page, address)
@@ -38,7 +41,6 @@ def test_one_queue(web: Web, open_tab: OpenTab, emails: QueueRecord) -> None:
     with open_tab(web, queue_operator()) as page:
         live(page, "/queues/redis/emails")
         expect(page.locator("#history .hist")).to_be_visible()
-        expect(page.locator("#letters tbody tr")).to_have_count(5)
         expect(page.locator("#flight tbody tr")).to_have_count(6)
         expect(page.locator("#sheet")).to_contain_text("Missing")
         take(page, "queue")

@@ -88,11 +88,14 @@ async def test_an_error_during_startup_is_not_hidden():
 
 
 @pytest.mark.django_db(transaction=True)
-async def test_admin_styles_are_served_with_debug_on(settings):
+@pytest.mark.parametrize(
+    "name", ["admin/css/base.css", "coordination/admin.css", "coordination/admin.js"]
+)
+async def test_admin_files_are_served_with_debug_on(settings, name):
     settings.DEBUG = True
-    scope = {"type": "http", "method": "GET", "path": "/static/admin/css/base.css"}
+    scope = {"type": "http", "method": "GET", "path": f"/static/{name}"}
     start, body = await exchange(with_dashboard(own_application), scope, "http.request", replies=2)
-    assert (start["status"], b"--primary" in body["body"]) == (200, True)
+    assert (start["status"], b"{" in body["body"]) == (200, True)
 
 
 def test_an_argument_that_is_no_asgi_application_is_rejected():

@@ -187,6 +187,14 @@ def test_a_violation_is_on_the_overview_the_verdict_and_its_counter() -> None:
     assert navigation_counts(now_ms())["miscounted"] == 1
 
 
+def test_verdict_page_says_what_was_compared_and_when() -> None:
+    holds()
+    page = signed_in(viewer()).get("/verdicts/counter_history/").text
+    assert "<dt>Records in the last full round</dt><dd>100,000</dd>" in page
+    assert "<dt>Length of that round</dt><dd>42.0 s</dd>" in page
+    assert "<dt>dropped</dt>" not in page
+
+
 def test_an_adjustment_appears_on_the_overview() -> None:
     counter("a", using=STORE).adjust(5, actor="ada", reason="five were forgotten")
     observe()

@@ -134,3 +134,14 @@ print(Client(SERVER_NAME="localhost").post(reverse("concord_dashboard:login"), f
 def test_throttle_logins_refuses_to_run_before_the_settings_that_it_extends():
     with pytest.raises(ImproperlyConfigured, match="at the end"):
         throttle_logins({})
+
+
+def test_behind_a_trusted_proxy_only_the_guessing_client_is_locked_out(settings):
+    settings.COORDINATION = settings.COORDINATION | {"TRUSTED_PROXIES": ["127.0.0.1"]}
+    for forged in range(5):
+        sign_in("mistyped", HTTP_X_FORWARDED_FOR=f"198.51.100.{forged}, 192.0.2.9")
+
+    assert sign_in(PASSWORD, HTTP_X_FORWARDED_FOR="192.0.2.9").status_code == 429
+    assert sign_in(PASSWORD, HTTP_X_FORWARDED_FOR="192.0.2.10").status_code == 302
+    direct = {"REMOTE_ADDR": "192.0.2.9", "HTTP_X_FORWARDED_FOR": "192.0.2.10"}
+    assert sign_in(PASSWORD, **direct).status_code == 429

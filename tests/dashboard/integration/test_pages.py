@@ -369,4 +369,4 @@ def test_the_overview_lists_the_problems_of_queues_and_caches() -> None:
         ("cache_unflushed", "stock"),
     }
     assert ("cache_unflushed", "rates") not in found
-    assert 'href="/queues/redis/bills#dead-letters"' in page.text
+    assert 'href="/dead-letters/redis/bills"' in page.text

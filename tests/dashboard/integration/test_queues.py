@@ -213,20 +213,9 @@ def test_the_queue_page_shows_statistics_dead_letters_and_balance() -> None:
         assert said in text, said
     found = one_queue.queue_detail(made.key, now_ms())
     assert found is not None
-    assert [each.attempts for each in found.related.letters] == [5]
+    assert found.related.dead_letters.count == made.dead
     assert [each.done for each in found.related.sweeps] == [200]
     assert len(found.related.flight) == 1
-
-
-def test_a_purged_dead_letter_is_no_longer_listed() -> None:
-    made = record("emails", dead=1)
-    stays, goes = letter(made, "bad"), letter(made, "bad")
-    one_queue.MessageRecord.objects.filter(message=goes, key="redis emails.dlq").update(
-        state="purged", ended_at=now()
-    )
-    found = one_queue.queue_detail(made.key, now_ms())
-    assert found is not None
-    assert [each.message for each in found.related.letters] == [stays]
 
 
 def test_an_unbalanced_queue_shows_the_number_of_missing_messages() -> None:

@@ -14,6 +14,7 @@ from coordination.counters.observe.records import CounterRecord
 from coordination.counters.observe.writer import CounterProjection
 from coordination.observing.cursors import CursorMoved
 from coordination.observing.feed import Feed
+from coordination.observing.guarantee_checks.comparisons import Comparison, as_evidence
 from coordination.observing.records import Verdict, Violation
 from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.dashboard.users import make_user
@@ -104,6 +105,9 @@ def record(name: str, value: int, *, store: str = "redis", **fields: Any) -> Cou
 
 def holds(checked: int = 48_211) -> None:
     """Write a fresh HOLDS verdict for the counter history."""
+    now = datetime.now(UTC)
+    begun = Comparison("redis", 0).advanced(now - timedelta(seconds=42), 500, after="a")
+    comparisons = [Comparison(STORE, 0).advanced(now, 21), begun.advanced(now, 99_500)]
     Verdict.objects.update_or_create(
         name=VERDICT,
         defaults={
@@ -112,7 +116,14 @@ def holds(checked: int = 48_211) -> None:
             "checked_at": datetime.now(UTC),
             "window_start": datetime.now(UTC) - timedelta(hours=3),
             "period_s": 60.0,
-            "evidence": {"changes": checked, "op_ids": checked, "gaps": 0, "by_hand": 3},
+            "evidence": {
+                "changes": checked,
+                "op_ids": checked,
+                "gaps": 0,
+                "by_hand": 3,
+                "dropped": 0,
+                **as_evidence(comparisons),
+            },
         },
     )
 

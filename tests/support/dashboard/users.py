@@ -15,9 +15,11 @@ from django.conf import settings
 from django.contrib.auth.models import Permission, User
 from django.db import connection
 from django.test import Client
+from django.utils import timezone
 
 from config.servers.ports import free_port
 from coordination.connections.postgresql import listener, pool
+from coordination.connections.shared_connections import close_idle
 from coordination.health.queries import MARKER
 from tests.support.dashboard.workers import forget_workers
 from tests.support.environment import database_urls
@@ -25,12 +27,14 @@ from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "tell-no-one-7"
-# The health probe and the audit log keep their connections for a while, between statements.
+# The health probe, audit log, queue store and traceback writer keep their idle connections.
+# So may threads that an earlier test has used.
 OTHERS = f"""
 SELECT array_agg(query) FROM pg_stat_activity WHERE datname = current_database()
 AND backend_type = 'client backend' AND pid <> pg_backend_pid()
 AND NOT starts_with(query, '{MARKER}')
-AND NOT (state = 'idle' AND strpos(query, 'concord_audit_head') > 0)"""
+AND NOT (state = 'idle' AND state_change < %s)
+AND NOT (state = 'idle' AND query ~ 'concord_audit_head|concord_queue\\M|concord_failure')"""
 
 
 @dataclass
@@ -118,12 +122,17 @@ def settled(transactional_db: None) -> Iterator[None]:
 
     A query over several tables could deadlock with the truncation.
     """
+    started = [timezone.now()]
     yield
     # Close this process's own connections, which the lock tests leave open.
     listener.stop_all()
     pool.drop_all()
+    close_idle()
     with connection.cursor() as cursor:
-        until(lambda: not cursor.execute(OTHERS).fetchone()[0], "other connections are closed")
+        until(
+            lambda: not cursor.execute(OTHERS, started).fetchone()[0],
+            "other connections are closed",
+        )
 
 
 def make_user(name: str, *permissions: str, **fields: Any) -> User:

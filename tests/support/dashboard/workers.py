@@ -3,7 +3,11 @@
 from typing import Any
 
 from coordination import conf, registry
-from coordination.workers.heartbeat_store import HeartbeatStore, get_heartbeat_store
+from coordination.workers.heartbeat_store import (
+    HeartbeatStore,
+    get_heartbeat_store,
+    get_shutdown_store,
+)
 from coordination.workers.types import ProcessKind, ProcessStatus
 
 
@@ -16,8 +20,9 @@ def known() -> HeartbeatStore:
 
 def forget_workers() -> None:
     """Remove all heartbeats. Those of workers that other tests killed would stay for an hour."""
-    for heard in known().read():
-        known().remove(heard.name)
+    for store in (known(), get_shutdown_store()):
+        for heard in store.read():
+            store.remove(heard.name)
 
 
 def tell(

@@ -50,6 +50,7 @@ let socket = null;
 let everConnected = false;
 let lastFreshAt = performance.now();
 let lastFreshServerTime = shell.server_time;
+let connectingSince = 0;
 let attempt = 0;
 let timer = 0;
 
@@ -75,6 +76,7 @@ function connect() {
   clearTimeout(timer);
   const scheme = location.protocol === "https:" ? "wss" : "ws";
   socket = new WebSocket(`${scheme}://${location.host}${shell.socket}?language=${shell.i18n.language}`);
+  connectingSince = performance.now();
   const mine = socket;
   socket.onopen = () => {
     for (const topic of topics.values()) {
@@ -152,8 +154,9 @@ function reconnectNow() {
 
 setInterval(() => {
   clock.value = performance.now();
-  // Drop a silent connection here, because TCP may take minutes to detect the failure.
-  if (socket !== null && silence.value > DEAD_MS) {
+  // Drop a silent connection here, because TCP may take minutes to detect the failure. A new
+  // socket gets the whole time for its handshake, however long the outage before it was.
+  if (socket !== null && Math.min(silence.value, clock.value - connectingSince) > DEAD_MS) {
     const dead = socket;
     closed(0);
     dead.close();

@@ -30,9 +30,20 @@ function describeRequest({ holders }, now) {
   );
 }
 
+function describeTimeouts({ holders }, now) {
+  const holder = holders.find((each) => each.timeouts); // the oldest has the most
+  if (holder === undefined) return "";
+  const { count, last_ms } = holder.timeouts;
+  return tn("{count} waiter timed out behind {owner}, {duration} ago.", "{count} waiters timed out behind {owner}, the last {duration} ago.",
+    count, { owner: holder.owner, duration: duration(Math.max(0, now - last_ms)) });
+}
+
 // Return [icon, hue, headline, explanation].
 export function summarize(row, state, now) {
   const lead = (...parts) => sentences(...parts, describeWaiters(row, now));
+  const timeouts = describeTimeouts(row, now);
+  const advice = timeouts && t("If the holder hangs, stop its process, or request or force the release.");
+  const details = sentences(timeouts, describeRequest(row, now) || advice);
   switch (state) {
     case "disputed": return ["bad", "bad", row.disputed, t("Check the resource that this lock protects. The violation stays open until an operator acknowledges it.")];
     case "unknown": return ["unknown", "unknown", t("The current state is unknown."), t("Events were lost. The state will be correct again after the next resync from the store.")];
@@ -40,9 +51,9 @@ export function summarize(row, state, now) {
     case "ran_out": return ["clock", row.waiting ? "wait" : "idle", lead(t("The lease has expired.")),
       row.holding ? t("The next caller will acquire the lock. The former holder may not know this yet, and only a fencing token check stops its writes.") : ""];
     case "handed": return ["arrow", "busy", lead(t("Handed to {owner}, which has not yet confirmed the grant.", row)), ""];
-    case "ending": return ["clock", "wait", lead(describeHolders(row, now), t("The lease is not being renewed.")), describeRequest(row, now)];
+    case "ending": return ["clock", "wait", lead(describeHolders(row, now), t("The lease is not being renewed.")), details];
   }
-  return ["lock", "busy", lead(describeHolders(row, now)), describeRequest(row, now)];
+  return ["lock", timeouts ? "wait" : "busy", lead(describeHolders(row, now)), details];
 }
 
 export const UNRECORDED_RELEASE = [

@@ -14,6 +14,7 @@ import { Topic } from "../live/topic.js";
 import { setUpCopyLink } from "../parts/copy.js";
 import { setUpDialog, setUpInvalidateDialog, setUpMigrateDialog } from "../parts/dialog.js";
 import { HistoryCharts } from "../parts/history_chart.js";
+import { setUpReveal } from "../parts/reveal.js";
 import { StatusNote } from "../parts/status_note.js";
 import { Fragment, html, mount, Time } from "../ui.js";
 
@@ -76,6 +77,7 @@ if (row.peek().journal) {
   mount("journal", Journal);
   setUpDialog("flush");
 }
+setUpReveal();
 setUpCopyLink(document.getElementById("copy-link"));
 
 function applyUpdate(rows, agg) {

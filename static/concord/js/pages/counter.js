@@ -1,6 +1,7 @@
 // The detail page of a counter.
 import { computed, effect, signal } from "@preact/signals-core";
 import "@preact/signals";
+import { useMemo } from "preact/hooks";
 import "../shell.js";
 import { data, shell } from "../boot.js";
 import { ChangeBadge, CounterState, RateChart } from "../counter/components.js";
@@ -40,7 +41,10 @@ const Chart = () => width.value > 0 && html`<${RateChart} bars=${series(row.valu
 
 const versions = ({ first, version }) => (first === version ? number(version) : `${number(first)}–${number(version)}`);
 
-function Change({ change }) {
+// A recorded change stays the same, so only the new rows of the table are rendered.
+const Change = ({ change }) => useMemo(() => drawChange(change), [change.first, several.value]);
+
+function drawChange(change) {
   const note = change.actor ? `${change.actor}: ${change.reason}` : "";
   const by = change.actor ? html`<${Icon} name="user" extra="s" />${change.actor}` : change.node;
   return html`<tr><td class="r mono">${several.value && html`<span class="dim">${change.shard}: </span>`}${versions(change)}</td>

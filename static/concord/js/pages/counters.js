@@ -22,7 +22,7 @@ function before(a, b) {
 }
 
 const Last = ({ row }) => row.last === null ? html`<span class="dim">${t("none recorded")}</span>`
-  : html`<span class="mono">${signed(row.last.after - row.last.before)}</span> <span class="dim">${t("{duration} ago", { duration: duration(now.value - row.changed) })}</span>`;
+  : html`<span class="mono">${signed(row.last.after - row.last.before)}</span> <span class="dim">(${t("{duration} ago", { duration: duration(now.value - row.changed) })})</span>`;
 
 // Flash only states that need attention. Otherwise a busy list would flash constantly.
 const FLASHING_STATES = new Set(["disputed", "unknown"]);

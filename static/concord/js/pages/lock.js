@@ -112,6 +112,7 @@ function Details({ holder }) {
     <dt>${t("Acquired")}</dt><dd>${acquired}</dd>
     ${holder.context && html`<dt>${t("Context")}</dt><dd class="mono">${holder.context}</dd>`}
     ${holder.node && html`<dt>${t("Node")}</dt><dd class="mono">${holder.node}</dd>`}
+    ${holder.timeouts && html`<dt>${t("Timed-out waiters")}</dt><dd>${number(holder.timeouts.count)}</dd>`}
     ${revoked && html`<dt>${t("Release requested")}</dt><dd>${revoked}</dd>`}
     ${Object.entries(holder.metadata ?? {}).map(([name, value]) => html`<dt>${name}</dt><dd class="mono">${typeof value === "string" ? value : JSON.stringify(value)}</dd>`)}</dl></div>`;
 }

@@ -16,23 +16,23 @@ import { selectable } from "../parts/selection.js";
 import { StatusNote } from "../parts/status_note.js";
 import { Actions } from "../queue/actions.js";
 import { Oldest, QueueState, rateOf, formatRate, stateNow, timeOf } from "../queue/components.js";
-import { InFlight, Latest, DeadLetters, Sheet, BulkProgress, BulkHistory, listedOf } from "../queue/tables.js";
+import { InFlight, Latest, Sheet, BulkProgress, BulkHistory, listedOf } from "../queue/tables.js";
 import { summarize } from "../queue/summary.js";
 import { Fragment, html, Icon, mount, Time } from "../ui.js";
 
 const COLUMNS = { came: 1, acked: 2, died: 3, ready: 4, in_flight: 5 };
+const ERRORS_CHECK_MS = 1_000;
 const RESAMPLED_MS = 2_000;
 const PRESENT_STATES = new Set(["waiting", "letter", "in_flight"]);
 
 const row = signal(data.row);
-const past = signal({ buckets: data.buckets, flight: data.flight, letters: data.letters, dead_letters: data.dead_letters, latest: data.latest, sweeps: data.sweeps });
+const past = signal({ buckets: data.buckets, flight: data.flight, dead_letters: data.dead_letters, latest: data.latest, sweeps: data.sweeps });
 const state = computed(() => stateNow(row.value));
 const series = (column) => (dataStale.value ? [] : past.value.buckets.map((bucket) => bucket[COLUMNS[column]]).filter((value) => value !== null));
 
 // Until the observer records an action, the page's messages predate it.
 const removed = new Set(data.removed.ids);
 const wasRemoved = (message) => removed.has(message.id) && message.key === data.removed.key && message.changed <= data.removed.before_ms;
-const letters = computed(() => past.value.letters.filter((each) => !wasRemoved(each)));
 function hasLeft(message) {
   const { ready, delayed, in_flight: inFlight, sampled } = row.value;
   return PRESENT_STATES.has(message.state) && (wasRemoved(message) || (ready + delayed + inFlight === 0 && sampled > message.changed));
@@ -72,21 +72,30 @@ const Balanced = () => {
     <span class="hide"><${Time} ms=${sampled} format="auto" /></span>`;
 };
 
-// Add checkboxes to the table `id`, and the actions for the selected rows to its bar.
-function makeSelectable(id, scope, kind) {
-  const { ids } = selectable(document.getElementById(id), document.getElementById(`${id}-bulk`));
-  mount(`${id}-selected`, () => html`<${Actions} prefix=${`${id}-selected-`} scope=${scope} kind=${kind} count=${ids.value.length} ids=${ids.value} />`);
-}
-
 function setUpDeadLetters() {
   const isHolder = data.dead_letters.holder === data.row.name;
   const scope = isHolder ? "held_dead_letters" : "dead_letters";
   const count = computed(() => past.value.dead_letters.count);
   mount("letters-actions", () => html`<${Actions} prefix="dead-" scope=${scope} kind=${count.value === null ? "uncounted" : "dead"} count=${count.value} />`);
-  mount("letters-count", () => (count.value === null ? t("shared with other messages") : listedOf(letters.value.length, count.value)));
-  mount("letters", () => html`<${DeadLetters} letters=${letters.value} store=${row.value.store} withSource=${isHolder}
-    none=${count.value === 0 ? t("No dead letters.") : t("None of them is in the recorded events.")} />`);
-  makeSelectable("letters", scope, "selectedDead");
+  // A store that cannot peek delivers each message that it shows, so it is read only on request.
+  if (!data.able.export) followErrors(document.getElementById("letters"), () => (isHolder ? row.value.ready + row.value.delayed : row.value.dead));
+}
+
+// Load the errors of the dead letters whenever `length()` has changed. A slow load is repeated less often.
+function followErrors(spot, length) {
+  let shown = data.has_groups ? length() : null;
+  async function check() {
+    const started = performance.now(), wanted = length();
+    if (wanted !== shown && !document.hidden) {
+      const text = await fetch(spot.dataset.url, { redirect: "error" }).then((reply) => reply.ok && reply.text()).catch(() => false);
+      if (text) {
+        spot.replaceChildren(...new DOMParser().parseFromString(text, "text/html").body.childNodes);
+        shown = wanted;
+      }
+    }
+    setTimeout(check, ERRORS_CHECK_MS + 10 * (performance.now() - started));
+  }
+  check();
 }
 
 mount("pill", Pill);
@@ -104,7 +113,8 @@ if (data.dead_letters.holder) setUpDeadLetters();
 // Every message of a `.dlq` queue is a dead letter, so its actions are all on that card.
 if (!data.row.letters) {
   mount("latest-actions", () => html`<${Actions} prefix="" scope="messages" kind=${row.value.delayed ? "waiting" : "ready"} count=${row.value.ready + row.value.delayed} />`);
-  makeSelectable("latest", "messages", "selected");
+  const { ids } = selectable(document.getElementById("latest"), document.getElementById("latest-bulk"));
+  mount("latest-selected", () => html`<${Actions} prefix="latest-selected-" scope="messages" kind="selected" count=${ids.value.length} ids=${ids.value} />`);
 }
 
 effect(() => {

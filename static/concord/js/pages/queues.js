@@ -2,6 +2,7 @@
 import "@preact/signals";
 import { useRef } from "preact/hooks";
 import "../shell.js";
+import { number } from "../format.js";
 import { t } from "../i18n.js";
 import { liveList } from "../live/list.js";
 import { ageOf, Count, Flow, Oldest, QueueState, rateOf, formatRate, stateNow } from "../queue/components.js";
@@ -34,7 +35,7 @@ function Row({ source }) {
     <td class=${`r mono ${ageOf(row) === null ? "z" : ""}`.trim()}><${Oldest} row=${row} /></td>
     <td class="flowc"><${Flow} row=${row} hue=${HUES[state] ?? ""} /></td>
     <td class="r mono">${formatRate(rateOf(row.came))} / ${formatRate(rateOf(row.acked))}</td>
-    <td class="pa"><span class="tag line">${row.store}</span></td></tr>`;
+    <td class="pa"><span class="tag line">${row.store}</span>${row.dead > 0 && html`<span class="ponly deadn"> ${t("Dead letters")} ${number(row.dead)}</span>`}</td></tr>`;
 }
 
 liveList({ idOf: (row) => row.id, before, Row, arrangeMs: ARRANGE_MS });

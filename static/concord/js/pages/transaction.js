@@ -10,13 +10,13 @@ import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
 import { onResize } from "../parts/chart.js";
 import { setUpCopyLink } from "../parts/copy.js";
-import { setUpResolveDialog } from "../parts/dialog.js";
+import { setUp, setUpAcknowledgeDialog, setUpResolveDialog } from "../parts/dialog.js";
 import { describeEvent } from "../parts/events.js";
 import { setUpReveal } from "../parts/reveal.js";
 import { StatusNote, UpdatingBadge } from "../parts/status_note.js";
 import { Branches } from "../transaction/branches.js";
 import { layout } from "../transaction/layout.js";
-import { fold, locationOf, preparedSince, withAttempts } from "../transaction/reducer.js";
+import { DONE_BY_HAND, fold, locationOf, preparedSince, withAttempts } from "../transaction/reducer.js";
 import { Scrubber } from "../transaction/scrubber.js";
 import { summarize, summarizePast, summarizeUnrecorded } from "../transaction/summary.js";
 import { Legend, Swimlane } from "../transaction/swimlane.js";
@@ -69,12 +69,20 @@ function Facts() {
   ];
 }
 
+// With encryption, the feed carries only an error's class. The page was loaded with its text.
+const withErrors = (each) => ({ ...each, summary: data.errors.reduce((text, [hidden, error]) => text.replace(hidden, () => error), each.summary) });
+
 function Summary() {
   if (unrecorded.value) return html`<${StatusNote} summary=${summarizeUnrecorded(unrecorded.value)} final=${true} />`;
-  const summary = live.value ? summarize(row.value, tx.value, state.value, moment.value)
+  const summary = live.value ? summarize(withErrors(row.value), tx.value, state.value, moment.value)
     : summarizePast(tx.value, state.value, { place: shown.value.length, count: events.value.length, at: moment.value });
   return html`<${StatusNote} summary=${summary} final=${!live.value || tx.value.ended !== null} />`;
 }
+
+const ByHandNotes = () => shown.value.filter((event) => event.data?.action === DONE_BY_HAND).map(({ v, data: { seq, actor, reason } }) => {
+  const branch = tx.value.branches.find((each) => each.seq === seq).participant;
+  return html`<${StatusNote} key=${v} summary=${["user", "idle", t("{actor} marked {branch} as done by hand.", { actor, branch }), reason]} final=${true} />`;
+});
 
 function Timeline() {
   if (width.value === 0 || shown.value.length === 0) return html`<div class="timeline-space"></div>`;
@@ -113,12 +121,15 @@ function Log() {
 mount("pill", Pill);
 mount("facts", Facts);
 mount("sentence", Summary);
+mount("by-hand-notes", ByHandNotes);
 mount("timeline", TimelineCard);
 mount("branches", () => html`<${Branches} tx=${tx.value} />`);
 mount("payload", Payload);
 mount("log", Log);
 onResize(document.getElementById("timeline"), (size) => { width.value = size; });
 setUpResolveDialog();
+setUpAcknowledgeDialog();
+setUp("by-hand");
 
 setUpCopyLink(document.getElementById("copy-link"));
 setUpReveal(() => [row.value, events.value]);
@@ -127,6 +138,7 @@ setUpReveal(() => [row.value, events.value]);
 effect(() => {
   const disable = (action, id, title) => shell.perms[action] && Object.assign(document.getElementById(id), { disabled: true, title });
   if (row.value.ended !== null) disable("retry", "retry", t("The transaction has already finished"));
+  if (row.value.ended !== null) document.getElementById("by-hand-open")?.remove();
   if (row.value.outcome !== null) disable("resolve", "resolve-open", t("The transaction is already decided"));
 });
 

@@ -47,6 +47,13 @@ function Evidence() {
     ${since !== null && html`<${Fact} label=${t("Since")} ms=${since} />`}<dt>${t("Last check")}</dt><dd id="checked">${lastCheck}</dd>`;
 }
 
+function Comparisons() {
+  const { comparisons } = verdict.value;
+  if (!comparisons.length) return html`<p>${t("Nothing has been compared yet.")}</p>`;
+  return comparisons.map((facts) => html`<dl class="kv">${facts.map((fact) => html`<${Fact} ...${fact} />`)}</dl>`);
+}
+
+mount("comparisons", Comparisons);
 mount("promises", VerdictTabs);
 mount("pill", () => html`<${VerdictState} state=${verdictAt(verdict.value, now.value)} extra="pill" />`);
 mount("sentence", Summary);

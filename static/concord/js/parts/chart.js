@@ -1,9 +1,13 @@
 // Sparklines, and helpers for the pages' own charts.
+import { useMemo } from "preact/hooks";
 import { html } from "../ui.js";
 
 const line = (points) => points.map(([x, y], i) => `${i ? "L" : "M"}${x.toFixed(1)},${y.toFixed(1)}`).join("");
 
-export function Spark({ values, hue = "" }) {
+// A busy row changes many times for each new point of its sparkline.
+export const Spark = ({ values, hue = "" }) => useMemo(() => drawSpark(values, hue), [values.join(), hue]);
+
+function drawSpark(values, hue) {
   const width = 64, height = 20, top = Math.max(...values, 0.001);
   const x = (i) => (i * (width - 3)) / Math.max(1, values.length - 1);
   const points = values.map((value, i) => [x(i), height - 2 - (value / top) * (height - 4)]);

@@ -14,7 +14,7 @@ const LOCKS = {
   "lock.renewed": () => ["clock", "", t("renewed")],
   "lock.released": () => ["unlock", "", t("released")],
   "lock.expired": () => ["clock", "wait", t("lease expired")],
-  "lock.gave_up": () => ["ended", "", t("a waiter cancelled")],
+  "lock.gave_up": ({ reason }) => (reason === "wait timed out" ? ["clock", "wait", t("a waiter timed out")] : ["ended", "", t("a waiter cancelled")]),
   "lock.forced": (data) => ["bolt", "wait", withReason(t("force-released by {actor}", actorOf(data)), data)],
   "lock.revoke_asked": (data) => ["send", "wait", withReason(t("release requested by {actor}", actorOf(data)), data)],
   "lock.release_refused": () => ["fence", "", t("a stale release was rejected")],
@@ -118,6 +118,7 @@ const INTERVENTIONS = {
   retry: (data) => t("retried by {actor}", data),
   commit: (data) => t("commit requested by {actor}", data),
   abort: (data) => t("abort requested by {actor}", data),
+  done_by_hand: (data) => t("marked as done by hand by {actor}", data),
   acknowledge: (data) => t("acknowledged by {actor}", data),
 };
 

@@ -1,5 +1,5 @@
 // The history charts of one primitive, one queue or cache, or every primitive in use.
-import { useEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { shell } from "../boot.js";
 import { GROUPS } from "../history/definitions.js";
 import { Key, Plot, describeIntervention, pointStart } from "../history/plot.js";
@@ -7,7 +7,7 @@ import { RangePicker, currentRange, rangeKey, rangeUrl } from "../history/range.
 import { t, tn } from "../i18n.js";
 import { subscribe, unsubscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
-import { html, objectUrl, Time } from "../ui.js";
+import { html, Icon, objectUrl, Time } from "../ui.js";
 
 const HOUR_MS = 3_600_000;
 
@@ -15,14 +15,27 @@ const HOUR_MS = 3_600_000;
 // new one arrives, so that the page does not jump.
 function useTopic(name) {
   const [state, setState] = useState({ name: null, data: null, error: null });
-  useEffect(() => {
-    const show = ([data]) => setState({ name, data: data ?? null, error: data ? null : t("This range cannot be shown.") });
+  useLayoutEffect(() => {
+    let isWaiting = true;
+    const show = ([data]) => {
+      isWaiting = false;
+      setState({ name, data: data ?? null, error: data ? null : t("This range cannot be shown.") });
+    };
+    // Request the first data directly: the feed has to start up first, or wait for its next poll.
+    // `_preload_charts.html` has already requested the same URL.
+    fetch(`${shell.history}charts.json?topic=${encodeURIComponent(name)}`)
+      .then((response) => response.json())
+      .then(({ rows }) => isWaiting && rows.length > 0 && show(rows))
+      .catch(() => {}); // the feed delivers the data or the error
     subscribe(new Topic(name, {
       onSnap: (frame) => show(frame.rows),
       onDelta: (frame) => show(frame.up),
       onError: (error) => setState({ name, data: null, error }),
     }));
-    return () => unsubscribe(name);
+    return () => {
+      isWaiting = false;
+      unsubscribe(name);
+    };
   }, [name]);
   return { ...state, isLoading: state.name !== name };
 }
@@ -90,7 +103,7 @@ export function HistoryCharts({ group = "all", object = "", range: fallback = "1
         ${compact && html`<a class="link" href=${rangeUrl(range, shell.history)}>${t("All charts")}</a>`}
         <${RangePicker} range=${range} fallback=${fallback} shown=${shown} /></header>
       ${[rangeError, error].filter(Boolean).map((text) => html`<p class="pad bad" role="alert">${text}</p>`)}
-      ${!data && !error && html`<div class="hist-loading"></div>`}
+      ${!data && !error && html`<p class="hist-loading dim"><${Icon} name="glass" />${t("Loading the history…")}</p>`}
       ${data && groups.length === 0 && html`<p class="pad dim">${t("No history yet. The observer records it while transactions, locks, counters, queues or caches are in use.")}</p>`}
       ${groups.length > 0 && !hasCardPerGroup && html`<${Plots} data=${data} title=${title}
         plots=${groups.flatMap((name) => plotsOf(data, name, compact ? 1 : undefined))} />`}

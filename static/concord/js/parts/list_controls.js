@@ -6,7 +6,7 @@ import { suggestFilters } from "./suggestions.js";
 
 suggestFilters(document.getElementById("filter"), data.keys);
 
-export const selection = selectable(document.getElementById("rows"), document.getElementById("bulk"));
+export const selection = selectable(document.getElementById("rows"), document.querySelector(".bulk"));
 
 const openMenus = () => [...document.querySelectorAll("details.drop[open]")];
 document.addEventListener("click", ({ target }) => {

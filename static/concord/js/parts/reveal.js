@@ -8,6 +8,7 @@ const MASK = "[redacted]"; // as in coordination/security/redaction.py
 export function setUpReveal(shown = () => document.getElementById("main").textContent) {
   const button = document.getElementById("reveal-open");
   if (button === null) return;
-  effect(() => { button.hidden = !JSON.stringify(shown()).includes(MASK); });
+  const failures = document.getElementById("failures")?.textContent;
+  effect(() => { button.hidden = !JSON.stringify([shown(), failures]).includes(MASK); });
   setUp("reveal");
 }

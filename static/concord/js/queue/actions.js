@@ -75,15 +75,15 @@ async function openDialog(button, fields) {
   setUpDialog("bulk");
   dialog.querySelector("#bulk-export")?.addEventListener("click", () => {
     const posted = [...new FormData(dialog.querySelector("form"))];
-    download(Object.fromEntries(posted.filter(([name]) => ["scope", "ids", "last_seq", "unmasked"].includes(name))));
+    download(Object.fromEntries(posted.filter(([name]) => ["scope", "ids", "last_seq", "matching", "previewed", "unmasked"].includes(name))));
   });
   dialog.showModal();
 }
 
 // The buttons for one set of messages. `count` is null if only the dialog can tell it. With `ids`,
-// they act on exactly those messages.
-export function Actions({ prefix, scope, kind, count, ids = null }) {
-  const fields = ids === null ? { scope } : { scope, ids: ids.join(" ") };
+// they act on exactly those messages, and with `matching`, on the dead letters that match that filter.
+export function Actions({ prefix, scope, kind, count, ids = null, matching = null }) {
+  const fields = { scope, ...(ids !== null && { ids: ids.join(" ") }), ...(matching !== null && { matching }) };
   const buttons = Object.entries(LABELS[kind]).map(([verb, label]) => {
     const obstacle = data.denied[verb] || data.able[verb] || (ids !== null && data.able.pick)
       || (count === 0 ? t("There are no such messages") : "");
@@ -91,7 +91,7 @@ export function Actions({ prefix, scope, kind, count, ids = null }) {
       disabled=${obstacle !== ""} title=${obstacle} onClick=${(event) => openDialog(event.currentTarget, { ...fields, verb })}><${Icon} name=${ICONS[verb]} />${label(count)}…</button>`;
   });
   const exportLabel = ids === null ? t("Export as JSON") : tn("Export {count} selected message", "Export {count} selected messages", count);
-  const noExport = data.able.export || (count === 0 ? t("There are no such messages") : "");
+  const noExport = (matching === null && data.able.export) || (count === 0 ? t("There are no such messages") : "");
   return html`${buttons}<button class="btn" type="button" id=${`${prefix}export-json`} disabled=${noExport !== ""} title=${noExport}
     onClick=${() => download(fields)}><${Icon} name="download" />${exportLabel}</button>`;
 }

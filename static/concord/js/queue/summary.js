@@ -17,6 +17,12 @@ function paused(row) {
   return [t("Publishing and consuming are paused."), t("Publishing raises QueuePaused. Consumers can still settle messages in flight.")];
 }
 
+function describeBacklog({ acked, came, in_flight: inFlight }, depth) {
+  if (acked.at(-1) > came.at(-1)) return [t("Consumers are working off a backlog."), depth];
+  const isConsumed = inFlight > 0 || acked.at(-1) > 0;
+  return [t("The queue is backing up."), sentences(depth, isConsumed ? t("Messages arrive faster than they are consumed.") : t("No message is in flight. Check that a consumer is running."))];
+}
+
 function describeDeadLetters(row, { count, holder }) {
   if (count === row.dead) return tn("{count} dead letter needs attention.", "{count} dead letters need attention.", count);
   return tn("The shared dead-letter queue {name} holds {count} message.", "The shared dead-letter queue {name} holds {count} messages.", row.dead, { name: holder });
@@ -41,7 +47,7 @@ function describeState(row, state, now, letters) {
       return ["pause", "wait", lead, sentences(sub, depth)];
     }
     case "dead": return ["mail", "wait", describeDeadLetters(row, letters), depth];
-    case "backing_up": return ["bar", "wait", t("The queue is backing up."), sentences(depth, t("Messages arrive faster than they are consumed, or no consumer is running."))];
+    case "backing_up": return ["bar", "wait", ...describeBacklog(row, depth)];
     case "letters": {
       const count = row.ready + row.delayed;
       const lead = count ? tn("This dead-letter queue holds {count} dead letter.", "This dead-letter queue holds {count} dead letters.", count) : t("This dead-letter queue is empty.");

@@ -1,5 +1,4 @@
-// The tables of a queue's page: dead letters, messages in flight, latest messages and bulk
-// operations.
+// The tables of a queue's page: messages in flight, latest messages and bulk operations.
 import { shell } from "../boot.js";
 import { duration, number } from "../format.js";
 import { t } from "../i18n.js";
@@ -14,13 +13,6 @@ const Named = ({ store, id }) => html`<td class="pm main mid"><a class="mono" hr
 const When = ({ at, extra = "" }) => html`<td class=${`mono ${extra}`}>${at === null ? html`<span class="dim">–</span>` : html`<${Time} ms=${at} format="auto" />`}</td>`;
 const Head = ({ label, extra = "" }) => html`<th scope="col" class=${extra}>${label}</th>`;
 const Nothing = ({ note }) => html`<p class="pad dim">${note}</p>`;
-
-export const DeadLetters = ({ letters, store, none, withSource }) => (letters.length === 0 ? html`<${Nothing} note=${none} />`
-  : html`<table class="t ph2"><caption class="vh">${t("Dead letters, newest first")}</caption>
-  <thead><tr><${Head} label=${t("Message")} />${withSource && html`<${Head} label=${t("Source queue")} />`}<${Head} label=${t("Attempts")} extra="r" /><${Head} label=${t("Dead-lettered")} /><${Head} label=${t("Last error")} extra="cut" /></tr></thead>
-  <tbody>${letters.map((each) => html`<tr key=${each.id} data-id=${each.id}><${Named} store=${store} id=${each.id} />${withSource && html`<td class="mono mid" title=${each.source}>${each.source}</td>`}
-    <td class="r mono pb"><span class="ponly">${t("Attempts")} </span>${each.attempts || "–"}</td><${When} at=${each.published} extra="ps" />
-    <td class="cut pa" title=${each.error}>${each.error || html`<span class="dim">${t("unknown")}</span>`}</td></tr>`)}</tbody></table>`);
 
 export const InFlight = ({ flight, store, none }) => (flight.length === 0 ? html`<${Nothing} note=${none} />`
   : html`<table class="t ph2"><caption class="vh">${t("Messages in flight, by lease expiry")}</caption>

@@ -1,7 +1,7 @@
 // The table of a transaction's branches.
 import { t, tp } from "../i18n.js";
 import { html, Icon, Time } from "../ui.js";
-import { locationOf, wasSkipped } from "./reducer.js";
+import { DONE_BY_HAND, locationOf, wasSkipped } from "./reducer.js";
 
 // [icon, hue, label]
 const VOTES = {
@@ -19,6 +19,7 @@ const RESULTS = {
 };
 
 function resultOf(branch) {
+  if (branch.phase === DONE_BY_HAND) return ["user", "idle", t("Done by hand")];
   if (branch.mode !== "saga" || branch.actual !== "aborted" || branch.vote === "no") return RESULTS[branch.actual];
   return ["ended", "idle", branch.vote === null ? t("Never started") : t("Compensated")];
 }

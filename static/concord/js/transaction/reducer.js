@@ -2,6 +2,8 @@
 // Mirrors `coordination/transactions/observe/projection.py`. A test runs both over the same events.
 import { t } from "../i18n.js";
 
+export const DONE_BY_HAND = "done_by_hand";
+
 const EMPTY = {
   version: 0, name: "", node: "", state: "voting", outcome: null, reason: "", heuristic: "",
   begun: null, deadline: null, decided: null, ended: null, branches: [],
@@ -100,6 +102,7 @@ const STEPS = {
     actual: data.actual, finished: at, phase: null, error: "", retry: null,
     ...(data.reason ? { reason: data.reason } : {}),
   })),
+  "transaction.resolved": (tx, data) => (data.action === DONE_BY_HAND ? change(tx, data.seq, { phase: DONE_BY_HAND }) : tx),
   "transaction.ended": (tx, data, at) => ({
     ...tx, outcome: data.outcome, heuristic: data.heuristic || "", ended: at,
     state: data.heuristic ? "heuristic" : data.outcome,

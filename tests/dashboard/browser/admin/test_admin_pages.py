@@ -28,8 +28,15 @@ def test_an_action_from_the_list_to_the_history(web, open_tab):
         time = page.locator(".field-seen_at time")
         expect(time).to_have_text("2026-01-02 11:04:05 GMT+8")
         expect(time).to_have_attribute("title", "2026-01-02T03:04:05.000Z")
+        title = page.locator("#content h2").first.bounding_box()
+        actions = page.locator(".concord-actions").bounding_box()
+        # Django 5.2.0 puts the tools above the object's name.
+        upper, lower = sorted((title, actions), key=lambda box: box["y"])
+        assert lower["y"] >= upper["y"] + upper["height"]
+        background = page.locator(".breadcrumbs").evaluate("it => getComputedStyle(it).background")
         page.get_by_role("button", name="Purge dead letters").click()
         page.locator("#id_reason").fill("the mail server is being replaced")
+        expect(page.locator(".breadcrumbs")).to_have_css("background", background)
         looks.take(page, "admin-confirm")
 
         page.get_by_role("button", name="Purge dead letters").click()

@@ -80,6 +80,21 @@ def test_the_charts_appear_after_their_library_failed_to_load(web, open_tab):
         expect(page.locator('[data-chart="doubt"] canvas')).to_be_visible()
 
 
+def test_the_charts_say_that_they_load_and_do_not_wait_for_the_feed(web, open_tab):
+    record_history("counters", changes=70)
+    with open_tab(web, viewer()) as page:
+        page.route_web_socket("**/ws/**", lambda _socket: None)
+        page.route("**/feed.json*", lambda route: route.fulfill(json={"frames": []}))
+        page.route("**/charts.json*", lambda route: route.fulfill(json={"rows": []}), times=1)
+        page.goto("/history/")
+        expect(page.locator(".hist")).to_contain_text("Loading the history")
+        page.get_by_role("link", name="5 min").click()
+        expect(page.locator(".hist canvas")).to_be_visible()
+        initiators = """performance.getEntriesByType("resource")
+            .filter((e) => e.name.includes("charts.json")).map((e) => e.initiatorType)"""
+        assert page.evaluate(initiators) == ["link", "fetch"]
+
+
 def test_the_charts_follow_the_range_the_pointer_and_the_theme(web, open_tab):
     incident = record_an_outage()
     with open_tab(web, viewer()) as page:

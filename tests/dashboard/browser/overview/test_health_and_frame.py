@@ -60,7 +60,7 @@ def test_problems_come_first_with_their_fixes(web, open_tab):
         assert page.evaluate("navigator.clipboard.readText()").endswith("run --only prepare")
         expect(page.locator(".rail [data-rail=workers]")).to_contain_text("1")
         expect(page.locator("[data-cause=dead_letters] .btn")).to_have_attribute(
-            "href", f"/queues/redis/{LONG_NAME}#dead-letters"
+            "href", f"/dead-letters/redis/{LONG_NAME}"
         )
         expect(page.locator("#incidents a")).to_have_attribute("href", f"/incidents/{incident.pk}/")
         expect(page.locator("#figures h2")).to_have_text(

@@ -65,7 +65,7 @@ def test_the_queue_topic_sends_only_changed_sections(web: Web, session: str) -> 
     with tab(web, session) as client:
         state = TopicState(client, "queue:redis emails")
         assert state.rows["redis emails"]["ready"] == 3
-        assert [each["error"] for each in state.agg["letters"]] == ["550 no such user"]
+        assert state.agg["dead_letters"]["count"] == 1
         assert state.agg["flight"] == []
         taken = in_flight(made, left_s=20)
         state.until(lambda state: len(state.agg["flight"]) == 1)

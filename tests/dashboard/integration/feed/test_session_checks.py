@@ -3,10 +3,12 @@
 import pytest
 from django.contrib.auth.backends import BaseBackend, ModelBackend
 from django.contrib.auth.models import Group, Permission, User
+from django.contrib.sessions.models import Session
 from django.core.exceptions import PermissionDenied
+from django.utils import timezone
 
-from dashboard.feed.session_checks import AuthCloseCode, unauthorized_sessions
-from dashboard.web.permissions import filter_viewers
+from dashboard.feed.session_checks import AuthCloseCode, SessionChecker
+from dashboard.web.permissions import can_view, with_view_permission
 from tests.support.dashboard.users import session_of
 
 pytestmark = pytest.mark.django_db
@@ -36,14 +38,27 @@ def group_members(count):
     return members
 
 
-def test_the_number_of_queries_does_not_grow_with_the_users(django_assert_num_queries):
-    members = group_members(5)
-    keys = [session_of(each) for each in members]
-    with django_assert_num_queries(3):
-        assert unauthorized_sessions(keys) == {}
+REVOCATIONS = {
+    "permission": lambda user, session: user.groups.clear(),
+    "logout": lambda user, session: session.delete(),
+    "expiry": lambda user, session: session.update(expire_date=timezone.now()),
+    "emptied": lambda user, session: session.update(session_data=Session.objects.encode({})),
+    "password": lambda user, session: User.objects.filter(pk=user.pk).update(password="!"),
+    "inactive": lambda user, session: User.objects.filter(pk=user.pk).update(is_active=False),
+}
 
-    members[0].groups.clear()
-    assert unauthorized_sessions(keys) == {keys[0]: AuthCloseCode.FORBIDDEN}
+
+@pytest.mark.parametrize("how", REVOCATIONS)
+def test_one_query_checks_all_users_and_notices_a_revocation(django_assert_num_queries, how):
+    members, checker = group_members(3), SessionChecker()
+    keys = [session_of(each) for each in members]
+    checker.unauthorized(keys)
+    with django_assert_num_queries(1):
+        assert checker.unauthorized(keys) == {}
+
+    REVOCATIONS[how](members[0], Session.objects.filter(pk=keys[0]))
+    code = AuthCloseCode.FORBIDDEN if how == "permission" else AuthCloseCode.SIGNED_OUT
+    assert checker.unauthorized(keys) == {keys[0]: code}
 
 
 @pytest.mark.parametrize(
@@ -57,7 +72,7 @@ def test_the_number_of_queries_does_not_grow_with_the_users(django_assert_num_qu
 )
 def test_custom_backends_still_decide(settings, backends, expected):
     settings.AUTHENTICATION_BACKENDS = backends
-    member, inactive = group_members(2)
-    inactive.is_active = False
-    users = [member, inactive, User.objects.create(username="outsider")]
-    assert [each.username for each in filter_viewers(users)] == expected
+    User.objects.filter(pk=group_members(2)[1].pk).update(is_active=False)
+    User.objects.create(username="outsider")
+    users = with_view_permission(User.objects.order_by("username"))
+    assert [each.username for each in users if can_view(each)] == expected

@@ -9,11 +9,13 @@ from django.contrib.auth.models import User
 from django.contrib.sessions.models import Session
 from websockets.exceptions import InvalidStatus
 
+from coordination.models import Cursor
 from dashboard.limits import FRAMES_PER_SECOND, SOCKETS_PER_USER
 from tests.support.dashboard import users
 from tests.support.dashboard.users import Web, make_user, session_of, viewer
 from tests.support.dashboard.websocket import tab
 from tests.support.deadlines import within
+from tests.support.waiting import until
 
 web, settled = users.web, users.settled
 
@@ -178,3 +180,8 @@ def test_the_hello_frame_lists_the_users_permissions(web: Web) -> None:
 
     assert hello["perms"] == dict.fromkeys(("resolve", "retry", "ask", "force", "bulk"), False)
     assert hello["server_time"] == pytest.approx(time.time() * 1000, abs=60_000)
+
+
+def test_an_open_socket_is_announced_to_the_observer(web):
+    with tab(web, session_of(viewer())):
+        until(Cursor.objects.filter(name="viewer").exists)

@@ -96,6 +96,14 @@ def test_no_page_or_export_shows_the_secret_unless_redaction_is_off(root, settin
     assert [address for address, text in pages.items() if SECRET not in text] == []
 
 
+def test_a_poll_reuses_no_result_from_before_redaction_was_turned_on(root, settings):
+    address = f"/feed.json?topic=transaction:{send_secret().gid}"
+    configure(settings, REDACT=None)
+    assert SECRET in root.get(address).text
+    configure(settings, REDACT="password|token")
+    assert SECRET not in root.get(address).text
+
+
 def test_no_socket_frame_shows_the_secret(web):
     scene = send_secret()
     with tab(web, session_of(viewer())) as client:

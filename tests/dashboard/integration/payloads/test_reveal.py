@@ -68,7 +68,7 @@ def test_reveal_is_refused_without_permission_csrf_token_or_reason(forms):
 
 def test_reveal_of_a_malformed_or_unknown_name_is_a_clear_error():
     client = signed_in(make_user("rita", "view_payload", *VIEW))
-    for kind, bad in ("lock", "x"), ("transaction", "A B"), ("task", "\0"), ("cache", "x"):
+    for kind, bad in ("lock", "x"), ("transaction", "A B"), ("task", "\0"), ("counter", "x"):
         assert client.post(f"/reveal/{kind}", {"name": bad, "reason": REASON}).status_code == 400
     page = client.post("/reveal/lock", {"name": "redis lock gone", "reason": REASON})
     assert "No masked value was found." in page.text

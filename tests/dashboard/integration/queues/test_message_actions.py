@@ -19,6 +19,7 @@ from dashboard.format.links import queue_url
 from dashboard.queues import message_export
 from tests.support.dashboard.freshness import stop_observer
 from tests.support.dashboard.page_content import ERROR_BANNER
+from tests.support.dashboard.queue_dialogs import dialog, url
 from tests.support.dashboard.queues import queue_operator, record, sweep, with_dead_letters
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
@@ -27,19 +28,6 @@ from tests.support.waiting import until
 
 rabbitmq_queues = stores.rabbitmq_queues
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
-
-REASON = "the address book was empty, ticket 4410"
-
-
-def url(q, action, suffix=""):
-    return queue_url(q.store.alias, q.name + suffix, route=f"queue-{action}")
-
-
-def dialog(client, q, suffix="", **fields):
-    """Return the text of an action's dialog, and its form as the operator would submit it."""
-    text = client.post(url(q, "confirm", suffix), fields).text
-    form = dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', text))
-    return text, form | {"reason": REASON, "confirm": form.get("shown", "")}
 
 
 @pytest.mark.parametrize("verb", ["redrive", "move", "purge"])
@@ -54,7 +42,7 @@ def test_no_page_shows_dead_letters_that_an_action_removed(verb, suffix, scope):
     page = client.post(url(q, "apply", suffix), form | {"to": f"{q.name}:to"}, follow=True)
     assert re.search(r"(Redrove|Moved|Purged) 5 dead letters\.", page.text)
     data = page.context["data"]
-    assert (data["dead_letters"]["count"], data["letters"]) == (0, [])
+    assert (data["dead_letters"]["count"], page.context["groups"]) == (0, [])
     assert [each["done"] for each in data["sweeps"]] == [5]
     ready = 8 if verb == "redrive" else 3
     assert (q.stats().ready, q.stats().dead) == (ready, 0)
@@ -83,7 +71,9 @@ def test_selected_dead_letters_have_a_result_and_leave_the_table():
     ]
     reloaded = client.get(queue_url("redis", q.name)).context
     assert reloaded["outcomes"] == []
-    assert [each["id"] for each in reloaded["data"]["letters"]] == [kept]
+    assert [(each["count"], kept in each["example_url"]) for each in reloaded["groups"]] == [
+        (1, True)
+    ]
     assert (q.stats().ready, q.stats().dead) == (1, 1)
 
 

@@ -84,6 +84,10 @@ def test_a_tasks_page_agrees_with_the_list_and_shows_values_and_errors(client, d
     assert blocks("ready") == [f"[ {2**70} ]", "{}"]
     assert "stopped sending heartbeats" in blocks("lost")[0]
     assert blocks("retried")[1].startswith("Traceback")
+    retried = pages[ids["retried"]].context["result"]
+    assert [(e.attempt, e.worker) for e in retried.errors] == [
+        (n, retried.workers[0]) for n in (2, 1)
+    ]
     assert blocks("retried")[1].endswith("ValueError: <b>x</b>: not yet")
     assert "<b>x</b>" not in pages[ids["retried"]].text
     assert client.get("/task-results/unknown/").status_code == 404

@@ -1,0 +1,71 @@
+"""Shows what the stores have lost, and lets an operator acknowledge it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from django.contrib import messages
+from django.http import HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_safe
+
+from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
+from coordination.audit.actions import Action
+from coordination.health.descriptions.losses import KINDS, lost_text
+from coordination.health.losses import acknowledge_loss, read_losses
+from coordination.health.object_names import name_in
+
+from ..format.links import object_url
+from ..package import reverse_page
+from ..web.actions import ActionPage, disabled_reason, named
+from ..web.page import render_page
+from ..web.permissions import viewer_required
+
+REPORT_ROWS: Final = 50
+
+
+@require_safe
+@viewer_required
+def loss_list(request: HttpRequest) -> HttpResponse:
+    """Render the unacknowledged losses of all stores."""
+    return render_page(
+        request,
+        "losses.html",
+        title=_("Lost data"),
+        current="incidents",
+        crumbs=[(_("Incidents"), reverse_page("incidents"))],
+        data={},
+        incident=None,
+        **loss_context(request),
+    )
+
+
+def loss_context(request: HttpRequest, incident: int | None = None) -> dict[str, Any]:
+    """Return what `_losses.html` shows: the unacknowledged losses, or the loss of one incident."""
+    return {
+        "losses": [
+            (loss, [_report_row(each) for each in reversed(loss.reports[-REPORT_ROWS:])])
+            for loss in read_losses(incident=incident)
+        ],
+        "disabled_reason": disabled_reason(request, Action.ACKNOWLEDGE_LOSS),
+    }
+
+
+def _report_row(report: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        **report,
+        "text": KINDS.get(report["kind"], report["kind"]),
+        "lost": str(lost_text(report["lost"])),
+        "links": [(name_in(*each), object_url(*each)) for each in report["names"]],
+    }
+
+
+@ActionPage(named("store"), lambda _attempt: reverse_page("losses")).view
+@operator_action(Action.ACKNOWLEDGE_LOSS, lambda attempt: attempt.form.get("seen", ""))
+def acknowledge(attempt: ActionAttempt, seen: str) -> ActionResult:
+    """Acknowledge the findings that the page displayed. Newer findings stay open."""
+    if acknowledge_loss(attempt.name, seen, **attempt.audit):
+        return ActionResult(_("Acknowledged the loss."))
+    text = _("Nothing was acknowledged, because the loss changed after the page was opened.")
+    return ActionResult(text, level=messages.ERROR)

@@ -6,20 +6,23 @@ so a frozen server causes a 503 instead of a hang.
 """
 
 import asyncio
+import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache, partial
 from time import monotonic
-from urllib.parse import urlsplit
+from typing import Any
 
 import psycopg
-import redis.asyncio
 from django.conf import settings
 from django.db.migrations.loader import MigrationLoader
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
+from coordination import registry
 from coordination.connections.postgresql.session import conninfos
+from coordination.connections.rabbitmq.address import address_of
+from coordination.exceptions import CoordinationError
 
 PROBE_TIMEOUT_S = 1.5
 # How long a result is cached, so that frequent probes do not open many connections.
@@ -65,7 +68,7 @@ async def _reason(probe: Callable[[], Awaitable[None]]) -> str:
             await probe()
     except TimeoutError:
         return f"no response within {PROBE_TIMEOUT_S} s"
-    except (OSError, psycopg.Error, redis.RedisError, _NotReadyError) as error:
+    except (OSError, psycopg.Error, CoordinationError, _NotReadyError) as error:
         # Report only the class: client error messages contain addresses and user names.
         return str(error) if isinstance(error, _NotReadyError) else type(error).__name__
     return ""
@@ -109,19 +112,18 @@ def _known_migrations() -> frozenset[tuple[str, str]]:
 
 
 async def _probe_redis() -> None:
-    client = redis.asyncio.Redis.from_url(
-        settings.REDIS_URL, socket_timeout=PROBE_TIMEOUT_S, socket_connect_timeout=PROBE_TIMEOUT_S
-    )
+    client = registry.aconnection("redis")
     try:
-        await client.ping()
+        await client.call("PING")
     finally:
         await client.aclose()
 
 
 async def _probe_rabbitmq() -> None:
     """Send the AMQP 0-9-1 header; a working broker replies with a method frame (type 1)."""
-    url = urlsplit(settings.RABBITMQ_URL)
-    reader, writer = await asyncio.open_connection(url.hostname or "127.0.0.1", url.port or 5672)
+    address = address_of(settings.RABBITMQ_URL.partition(";")[0])
+    tls = _tls_arguments(address.options["ssl"]) if address.tls else {}
+    reader, writer = await asyncio.open_connection(address.host, address.port, **tls)
     try:
         writer.write(b"AMQP\x00\x00\x09\x01")
         if await reader.readexactly(1) != b"\x01":
@@ -129,4 +131,15 @@ async def _probe_rabbitmq() -> None:
     except asyncio.IncompleteReadError:
         raise _NotReadyError("closed the connection") from None
     finally:
-        writer.close()
+        writer.transport.abort()  # `close` would wait for the end of the TLS session
+
+
+def _tls_arguments(options: dict[str, Any]) -> dict[str, Any]:
+    """Translate py-amqp's TLS options into those of `asyncio.open_connection`."""
+    context = ssl.create_default_context(cafile=options.get("ca_certs"))
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # accept the certificates that py-amqp does
+    context.check_hostname = bool(options["server_hostname"])
+    context.verify_mode = options["cert_reqs"]
+    if "certfile" in options:
+        context.load_cert_chain(options["certfile"], options.get("keyfile"), password="")
+    return {"ssl": context, "server_hostname": options["server_hostname"]}

@@ -13,6 +13,14 @@ from django.core.exceptions import ImproperlyConfigured
 from concord_dashboard.login_throttle import throttle_logins
 from config.keys import keys_from
 from config.logs import logging_settings
+from config.server_urls import (
+    celery_rabbitmq,
+    celery_redis,
+    django_database,
+    read_url,
+    redis_database,
+    valid_redis_url,
+)
 
 BASE_DIR = Path(__file__).resolve().parent.parent
 env = environ.Env()
@@ -153,7 +161,7 @@ WHITENOISE_USE_FINDERS = not STATIC_MANIFEST
 
 def _database(url_variable: str, **defaults: Any) -> dict[str, Any]:
     """Return one DATABASES entry, from the URL variable if it is set, else from the defaults."""
-    parts = env.db_url(url_variable) if url_variable in env.ENVIRON else defaults
+    parts = read_url(url_variable, django_database) if url_variable in env.ENVIRON else defaults
     return parts | {
         # asgi.py sets 0. Workers and commands keep their connections until one fails.
         "CONN_MAX_AGE": env.int("CONN_MAX_AGE", default=None),
@@ -181,13 +189,12 @@ if DEMO:
 
 # --- Redis: database 0 is the broker, 1 the store and 2 the caches ---
 
-REDIS_URL = env.str("REDIS_URL", default="redis://127.0.0.1:6379/0")
-_REDIS_SERVER = REDIS_URL.rsplit("/", 1)[0] if REDIS_URL.count("/") > 2 else REDIS_URL
+REDIS_URL = read_url("REDIS_URL", valid_redis_url, "redis://127.0.0.1:6379/0")
 
 CACHES: dict[str, dict[str, Any]] = {
     "default": {
         "BACKEND": "coordination.caches.WriteNotifyCache",
-        "LOCATION": f"{_REDIS_SERVER}/2",
+        "LOCATION": redis_database(REDIS_URL, 2),
         "KEY_PREFIX": "concord",
     }
 }
@@ -207,7 +214,7 @@ NODE = "bank"
 COORDINATION: dict[str, Any] = {
     "NODE": NODE,
     "STORES": {
-        "redis": {"BACKEND": "redis", "LOCATION": f"{_REDIS_SERVER}/1"},
+        "redis": {"BACKEND": "redis", "LOCATION": redis_database(REDIS_URL, 1)},
         "database": {"BACKEND": "database", "USING": "default"},
     },
     "DEFAULT": "redis",
@@ -238,8 +245,16 @@ if env.bool("FAILPOINTS", default=False):
 BROKER = env.str("BROKER", default="redis")
 if BROKER not in ("redis", "rabbitmq"):
     raise ImproperlyConfigured(f"BROKER={BROKER}: choose redis or rabbitmq")
-RABBITMQ_URL = env.str("RABBITMQ_URL", default="amqp://127.0.0.1:5672//")
-CELERY_BROKER_URL = {"redis": f"{_REDIS_SERVER}/0", "rabbitmq": RABBITMQ_URL}[BROKER]
+RABBITMQ_URL = read_url("RABBITMQ_URL", str, "amqp://127.0.0.1:5672//")
+_broker = (
+    read_url("RABBITMQ_URL", celery_rabbitmq, RABBITMQ_URL)
+    if BROKER == "rabbitmq"
+    else celery_redis(redis_database(REDIS_URL, 0))
+)
+CELERY_BROKER_URL = _broker.url
+# Celery prefers this variable to the setting, and it may name another server.
+if "CELERY_BROKER_URL" not in env.ENVIRON:
+    CELERY_BROKER_USE_SSL = _broker.use_ssl
 CELERY_BROKER_TRANSPORT_OPTIONS = {
     "redis": {
         # A killed worker's messages are redelivered after this time; the sweeper acts sooner.
@@ -247,6 +262,7 @@ CELERY_BROKER_TRANSPORT_OPTIONS = {
         "socket_connect_timeout": 5,
         "socket_timeout": 5,
         "socket_keepalive": True,
+        **_broker.transport_options,
     },
     "rabbitmq": {},
 }[BROKER]
@@ -266,7 +282,12 @@ CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = True
 CELERY_WORKER_ENABLE_REMOTE_CONTROL = False
 CELERY_WORKER_SEND_TASK_EVENTS = False
 
-# No service calls this project's tasks by name, so it needs no result backend.
+# Only services that call this project's tasks by name need a result backend.
+if env.str("RESULT_BACKEND_URL", default=""):
+    _results = read_url("RESULT_BACKEND_URL", celery_redis)
+    CELERY_RESULT_BACKEND = _results.url
+    CELERY_REDIS_BACKEND_USE_SSL = _results.use_ssl
+    CELERY_RESULT_BACKEND_TRANSPORT_OPTIONS = _results.transport_options
 SILENCED_SYSTEM_CHECKS = ["concord.W014"]
 
 # --- Logs ---

@@ -4,6 +4,10 @@ FROM python:3.11-slim
 ENV PYTHONUNBUFFERED=1
 WORKDIR /app
 
+# PID 1 ignores a SIGTERM that arrives before it has a handler, such as while the settings load.
+RUN apt-get update && apt-get install --yes --no-install-recommends tini && rm -r /var/lib/apt/lists
+ENTRYPOINT ["tini", "--"]
+
 COPY requirements.txt ./
 RUN pip install --no-cache-dir --requirement requirements.txt
 
@@ -20,6 +24,8 @@ RUN python manage.py collectstatic --no-input
 RUN python -m compileall -q .
 
 RUN useradd --uid 10001 --no-create-home --shell /usr/sbin/nologin concord
+# Some platforms keep HOME=/root, and libpq gives up on TLS if it may not look for ~/.postgresql.
+ENV HOME=/app
 USER 10001
 # Refuse to start without SIGNING_KEYS and ENCRYPTION_KEYS.
 ENV REQUIRE_KEYS=1

@@ -1,5 +1,4 @@
 # The dashboard, `concord run` and their servers on one machine. See docs/operations/deploying.md.
-# The passwords become parts of URLs, so use only letters and digits.
 name: concord
 
 x-project: &project
@@ -12,9 +11,12 @@ x-project: &project
     ENCRYPTION_KEYS: ${ENCRYPTION_KEYS:?set it in deploy/.env}
     AUDIT_KEYS: ${AUDIT_KEYS:?set it in deploy/.env}
     READ_ONLY: ${READ_ONLY:-0}
-    DATABASE_URL: postgres://concord:${POSTGRES_PASSWORD:?set it in deploy/.env}@postgres/concord
-    REDIS_URL: redis://:${REDIS_PASSWORD:?set it in deploy/.env}@redis:6379/0
-    RABBITMQ_URL: amqp://concord:${RABBITMQ_PASSWORD:?set it in deploy/.env}@rabbitmq:5672//
+    DATABASE_URL: postgres://concord@postgres/concord
+    DATABASE_PASSWORD: ${POSTGRES_PASSWORD:?set it in deploy/.env}
+    REDIS_URL: redis://redis:6379/0
+    REDIS_PASSWORD: ${REDIS_PASSWORD:?set it in deploy/.env}
+    RABBITMQ_URL: amqp://concord@rabbitmq:5672//
+    RABBITMQ_PASSWORD: ${RABBITMQ_PASSWORD:?set it in deploy/.env}
     BROKER: rabbitmq
     ZOOKEEPER_HOSTS: zookeeper:2181
     # Plain HTTP on the loopback. Behind a TLS proxy, set all five of these in deploy/.env.
@@ -79,9 +81,9 @@ services:
     image: redis:7.4
     user: redis
     restart: unless-stopped
-    command: >-
-      redis-server --appendonly yes --aof-load-truncated no --maxmemory-policy noeviction
-      --requirepass "${REDIS_PASSWORD:?set it in deploy/.env}"
+    command:
+      [redis-server, --appendonly, "yes", --aof-load-truncated, "no", --maxmemory-policy, noeviction,
+       --requirepass, "${REDIS_PASSWORD:?set it in deploy/.env}"]
     environment:
       REDISCLI_AUTH: ${REDIS_PASSWORD:?set it in deploy/.env}
     volumes: ["redis:/data"]

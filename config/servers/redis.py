@@ -24,16 +24,17 @@ save ""
 maxmemory-policy noeviction
 """
 # Redis 7 keeps its log in a folder with a manifest. The server is also `redis-check-aof`.
+# A clean shutdown deletes the pid file. Checking the log then would only prolong the restart.
 _REPAIR_AND_START = """
 for log in appendonlydir/appendonly.aof.manifest appendonly.aof; do
-    [ ! -s $log ] || (exec -a redis-check-aof "$0" --fix $log <<< y) || exit
+    [[ ! -e redis.pid || ! -s $log ]] || (exec -a redis-check-aof "$0" --fix $log <<< y) || exit
 done
-exec "$0" "$@" --aof-load-truncated no
+exec "$0" "$@" --pidfile redis.pid --aof-load-truncated no
 """
 
 
 def start_command(binary: str, *arguments: str) -> tuple[str, ...]:
-    """Return the command that repairs the log in the current folder and then starts Redis.
+    """Return the command that starts Redis in the current folder, and repairs a cut log first.
 
     A kill can cut the log in the middle of a script's writes. Redis's own repair leaves the first
     part of those writes in the file, and applies it at the next restart. `redis-check-aof` removes

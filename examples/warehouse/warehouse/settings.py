@@ -1,9 +1,11 @@
 """Settings of the warehouse. It serves no pages, so it needs no URLs and no secret key."""
 
+from urllib.parse import urlsplit
+
 import environ
 
 env = environ.Env()
-REDIS_SERVER = env.str("REDIS_SERVER", default="redis://localhost:6379")
+REDIS_SERVER = urlsplit(env.str("REDIS_SERVER", default="redis://localhost:6379"))
 
 INSTALLED_APPS = ["coordination", "stock", "billing"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
@@ -16,7 +18,9 @@ DATABASE_ROUTERS = ["coordination.routers.CoordinationRouter", "billing.routers.
 
 COORDINATION = {
     "NODE": "warehouse",
-    "STORES": {"redis": {"BACKEND": "redis", "LOCATION": f"{REDIS_SERVER}/1"}},
+    "STORES": {
+        "redis": {"BACKEND": "redis", "LOCATION": REDIS_SERVER._replace(path="/1").geturl()}
+    },
     # These participants run in the workers that `concord run` starts.
     "PARTICIPANTS": [("stock.*", "warehouse"), ("billing.*", "warehouse")],
     # The only task that a caller may name as the callback of a transaction.
@@ -24,5 +28,5 @@ COORDINATION = {
 }
 
 # The shop uses the same two URLs. Without the result backend it would get no responses.
-CELERY_BROKER_URL = f"{REDIS_SERVER}/0"
-CELERY_RESULT_BACKEND = f"{REDIS_SERVER}/2"
+CELERY_BROKER_URL = REDIS_SERVER._replace(path="/0").geturl()
+CELERY_RESULT_BACKEND = REDIS_SERVER._replace(path="/2").geturl()

@@ -47,9 +47,11 @@ async def test_readyz_is_200_when_all_is_there() -> None:
 
 @pytest.mark.alone
 async def test_readyz_answers_in_time_while_a_server_is_frozen(frozen_redis: None) -> None:
+    client = AsyncClient()
+    await client.get("/readyz")  # loads the middleware, the URLs and the migrations
     with within(health.PROBE_TIMEOUT_S, slack_s=1):
-        status, problems = await ready()
-        assert (status, set(problems)) == (503, {"redis"})
+        response = await client.get("/readyz")
+    assert (response.status_code, set(response.json()["problems"])) == (503, {"redis"})
 
 
 async def test_readyz_names_each_database_that_is_down(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,6 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.connections.deployed_project import connect
+from tests.support.connections.own_redis import OwnRedis
+
 ROOT = Path(__file__).resolve().parents[3]
 PRODUCTION = {
     "SECRET_KEY": "0Zq8-a-long-random-key-drawn-for-this-test-alone-7fTz6Wb1xXn3",
@@ -121,3 +124,16 @@ def test_a_database_url_names_several_servers_and_options() -> None:
 def test_no_migration_is_missing() -> None:
     done = manage("makemigrations", "--check", "--dry-run", DEMO="1", **PRODUCTION)
     assert done.returncode == 0, done.stdout
+
+
+def test_every_client_reaches_redis_through_its_socket(tmp_path_factory) -> None:
+    folder = tmp_path_factory.mktemp("socket")
+    server = OwnRedis(folder, "--unixsocket", f"{folder}/r.sock", "--requirepass", "p@ss")
+    url = f"unix://:p%40ss@{folder}/r.sock?db=3"
+    try:
+        outcomes = connect(
+            "store cache broker results redis_probe", REDIS_URL=url, RESULT_BACKEND_URL=url
+        )
+    finally:
+        server.kill()
+    assert set(outcomes.values()) == {"works"}, outcomes

@@ -74,7 +74,8 @@ def test_setup_command_asks_no_questions(command):
 
 def test_settings_read_every_variable_that_compose_sets():
     settings = (ROOT / "config/settings.py").read_text()
-    read = re.findall(r'(?:env\.\w+|_database|keys_from)\("(\w+)"', settings)
+    read = re.findall(r'(?:env\.\w+|_database|keys_from|read_url)\("(\w+)"', settings)
+    read += [name.replace("_URL", "_PASSWORD") for name in read]
 
     # Uvicorn reads FORWARDED_ALLOW_IPS.
     assert set(SERVICES["worker"]["environment"]) <= {*read, "FORWARDED_ALLOW_IPS"}
@@ -82,8 +83,19 @@ def test_settings_read_every_variable_that_compose_sets():
 
 def test_every_deployment_requires_signing_and_encryption_keys():
     assert "\nENV REQUIRE_KEYS=1\n" in DOCKERFILE
-    assert UNIT["Service"]["Environment"] == "REQUIRE_KEYS=1"
+    assert "REQUIRE_KEYS=1" in UNIT["Service"]["Environment"].split()
     assert all(command.startswith("REQUIRE_KEYS=1 ") for command in PROCFILE.values())
+
+
+def test_libpq_may_look_for_certificates_in_the_home_folder():
+    service = UNIT["Service"]
+
+    assert f"HOME=/var/lib/{service['StateDirectory']}" in service["Environment"].split()
+    assert "\nENV HOME=/app\n" in DOCKERFILE
+
+
+def test_no_unescaped_password_becomes_part_of_a_url():
+    assert not re.search(r"://\S*\$\{\w*PASSWORD", COMPOSE)
 
 
 def test_secrets_have_no_defaults():

@@ -24,14 +24,12 @@ def healing(process_environment: dict[str, str], tmp_path: Path) -> Iterator[Non
     """Run a worker and a sweeper until no branch is prepared, which would block the next test."""
     stop = threading.Event()
 
-    def sweep() -> None:
-        try:
-            sweeper.run(stop)
-        finally:
-            connections.close_all()
-
-    thread = threading.Thread(target=sweep)
-    thread.start()
+    threads = [threading.Thread(target=sweeper.run, args=(stop,))]
+    threads += [
+        threading.Thread(target=sweeper.run_orphan_scans, args=(stop, it)) for it in ALIASES
+    ]
+    for thread in threads:
+        thread.start()
     try:
         with bank_worker(process_environment, tmp_path / "worker.log"):
             yield
@@ -39,7 +37,8 @@ def healing(process_environment: dict[str, str], tmp_path: Path) -> Iterator[Non
             settled_total(wait=30)
     finally:
         stop.set()
-        thread.join()
+        for thread in threads:
+            thread.join()
 
 
 def test_a_load_outlives_an_outage_and_no_money_is_lost(servers: Servers, healing: None):

@@ -1,0 +1,165 @@
+"""Turns the server URLs of the environment into settings for Django, Concord and Celery.
+
+Celery reads fewer URL options than Concord, and by default it does not verify a TLS server. Each
+URL is therefore parsed as a store's would be, and Celery gets the parts as separate settings.
+"""
+
+import os
+import ssl
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
+
+from django.core.exceptions import ImproperlyConfigured
+from environ import Env
+
+from coordination.connections.rabbitmq.address import address_of
+from coordination.connections.redis.address import is_redis, parse_sentinel_url
+from coordination.connections.redis.options import TLS_OPTIONS, ConnectionOptions, parse_options
+from coordination.kernel.settings.values import REDIS_SCHEMES
+from coordination.kernel.urls import (
+    MALFORMED,
+    canonical,
+    hosts_of,
+    join_url,
+    split_url,
+    wrong_scheme,
+)
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class CeleryServer:
+    """Celery's settings for a broker or a result backend."""
+
+    url: str
+    use_ssl: dict[str, Any] | None = None
+    transport_options: dict[str, Any] = field(default_factory=dict)
+
+
+def read_url(variable: str, parse: Callable[[str], T], default: str = "") -> T:
+    """Parse the URL in the variable `X_URL`. If it has no password, `X_PASSWORD` can supply one."""
+    url = canonical(Env().str(variable, default="") or default)
+    if password := os.environ.get(variable.replace("_URL", "_PASSWORD")):
+        parts = split_url(url)
+        login = f"{parts.username or ''}:{parts.password or quote(password, safe='')}"
+        url = join_url(parts._replace(netloc=f"{login}@{hosts_of(parts)}"))
+    try:
+        return parse(url)
+    except ValueError as error:
+        raise ImproperlyConfigured(f"{variable}: {error}") from None
+
+
+def django_database(url: str) -> dict[str, Any]:
+    """Return the DATABASES entry for a URL. Raises ValueError."""
+    parts = split_url(url)
+    try:
+        # django-environ also takes other databases, and a password with an unescaped #.
+        if parts.scheme not in Env.POSTGRES_FAMILY or "@" in parts.fragment:
+            return dict(Env.db_url_config(url))
+        # It misreads an encoded socket, a list with IPv6 or with some ports, and a missing path.
+        servers = [urlsplit(f"//{host}") for host in hosts_of(parts).split(",")]
+        ports = [str(server.port or "") for server in servers]
+        rest = parts._replace(netloc="", path=parts.path.rstrip("/") or "/")
+        entry: dict[str, Any] = Env.db_url_config(join_url(rest))
+    except ValueError:
+        raise ValueError(MALFORMED) from None
+    user = unquote(parts.username or "")
+    port = ",".join(ports) if any(ports) else ""
+    return entry | {
+        "NAME": entry["NAME"] or user,  # as in libpq
+        "USER": user,
+        "PASSWORD": unquote(parts.password or ""),
+        "HOST": entry["HOST"] or ",".join(unquote(server.hostname or "") for server in servers),
+        "PORT": int(port) if port.isdecimal() else port,
+    }
+
+
+def valid_redis_url(url: str) -> str:
+    """Return the URL of a Redis or its Sentinels unchanged. Raises ValueError if it is invalid."""
+    celery_redis(url)
+    return url
+
+
+def redis_database(url: str, number: int) -> str:
+    """Return the URL of another database of the same Redis, with the same login and options."""
+    parts = split_url(url)
+    query = [(name, value) for name, value in parse_qsl(parts.query) if name != "db"]
+    if parts.scheme == "unix":
+        query.append(("db", str(number)))
+    elif sentinel := parse_sentinel_url(url):
+        parts = parts._replace(path=f"/{sentinel.service}/{number}")
+    else:
+        parts = parts._replace(path=f"/{number}")
+    return join_url(parts._replace(query=urlencode(query, safe="/")))
+
+
+def celery_redis(url: str) -> CeleryServer:
+    """Return Celery's settings for a Redis URL. Raises ValueError."""
+    if not is_redis(url):
+        raise ValueError(f"The value {wrong_scheme(url, REDIS_SCHEMES)}")
+    sentinel = parse_sentinel_url(url)
+    options = parse_options(sentinel.location if sentinel else url)
+    login, tls = _login(options.username, options.password), _redis_tls(options)
+    query = [pair for pair in parse_qsl(split_url(url).query) if pair[0] == "credential_provider"]
+    if options.scheme == "unix":
+        query.append(("virtual_host", str(options.database)))
+        path = quote(options.socket["path"])
+        return CeleryServer(f"redis+socket://{login}{path}?{urlencode(query)}")
+    tail = f"/{options.database}{'?' if query else ''}{urlencode(query)}"
+    if sentinel is None:
+        return CeleryServer(f"{options.scheme}://{login}{hosts_of(split_url(url))}{tail}", tls)
+    urls = [f"sentinel://{login}{hosts_of(split_url(each))}{tail}" for each in sentinel.sentinels]
+    first = parse_options(sentinel.sentinels[0])
+    arguments = {
+        "username": first.username or None,
+        "password": first.password or None,
+        "socket_timeout": 2,  # a silent Sentinel must leave time for the next one
+        "ssl": first.scheme == "rediss",
+        **(_redis_tls(first) or {}),
+    }
+    return CeleryServer(
+        ";".join(urls), tls, {"master_name": sentinel.service, "sentinel_kwargs": arguments}
+    )
+
+
+def celery_rabbitmq(url: str) -> CeleryServer:
+    """Return Celery's settings for a RabbitMQ URL, or several with `;` between them.
+
+    Raises ValueError.
+    """
+    urls, tls = [], []
+    for each in filter(None, map(canonical, url.split(";"))):
+        address = address_of(each)
+        query = dict(pair for pair in parse_qsl(split_url(each).query) if pair[0] == "heartbeat")
+        if address.login_method != "PLAIN":
+            query["login_method"] = address.login_method
+        urls.append(
+            f"{'amqps' if address.tls else 'amqp'}://{_login(address.user, address.password)}"
+            f"{address.options['host']}/{quote(address.virtual_host, safe='')}"
+            f"{'?' if query else ''}{urlencode(query)}"
+        )
+        # kombu would replace a `server_hostname` of None, which turns the name check off.
+        tls.append({k: v for k, v in (address.options["ssl"] or {}).items() if v is not None})
+    if any(each != tls[0] for each in tls):
+        raise ValueError(
+            "Celery has one TLS setting for all brokers. Give each URL the same TLS options, with "
+            "a server_name_indication that every certificate lists, or use a load balancer."
+        )
+    return CeleryServer(";".join(urls), tls[0] or None)
+
+
+def _login(user: str, password: str) -> str:
+    return f"{quote(user, safe='')}:{quote(password, safe='')}@" if user or password else ""
+
+
+def _redis_tls(options: ConnectionOptions) -> dict[str, Any] | None:
+    if options.scheme != "rediss":
+        return None
+    tls: dict[str, Any] = {"ssl_cert_reqs": ssl.CERT_REQUIRED, "ssl_check_hostname": True}
+    tls |= {name: value for name, value in options.socket.items() if name in TLS_OPTIONS}
+    if tls["ssl_cert_reqs"] == ssl.CERT_NONE:
+        tls["ssl_check_hostname"] = False
+    return tls

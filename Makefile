@@ -9,16 +9,21 @@ DEBIAN_PACKAGES := python3-venv postgresql redis-server rabbitmq-server pgbounce
 UNIT_TESTS := $(wildcard tests/*/unit) tests/architecture
 PARALLEL := -n auto --dist loadfile --no-loadscope-reorder -m "not alone"
 SERIAL := -m alone $$(grep -rl --include='test_*.py' 'pytest\.mark\.alone' tests)
+# Each end starts its own servers, also in a shell that has those of `make services`.
+IN_MATRIX = cd build/matrix/$* || exit; \
+	unset MAKEFLAGS PYTHONPATH {DATABASE,BANK_A,BANK_B,REDIS,RABBITMQ}_URL ZOOKEEPER_HOSTS
 BASE ?=
 ONLY ?=
 MINUTES ?= 60
+END := oldest newest
+TESTS :=
 # Debian's goes first: it is optimised, and many a python3 in PATH is not and takes twice as long.
 PYTHON3 ?= /usr/bin/python3 python3
 
 # Otherwise each of hundreds of test processes would compile Django again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup up test quick check docs translations bench soak services services-stop static-checks servers test-servers
+.PHONY: help setup up test matrix quick check docs translations bench soak services services-stop static-checks servers test-servers
 
 help: ## Show these lines
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -32,6 +37,21 @@ test: test-servers ## Run every check and test against real servers, installing 
 	@$(MAKE) --no-print-directory static-checks
 	$(BIN)/pytest $(PARALLEL)
 	$(BIN)/pytest $(SERIAL)
+
+# The usual tests take one core on each end. Chosen tests take the whole machine.
+matrix: test-servers ## Test the wheel on the oldest and newest versions (END=newest TESTS=tests/locks)
+	@$(MAKE) --no-print-directory --keep-going $(if $(TESTS),--jobs 1,--jobs 2 --output-sync) \
+		$(END:%=matrix-%)
+
+# pytest exits with 5 if it selects no test, which only one of the two runs may do.
+matrix-%:
+	@.ci/matrix $*
+ifdef TESTS
+	$(IN_MATRIX); $(BIN)/pytest $(PARALLEL) $(TESTS); parallel=$$?; $(BIN)/pytest -m alone $(TESTS); \
+		[[ $$parallel$$? =~ 00|05|50 ]]
+else
+	$(IN_MATRIX); $(BIN)/pytest --quiet -m "not alone" $$(grep '^[-t]' .ci/matrix-tests)
+endif
 
 # pytest exits with 5 if the selection has no serial test.
 quick: test-servers ## Run make check, the contracts on one store, and the changed packages (BASE=main)
@@ -52,11 +72,12 @@ translations: setup ## Update the message catalogs from the source, and compile 
 bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues)
 	@exec $(PYTHON) -m bench $(ONLY)
 
-soak: setup servers ## Run the full simulations, model checks, crash grids, interruptions, partitions and system soak (MINUTES=60)
+soak: setup servers ## Run the full simulations, model checks, crash grids, interruptions, damage, partitions and system soak (MINUTES=60)
 	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$$(date +%s) \
 		$(BIN)/pytest tests/simulator/unit/test_invariants.py --timeout 0 -s
 	$(BIN)/pytest --soak tests/interruptions -n auto --dist worksteal -p no:randomly
-	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest --soak --timeout 0 --ignore tests/interruptions
+	$(BIN)/pytest --soak tests/damage -n auto --dist worksteal -p no:randomly
+	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest --soak --timeout 0 --ignore tests/interruptions --ignore tests/damage
 
 services: $(VENV)/.runtime servers ## Start the servers in the background; prints shell exports
 	@$(PYTHON) -m config.servers start
@@ -96,9 +117,10 @@ $(VENV)/.runtime: requirements.txt | $(BIN)/pip
 	@$(PIP) -r requirements.txt >&2
 	@touch $@
 
-$(VENV)/.development: requirements-dev.txt $(VENV)/.runtime
+$(VENV)/.development: requirements-dev.txt requirements-beat.txt $(VENV)/.runtime
 	@echo "installing requirements-dev.txt" >&2
 	@$(PIP) -r requirements-dev.txt >&2
+	@$(PIP) --no-deps -r requirements-beat.txt >&2
 	@touch $@
 
 # The peers that are measured beside us; without them the bench says so and goes on.

@@ -9,11 +9,14 @@ import hypothesis
 import pytest
 from django.conf import settings
 from django.contrib.auth.hashers import PBKDF2PasswordHasher
+from django.core.signals import setting_changed
 from django.db import connections
+from redis import Redis
 
 from config.servers import ServerError, Servers, binaries
 from coordination import conf, registry
 from coordination.health.api import reset_health
+from coordination.health.probes import key_inspection
 from coordination.transactions.participants import breakers
 from tests.support.connections.redis_cluster import clustered, redis_cluster
 from tests.support.databases import _django_db_helper
@@ -60,6 +63,32 @@ def _reset_health() -> Iterator[None]:
     """Keep the cached health and the probes' connections of one test from the next."""
     yield
     reset_health()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def encrypting_packages() -> tuple[str, ...]:
+    """Keep health from sampling for missing keys in every test. Return what it would sample."""
+    packages, key_inspection.PACKAGES = key_inspection.PACKAGES, ()
+    return packages
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _remove_encrypted_values(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Empty the shared store and caches after a module that had keys, which later tests lack."""
+    had_keys = "security" in request.path.parts  # also in their subprocesses
+
+    def note(setting: str, value: object, **_: object) -> None:
+        nonlocal had_keys
+        had_keys |= setting == "COORDINATION" and isinstance(value, dict) and "ENCRYPTION" in value
+
+    setting_changed.connect(note)
+    yield
+    setting_changed.disconnect(note)
+    if had_keys and "redis" in run_servers.pids():  # never a server that the environment names
+        url = run_servers.environment["REDIS_URL"]
+        for number in (1, 2):
+            with Redis.from_url(f"{url.rsplit('/', 1)[0]}/{number}") as client:
+                client.flushdb()
 
 
 @pytest.fixture(scope="session")

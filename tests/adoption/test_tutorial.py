@@ -17,6 +17,7 @@ from playwright.sync_api import expect, sync_playwright
 
 from config.servers import binaries
 from config.servers.ports import free_port
+from tests.support.adoption.matrix import PINS, WHEEL
 from tests.support.adoption.tutorial_reader import CodeBlock, TutorialReader, blocks_of
 from tests.support.scratch_databases import drop_database
 from tests.support.waiting import until
@@ -29,13 +30,17 @@ CONCORD_RUN = "python manage.py concord run"
 WAIT_S = 90
 
 
-@pytest.fixture(scope="module")
-def environment(tmp_path_factory):
-    """Return a shell's variables, with the test servers in place of the reader's own."""
-    folder = tmp_path_factory.mktemp("wheel")
+def build_wheel(folder):
     build = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "-w", folder, ROOT]
     subprocess.run(build, check=True)
     (wheel,) = folder.glob("*.whl")
+    return wheel
+
+
+@pytest.fixture(scope="module")
+def environment(tmp_path_factory):
+    """Return a shell's variables, with the test servers in place of the reader's own."""
+    wheel = WHEEL or build_wheel(tmp_path_factory.mktemp("wheel"))
     database = urlsplit(os.environ["DATABASE_URL"])
     # pip's configuration may be in the environment, but the checkout and its settings must not be.
     inherited = {
@@ -48,7 +53,7 @@ def environment(tmp_path_factory):
         "PATH": os.pathsep.join(
             [str(Path(sys.executable).resolve().parent), str(binaries.postgresql()), os.defpath]
         ),
-        "PIP_CONSTRAINT": str(ROOT / "requirements.txt"),
+        "PIP_CONSTRAINT": str(PINS),
         "UVICORN_LOG_LEVEL": "warning",
         "PGHOST": database.hostname,
         "PGPORT": str(database.port),
@@ -168,6 +173,7 @@ def crash_caller_and_wait_for_recovery(reader, failpoint):
 
 
 def test_tutorial_reaches_a_live_dashboard_and_then_workers(reader, chromium):
+    reader.environment["PYTHONWARNINGS"] = "default"
     reader.follow(*blocks_of(2), *blocks_of(3), *blocks_of(4))
     assert len(reader.processes) == 2
     with signed_in(reader, chromium) as page:
@@ -179,6 +185,7 @@ def test_tutorial_reaches_a_live_dashboard_and_then_workers(reader, chromium):
     reader.follow(*order)
 
     assert "Traceback" not in reader.terminals()
+    assert reader.warnings() == []
 
 
 def test_tutorial_needs_at_most_15_lines_of_wiring():

@@ -2,6 +2,7 @@
 
 import re
 from functools import cache
+from os.path import normpath
 from pathlib import Path
 
 import pytest
@@ -51,7 +52,8 @@ def matches(pattern, pages):
 def test_links_lead_to_existing_files_and_headings(page):
     broken = []
     for path, anchor in re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", prose(page)):
-        target = (ROOT / page).parent / path if path else ROOT / page
+        # In `make matrix`, the packages are links, which `..` must not follow.
+        target = Path(normpath((ROOT / page).parent / path)) if path else ROOT / page
         if not target.exists() or (anchor and anchor not in anchors(target)):
             broken.append(f"{path}#{anchor}")
     assert broken == []

@@ -3,10 +3,12 @@
 import ast
 import sys
 import tomllib
-from importlib.metadata import packages_distributions, version
+from importlib.metadata import packages_distributions, requires, version
 from pathlib import Path
 
 from packaging.requirements import Requirement
+
+from coordination.checks.libraries import DATABASE_BEAT_VERSIONS
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("concord_dashboard", "coordination", "dashboard")
@@ -47,6 +49,27 @@ def test_every_import_of_the_packages_is_a_declared_dependency() -> None:
 
 def test_the_tested_versions_are_within_the_declared_bounds() -> None:
     assert [str(each) for each in _declared() if version(each.name) not in each.specifier] == []
+
+
+def test_no_extra_downgrades_django() -> None:
+    def applies(requirement: Requirement) -> bool:
+        # Python 3.12 is the first on which Django 6 runs.
+        return not requirement.marker or requirement.marker.evaluate({"python_version": "3.12"})
+
+    capping = [
+        library.name
+        for library in filter(applies, _declared())
+        for needed in filter(applies, map(Requirement, requires(library.name) or ()))
+        if needed.name.lower() == "django" and "6.1" not in needed.specifier
+    ]
+
+    assert capping == []
+
+
+def test_check_of_django_celery_beat_has_the_bounds_of_the_extra() -> None:
+    (line,) = PROJECT["project"]["optional-dependencies"]["beat"]
+
+    assert Requirement(line).specifier == DATABASE_BEAT_VERSIONS
 
 
 def test_wheel_does_not_override_error_pages() -> None:

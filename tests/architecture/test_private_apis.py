@@ -36,12 +36,15 @@ PRIVATE = {
         "celery.app.routes:Router": "create_missing= lookup_route route",
         "celery.beat:Scheduler": "self._heap",
         "celery.fixups.django:DjangoWorkerFixup": "close_cache on_task_postrun on_task_prerun",
-        "celery.worker.consumer.consumer:Consumer": "connection_for_read self.amqheartbeat",
+        "celery.worker.consumer.consumer:Consumer": (
+            "connection_for_read on_ready self.amqheartbeat"
+        ),
         "celery.worker.state": "active_requests all_total_count reserved_requests",
     },
     "Django": {
         "django.core.cache.backends.db:BaseDatabaseCache": "self._table",
         "django.db.backends.base.base:BaseDatabaseWrapper": (
+            "self.close_at self.errors_occurred self.health_check_done "
             "_close _commit self._thread_ident self.atomic_blocks self.run_on_commit "
             "self.needs_rollback"
         ),
@@ -58,6 +61,7 @@ PRIVATE = {
     "django-tasks": {"coordination.django_tasks.framework:TaskResult": "_return_value"},
     "kazoo": {
         "kazoo.client:KazooClient": "_call self._connection",
+        "kazoo.exceptions": "EXCEPTIONS",
         "kazoo.protocol.connection:ConnectionHandler": (
             "_connect _invoke self._socket self._read_sock self._write_sock"
         ),
@@ -66,6 +70,11 @@ PRIVATE = {
             "Sync Transaction int_struct read_string stat_struct"
         ),
     },
+    "kombu": {
+        "kombu:Connection": "_reraise_as_library_errors",
+        "kombu.transport.redis:Channel": "_brpop_start _in_poll _lookup",
+        "kombu.transport.redis:QoS": "restore_visible",
+    },
     "psycopg": {
         "psycopg:Connection": "wait self.lock self._adapters",
         "psycopg.errors": "error_from_result",
@@ -73,10 +82,7 @@ PRIVATE = {
         "psycopg.waiting": "Ready Wait",
         "psycopg_pool:ConnectionPool": "self._check self._closed",
     },
-    "redis": {
-        "redis.asyncio.connection:AbstractConnection": "_writer redis_connect_func= driver_info=",
-        "redis.connection:AbstractConnection": "_get_socket redis_connect_func= driver_info=",
-    },
+    "redis": {"redis.connection:AbstractConnection": "self._sock"},
 }
 OF_PYTHON = {
     "_thread:RLock": "_is_owned",
@@ -118,6 +124,10 @@ def test_private_name_exists(path, name):
 @pytest.mark.parametrize("name", ["_renamed", "self._renamed", "renamed="])
 def test_missing_name_is_detected(name):
     assert not exists("kazoo.client:KazooClient", name)
+
+
+def test_celery_settings_still_hold_their_key_converters():
+    assert "_keys" in vars(resolve_name("celery.app.utils:Settings")({}))
 
 
 def test_celery_still_validates_calls_with_the_task_header():

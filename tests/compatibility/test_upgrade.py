@@ -19,6 +19,7 @@ import redis
 from kazoo.client import KazooClient
 
 from tests.released import RELEASES, ROOT, extract
+from tests.support.adoption.matrix import RELEASED_PYTHON
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.consensus.fixtures import DURABLE
 from tests.support.scratch_databases import scratch_database
@@ -107,7 +108,7 @@ def zookeeper_root(hosts, name):
 class Version:
     """The project's process on one version of Concord."""
 
-    def __init__(self, name, tree, project):
+    def __init__(self, name, python, tree, project):
         self.project, self.log = project, project / f"{name}.log"
         environment = {
             "PYTHONPATH": f"{tree}{os.pathsep}{project}",
@@ -115,7 +116,7 @@ class Version:
         }
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "phases.py", name],
+                [python, "phases.py", name],
                 cwd=project,
                 env=os.environ | environment,
                 stdin=subprocess.PIPE,
@@ -163,11 +164,11 @@ def upgrade(version, folder, rabbitmq_url, zookeeper_hosts):
         }
         (project / "servers.json").write_text(json.dumps(servers))
 
-        released = stack.enter_context(Version("released", release, project))
+        released = stack.enter_context(Version("released", RELEASED_PYTHON, release, project))
         found = {"write": released.report("write")}
         with redis.Redis.from_url(f"{servers['redis']}/3") as client:
             client.flushdb()
-        current = stack.enter_context(Version("current", ROOT, project))
+        current = stack.enter_context(Version("current", sys.executable, ROOT, project))
         found["read"] = current.report("read")
         released.proceed()
         found["overlap"] = released.report("overlap")
@@ -176,8 +177,9 @@ def upgrade(version, folder, rabbitmq_url, zookeeper_hosts):
 
 
 @pytest.fixture(scope="module")
-def upgrades(tmp_path_factory, rabbitmq_url, zookeeper_hosts):
-    """Upgrade once from each release, and return the futures. Two overlap, as they often wait."""
+def upgrades(request, tmp_path_factory, rabbitmq_url, zookeeper_hosts):
+    """Upgrade once from each selected release, two at a time, and return the futures."""
+    tests = [each for each in request.session.items if each.path == request.path]
     for commit in RELEASES.values():
         if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT, check=False).returncode:
             pytest.skip(f"this clone lacks the released commit {commit}: run git fetch --unshallow")
@@ -185,7 +187,7 @@ def upgrades(tmp_path_factory, rabbitmq_url, zookeeper_hosts):
     with ThreadPoolExecutor(2) as pool:
         return {
             version: pool.submit(upgrade, version, tmp_path_factory.mktemp("release"), *servers)
-            for version in RELEASES
+            for version in {each.callspec.params["version"] for each in tests}
         }
 
 

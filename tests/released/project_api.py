@@ -68,9 +68,11 @@ SETTINGS = {
         "FAILPOINTS": False,
         "REDACT": "password",
         "READ_ONLY": True,
+        "TRUSTED_PROXIES": ["10.0.0.0/24"],
         "AUDIT_KEYS": {"a": SECRET},
     }
     | {"OP_ID_TTL": 86400, "ENVELOPE_TTL": 3600, "HISTORY": 86400},
+    ("STORES", "redis"): {"PREFIX": "staging"},
     ("STORES", "redis", "OPTIONS"): TIMEOUTS | LOGIN,
     ("STORES", "database", "OPTIONS"): TIMEOUTS | {"LOCATION": "locks.sqlite3"},
     ("STORES", "zookeeper", "OPTIONS"): TIMEOUTS

@@ -12,6 +12,8 @@ import pytest
 from django.db import connections
 from pytest_django import DjangoDbBlocker
 
+from coordination.connections.shared_connections import close_idle
+
 ALIASES = ["default", "bank_a", "bank_b"]
 WITH_LEDGERS = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),
@@ -44,10 +46,13 @@ END $$"""
 @pytest.fixture
 def _django_db_helper(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -> Iterator[None]:
     with django_db_blocker.unblock():
-        # Tests without this fixture append to the audit log too.
+        # Tests without this fixture also append to the audit log and save tracebacks.
         with connections["default"].cursor() as cursor:
             cursor.execute(EMPTY_AUDIT_LOG)
+            if "concord_failure" in tables("default"):
+                cursor.execute("DELETE FROM concord_failure")
         yield
+        close_idle()
         for using in ALIASES:
             empty(using)
 

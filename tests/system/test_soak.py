@@ -4,13 +4,18 @@ import os
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import chain, cycle
 
 import pytest
 from django.db import connections
+from django.utils import timezone
 
 from bench.system import readings
 from config.servers.ports import free_port
+from coordination.health.api import read_health
+from coordination.health.records import Incident
+from coordination.observing.losses.tables import LossReport
 from coordination.observing.records import Verdict, Violation
 from examples.bank.totals import settled_total
 from tests.support.dashboard.users import ROOT, Web, viewer
@@ -20,6 +25,7 @@ from tests.support.system import faults, live_objects, usage
 from tests.support.waiting import pass_time, until
 
 SECONDS = 60 * float(os.environ.get("SYSTEM_SOAK_MINUTES", "30"))
+HEALTHY_S = SECONDS / 3
 SAMPLE_EVERY_S, SAMPLES_PER_FAULT = 10, 4
 CLIENT = ("-m", "bench.system.load")
 KINDS = ("lock", "counter", "message")
@@ -151,9 +157,53 @@ def test_the_system_stays_correct_and_bounded_under_load_and_faults(
     )
 
     assert not list(Violation.objects.values_list("verdict", "sentence"))
+    assert not list(LossReport.objects.values())
     assert verify.returncode == 0, verify.stdout + verify.stderr
     assert total.conserved
     assert not usage.still_growing(samples)
+
+
+@pytest.mark.soak
+@pytest.mark.alone
+@pytest.mark.django_db(transaction=True, databases=usage.DATABASES)
+@pytest.mark.timeout(HEALTHY_S + 600)
+def test_healthy_system_stays_ok_under_cpu_load_and_through_clean_restarts(servers, stack):
+    stack.environment["DEMO_SCENES"] = "1"  # adds a write-back cache, and harmless mishaps
+    roles = COMMANDS | {"flush": ("manage.py", "concord", "flush")}
+    # Transactions really do time out if their only prepare worker is slow to start.
+    roles["second prepare"] = (*COMMANDS["prepare"][:-1], "second@%h")
+    for name, command in roles.items():
+        stack.run(name, command)
+    stack.run("bank", ("-m", "tests.support.system.demo_without_outages", *LOADS["bank"][1:]))
+    for name in ("second redis client", "second database client"):
+        stack.run(name, LOADS[name])
+    until(lambda: holding_verdicts() >= VERDICTS and not read_health().problems, within_s=180)
+    for core in range(os.cpu_count()):
+        stack.run(f"busy loop {core}", ("-c", "while True: pass"))
+    started, problems = timezone.now(), {}
+
+    def restart_each():
+        pause_s = HEALTHY_S / (len(roles) + 2)
+        for name, command in roles.items():
+            pass_time(pause_s)
+            stack.halt(name)
+            stack.run(name, command)
+        pass_time(pause_s)
+        servers.restart("redis")
+        pass_time(pause_s)
+
+    with ThreadPoolExecutor(1) as pool:
+        restarts = pool.submit(restart_each)
+        while wait([restarts], timeout=1).not_done:
+            for problem in read_health().problems:
+                problems.setdefault(problem.key, (str(timezone.now() - started), problem.params))
+    restarts.result()
+
+    assert not list(Violation.objects.values_list("verdict", "sentence"))
+    assert not list(LossReport.objects.values())
+    assert not problems
+    assert not list(Incident.objects.filter(started_at__gte=started))
+    until(lambda: holding_verdicts() >= VERDICTS, "every verdict holds")
 
 
 def test_steady_growth_is_told_from_storage_that_levels_off():

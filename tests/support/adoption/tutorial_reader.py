@@ -8,6 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 TUTORIAL = Path(__file__).resolve().parents[3] / "docs/tutorial.md"
+FOREIGN_WARNINGS = (
+    "superuser privileges",  # Celery's, if the tests run as root
+    "remove second argument of ws_handler",  # from websockets, about uvicorn 0.32.0
+)
 LONG_RUNNING = ("uvicorn ", "python manage.py concord run")
 COMMAND_TIMEOUT_S = 300
 
@@ -32,7 +36,7 @@ class TutorialReader:
         self.environment = dict(environment)
         self.activation = ""
         self.processes = {}
-        self._output = ""
+        self._output = self._errors = ""
 
     def follow(self, *blocks):
         for block in blocks:
@@ -57,6 +61,7 @@ class TutorialReader:
             check=False,
         )
         assert process.returncode == status, f"{command}\n{process.stdout}\n{process.stderr}"
+        self._errors += process.stderr
         return process.stdout
 
     def start(self, command):
@@ -90,6 +95,11 @@ class TutorialReader:
         """Return all output of the long-running commands."""
         log = self.folder / "terminals.log"
         return log.read_text() if log.exists() else ""
+
+    def warnings(self):
+        """Return the warnings of Python and of system checks that the commands have printed."""
+        lines = re.findall(r".*(?:\w+Warning: |\(\w+\.W\d+\)).*", self._errors + self.terminals())
+        return [line for line in lines if not any(text in line for text in FOREIGN_WARNINGS)]
 
     def append(self, path, text):
         with (self.folder / path).open("a") as file:

@@ -9,6 +9,8 @@ import django
 from celery import Celery
 from django.conf import settings
 
+from tests.support.alerts.mail_settings import mail_settings
+
 CONTRIB_APPS = ("admin", "auth", "contenttypes", "sessions", "messages", "staticfiles")
 
 
@@ -71,7 +73,7 @@ def initial_settings(databases, redis):
         "DATABASE_ROUTERS": ["coordination.routers.CoordinationRouter"],
         "DEFAULT_AUTO_FIELD": "django.db.models.BigAutoField",
         "CACHES": {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}},
-        "EMAIL_BACKEND": "django.core.mail.backends.locmem.EmailBackend",
+        **mail_settings("locmem"),
         "PASSWORD_HASHERS": ["django.contrib.auth.hashers.MD5PasswordHasher"],
         "COORDINATION": {"NODE": "orders"},
         "CELERY_BROKER_URL": f"{redis}/0",

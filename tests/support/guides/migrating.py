@@ -7,9 +7,14 @@ from django_redis import get_redis_connection
 from django_redis.cache import RedisCache
 
 from coordination import LockTimeout, NotSupportedByStore, lock, queue
+from tests.support.guides.django_tasks import run_worker_until_finished as run_worker
 
 shipped, reindexed = [], []
 ship, reindex = shipped.append, reindexed.append
+
+
+def run_worker_until_finished(result):
+    run_worker(result)
 
 
 def check_lock_differences(client):

@@ -7,9 +7,11 @@ EXEMPT = {
         unregister with_dashboard throttle_logins read_your_writes optimistic.__call__
         *.ensure_held *.when_lost *Filter.filter CoordinationRouter.* Ring.* SessionTicket.*
         Context.call Context.stored_signatures Context.vote_no Attempt.expire Attempt.set
+        Continuation.failure_site Failure.context
         Continuation.decrypted Continuation.request dead_letters.rea* queue.require
         distributed_transaction.enlist FencedQuerySet.fenced Membership.still_member
         QueueBackend.queue ModelSource.verify WriteNotifyCache.close lock.register_scripts
+        QueueBackend.accepted_nodes
     """,
     "It is redis-py's lock, with redis-py's promises.": "WriteNotifyCache.lock",
     "It raises NotSupportedByStore.": "WriteBackCache.delete_on_commit",

@@ -9,11 +9,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from uuid import uuid4
 
+import django
+
 from tests.support.scratch_databases import scratch_database
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = "tests.support.setups.project"
 TIMEOUT_S = 200
+TASKS_APPS = ["django_tasks"] if django.VERSION < (6, 0) else []
 
 
 def new_database(url, template="template1"):
@@ -45,7 +48,7 @@ class Project:
             "SECRET_KEY": "only-for-tests",
             "USE_TZ": True,
             "DEFAULT_AUTO_FIELD": "django.db.models.BigAutoField",
-            "INSTALLED_APPS": ["coordination", "django_tasks", f"{PACKAGE}.shop"],
+            "INSTALLED_APPS": ["coordination", *TASKS_APPS, f"{PACKAGE}.shop"],
             "DATABASES": {"default": database},
             "TASKS": {"default": {"BACKEND": "coordination.django_tasks.QueueBackend"}},
             "CACHES": {
@@ -69,7 +72,7 @@ class Project:
 
     def use_tenants(self):
         """Configure django-tenants, with the shop in each tenant's schema."""
-        shared = ["django_tenants", f"{PACKAGE}.tenants", "coordination", "django_tasks"]
+        shared = ["django_tenants", f"{PACKAGE}.tenants", "coordination", *TASKS_APPS]
         shared.append("django.contrib.contenttypes")
         self.database["ENGINE"] = "django_tenants.postgresql_backend"
         self.settings |= {

@@ -74,7 +74,9 @@ class Sweeper(Transfer):
         ledger.execute("default", recovery.PAST)
 
     def run(self):
-        sweeper.run(OnePass(0.05), orphans_every_s=0)
+        sweeper.run(OnePass(0.05))
+        for using in orphans.aliases():
+            sweeper.run_orphan_scans(OnePass(), using)
 
     def once(self):
         sweeper.sweep_once()
@@ -152,7 +154,7 @@ class Invalidations(Role):
         CacheRemoval.objects.update(created_at=timezone.now() - timedelta(minutes=1))
 
     def run(self):
-        pending_deletions.run(OnePass())
+        pending_deletions.run(OnePass(), "default")
 
     def state(self):
         with self.cache.reading("linearizable"):

@@ -105,7 +105,8 @@ def commands_with_more_threads_than_connections():
         concord.queue("mail").publish("left to the sweeper")
         transaction.get_connection().run_on_commit.clear()
     run_until("sweep", lambda: not OutboxMessage.objects.exists())
-    run_until("observe", lambda: TransactionRecord.objects.exists() and Cursor.objects.count() > 4)
+    cursors = Cursor.objects.exclude(name__startswith="mark:")
+    run_until("observe", lambda: TransactionRecord.objects.exists() and cursors.count() > 4)
     assert not problems
 
 
@@ -147,6 +148,7 @@ def tenants():
     steps = (
         operators,
         outbox,
+        shared_sessions,
         async_callers,
         recovery,
         several_tenants_at_once,
@@ -188,6 +190,18 @@ def outbox(schema_context):
     with schema_context("north"), atomic():
         queue.publish("from a tenant")
     assert [each.body for each in queue.reserve(wait=WAIT_S)] == ["from a tenant"]
+
+
+def shared_sessions(schema_context):
+    from coordination.connections.django_db import database
+    from coordination.connections.shared_connections import shared_connections
+
+    connection.close()
+    with shared_connections(), schema_context("north"):
+        notes()
+    with shared_connections():
+        (result,) = database.run("default", database.Statement("SELECT current_schema()"))
+    assert result.rows == [(connection.schema_name,)]
 
 
 def async_callers(schema_context):

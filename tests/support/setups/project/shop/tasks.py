@@ -1,6 +1,6 @@
 """A task of Django's tasks framework."""
 
-from django_tasks import task
+from coordination.django_tasks.framework import task
 
 
 @task

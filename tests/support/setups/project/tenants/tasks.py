@@ -1,7 +1,8 @@
 """A task that reports where it runs."""
 
 from django.db import connection
-from django_tasks import task
+
+from coordination.django_tasks.framework import task
 
 
 @task

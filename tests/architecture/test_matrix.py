@@ -1,0 +1,95 @@
+"""`make matrix` tests the wheel on the oldest and the newest versions that it claims to support."""
+
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tomllib
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+from tests.support.adoption.matrix import ROOT, WHEEL
+
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+#: The suite itself needs newer ones than a user's tests do.
+TEST_RUNNER = {"pytest", "pytest-django"}
+
+in_matrix = pytest.mark.skipif(ROOT.parts[-3:-1] != ("build", "matrix"), reason="for make matrix")
+
+
+def lines_of(path):
+    return re.findall(r"(?m)^\w.*", (ROOT / path).read_text())
+
+
+def versions(requirements, operator):
+    return {
+        (canonicalize_name(each.name), Version(bound.version))
+        for each in map(Requirement, requirements)
+        for bound in each.specifier
+        if bound.operator == operator and each.name not in TEST_RUNNER
+    }
+
+
+def claimed(name):
+    return re.findall(rf"{name} :: (\d+\.\d+)", " ".join(PROJECT["classifiers"]))
+
+
+def test_oldest_pins_are_the_lower_bounds():
+    groups = [PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()]
+    bounds = versions([line for group in groups for line in group], ">=")
+
+    assert bounds - versions(lines_of("requirements-oldest.txt"), "==") == set()
+
+
+def test_ends_have_the_python_and_django_of_the_classifiers():
+    pythons = dict(re.findall(r"(\w+)\) version=([\d.]+)", (ROOT / ".ci/matrix").read_text()))
+    django = dict(versions(lines_of("requirements-newest.txt"), "=="))["django"]
+
+    assert pythons == {"oldest": claimed("Python")[0], "newest": claimed("Python")[-1]}
+    assert f"{django.major}.{django.minor}" == claimed("Django")[-1]
+
+
+def test_listed_tests_exist():
+    for line in lines_of(".ci/matrix-tests"):
+        path, _, name = line.partition("::")
+        assert (ROOT / path).exists()
+        assert not name or f"def {name}(" in (ROOT / path).read_text()
+
+
+def test_python_is_found_behind_a_broken_shim_or_reported_as_missing(tmp_path):
+    version = sysconfig.get_python_version()
+    (tmp_path / f"python{version}").symlink_to(shutil.which("false"))
+
+    def find(wanted):
+        command = [shutil.which("bash"), ROOT / ".ci/python", wanted, tmp_path / "conda"]
+        environment = {"PATH": f"{tmp_path}:{sys.prefix}/bin"}
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    assert Path(find(version).stdout.strip()).samefile(sys.executable)
+    missing = find("3.1")
+    assert missing.returncode == 1
+    assert "neither a working python3.1 nor micromamba" in missing.stderr
+
+
+@in_matrix
+@pytest.mark.parametrize("package", ["concord_dashboard", "coordination", "dashboard"])
+def test_only_the_wheel_can_be_imported(package):
+    installed = Path(sysconfig.get_path("purelib"), package)
+
+    assert WHEEL
+    assert Path(import_module(package).__file__).parent.samefile(installed)
+    assert (ROOT / package).samefile(installed)  # subprocesses have ROOT in their path
+
+
+@in_matrix
+@pytest.mark.parametrize(("module", "status"), [("coordination.locks.api", 1), ("celery", 0)])
+def test_concords_deprecation_warnings_are_errors_in_subprocesses(module, status):
+    code = f"import warnings; __name__ = {module!r}; warnings.warn('', PendingDeprecationWarning)"
+
+    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == status

@@ -2,7 +2,7 @@
 groups:
   - name: concord
     rules:
-      # The first two rules follow the dashboard's health status. The others watch single figures,
+      # The first three rules follow the dashboard's health status. The others watch single figures,
       # and report some of the same problems: keep the set that you prefer.
       - alert: ConcordDown
         expr: concord_health_problems{status="down"} > 0
@@ -21,6 +21,14 @@ groups:
           summary: "Concord is degraded: {{ $labels.cause }}"
           description: >-
             The dashboard's Overview and `manage.py concord doctor` show the effect and the fix.
+      - alert: ConcordDataLost
+        expr: concord_health_problems{cause="data_lost"} > 0
+        labels: {severity: page}
+        annotations:
+          summary: "A store has lost data"
+          description: >-
+            The dashboard's Overview links to what was lost. Repair the data, then acknowledge the
+            loss there.
       - alert: ConcordPromiseBroken
         expr: concord_violations > 0
         labels: {severity: page}

@@ -73,7 +73,7 @@ FRAMES_PER_SECOND: Final = 20
 SEND_S: Final = 5.0
 HEARTBEAT_S: Final = 5.0
 SESSION_CHECK_S: Final = 0.8
-FOCUSED_FLUSH_S: Final = 0.05
+FOCUSED_FLUSH_S: Final = 0.025
 FLUSH_S: Final = 0.1
 PENDING_EVENTS: Final = 5_000
 """A WebSocket is closed if it falls more than this many events behind a transaction it follows.

@@ -15,8 +15,8 @@ from coordination.observing.polling_loop import OUTAGE_ERRORS, PollIntervals, ru
 from coordination.runtime import clock
 
 VIEWED_INTERVALS = INTERVALS | {
-    LoopRole.IMPORTER: PollIntervals(busy_s=0.025, idle_s=0.1),
-    LoopRole.OBSERVER: PollIntervals(busy_s=0.025, idle_s=0.25),
+    LoopRole.IMPORTER: PollIntervals(busy_s=0.01, idle_s=0.1),
+    LoopRole.OBSERVER: PollIntervals(busy_s=0.01, idle_s=0.25),
 }
 """The pauses while a viewer is connected. Small batches cost more CPU for each event."""
 RECHECK_SHARE = 0.1

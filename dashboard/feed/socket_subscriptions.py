@@ -1,7 +1,7 @@
 """The subscriptions of one socket, and the loop that sends their changes with backpressure.
 
 The first change after a quiet period is sent immediately. After that, the focused topic gets at
-most 20 frames per second and other topics get 10. The loop waits for each send, so a slow client
+most 40 frames per second and other topics get 10. The loop waits for each send, so a slow client
 receives fewer and newer frames. A client that blocks for `SEND_S` is disconnected.
 """
 

@@ -15,12 +15,14 @@ from coordination.kernel.text_sanitizer import note_text
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.options import (
     DEFAULT,
+    NESTING_LOCK_OPTIONS,
     Seconds,
     validate_kind,
     validate_note,
     validate_options,
     validate_resource,
 )
+from coordination.locks.client.reentrancy import Reentrancy
 from coordination.locks.core.types import RESULT_TTL_MS, Resource, ResourceKind
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.protocol import LockStore
@@ -29,6 +31,10 @@ from coordination.runtime.process_identity import identity
 
 class Lock(BaseLock):
     """A named distributed lock. Create one with `lock()`."""
+
+
+class ReentrantLock(Reentrancy, Lock):
+    """A lock that its holder may acquire again. Create one with `lock(name, reentrant=True)`."""
 
 
 class LockFunction:
@@ -46,6 +52,7 @@ class LockFunction:
         using: str | None = None,
         owner: Name | None = None,
         metadata: Mapping[str, Any] | None = None,
+        reentrant: bool = False,
         **unknown: Never,
     ) -> Lock:
         r"""Return a distributed lock. The store is not contacted until the lock is acquired.
@@ -66,6 +73,8 @@ class LockFunction:
             using: The alias of the store. By default, ROUTES decides.
             owner: A label for the holder. By default, each grant gets a unique one.
             metadata: JSON data to display next to the owner.
+            reentrant: Let the thread, greenlet or asyncio task that holds the lock acquire it
+                again. It keeps one token, and the last release frees the lock.
 
         Raises InvalidName, InvalidArgument or NotSupportedByStore.
         """
@@ -79,9 +88,11 @@ class LockFunction:
             "using": using,
             "owner": owner,
             "metadata": metadata,
+            "reentrant": reentrant,
             **unknown,
         }
-        return Lock(resource, validate_options(resource, options))
+        validated = validate_options(resource, options, known=NESTING_LOCK_OPTIONS)
+        return (ReentrantLock if reentrant else Lock)(resource, validated)
 
     def force_release(
         self,

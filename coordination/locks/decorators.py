@@ -24,7 +24,12 @@ from coordination.kernel.suggestions import fold_choice
 from coordination.locks.api import Lock, lock
 from coordination.locks.client import deferred_results
 from coordination.locks.client.grant import Grant
-from coordination.locks.client.options import DEFAULT, Seconds, validate_options
+from coordination.locks.client.options import (
+    DEFAULT,
+    NESTING_LOCK_OPTIONS,
+    Seconds,
+    validate_options,
+)
 from coordination.locks.core.types import Resource, ResourceKind
 from coordination.transactions.participants.registry import registered
 
@@ -77,6 +82,7 @@ def locked(
     using: str | None = None,
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
+    reentrant: bool = False,
     **unknown: Never,
 ) -> Callable[[Callable[P, R]], Callable[P, R]]: ...
 @overload
@@ -93,6 +99,7 @@ def locked(
     using: str | None = None,
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
+    reentrant: bool = False,
     **unknown: Never,
 ) -> SkippingDecorator: ...
 def locked(  # noqa: PLR0913
@@ -108,6 +115,7 @@ def locked(  # noqa: PLR0913
     using: str | None = None,
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
+    reentrant: bool = False,
     **unknown: Never,
 ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
     """Decorate a function, sync or async, so that it runs only while it holds a lock.
@@ -141,9 +149,10 @@ def locked(  # noqa: PLR0913
         "using": using,
         "owner": owner,
         "metadata": metadata,
+        "reentrant": reentrant,
         **unknown,
     }
-    validate_options(Resource(ResourceKind.LOCK, "checked"), options)
+    validate_options(Resource(ResourceKind.LOCK, "checked"), options, known=NESTING_LOCK_OPTIONS)
 
     def decorate(function: Any) -> Any:
         if isinstance(function, classmethod | staticmethod):

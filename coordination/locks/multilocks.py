@@ -119,12 +119,12 @@ class MultiLock:
             reject_unknown_options("acquire", unknown, ("wait",))
         return self._acquire(wait_seconds(wait, default=self._wait_s))
 
-    def _acquire(self, wait_s: float | None, *, reentrant: bool = False) -> MultiGrant | None:
+    def _acquire(self, wait_s: float | None, *, is_block: bool = False) -> MultiGrant | None:
         until = _deadline(wait_s)
         grants: list[Grant] = []
         try:
             for lock in self._locks:
-                grant, lock.grant = lock._acquire(_seconds_left(until), reentrant=reentrant), None
+                grant, lock.grant = lock._acquire(_seconds_left(until), is_block=is_block), None
                 if grant is None:
                     release_unused(grants, deadline_ms=cleanup_ms(None))
                     return None
@@ -156,7 +156,7 @@ class MultiLock:
 
     def __enter__(self) -> MultiGrant:
         self._check_not_held()
-        if (grant := self._acquire(self._wait_s, reentrant=True)) is None:
+        if (grant := self._acquire(self._wait_s, is_block=True)) is None:
             raise self._timeout_error()
         self._grant = grant
         return grant
@@ -209,7 +209,7 @@ class MultiLock:
         """
         if self._grant is not None and self._grant.lost is None:
             raise InvalidArgument(
-                f"{self._grant!r} is already held by this object. Locks are not reentrant, and "
+                f"{self._grant!r} is already held by this object. It is not reentrant, and "
                 "each thread needs its own lock object."
             )
 

@@ -77,11 +77,11 @@ class BaseLock:
         wait_s: float | None,
         *,
         is_cancelled: Callable[[], bool] = never_cancelled,
-        reentrant: bool = False,
+        is_block: bool = False,
     ) -> Grant | None:
         """Acquire the lock and return the grant, or None if it is still busy after `wait_s`.
 
-        Inside `atomic()`, a `with` block keeps its lock until the commit. With `reentrant`, reuse
+        Inside `atomic()`, a `with` block keeps its lock until the commit. With `is_block`, reuse
         such a grant from an earlier block in this thread instead of waiting for it.
         """
         require_no_event_loop("acquire", "aacquire")
@@ -91,7 +91,7 @@ class BaseLock:
         self._acquiring[request.id] = request
         try:
             self._check_unused()
-            if reentrant:
+            if is_block:
                 reused = reenter(self._locks, self.resource, self._options)
                 if reused is not None:
                     self.grant = reused
@@ -178,7 +178,7 @@ class BaseLock:
         raise InvalidArgument(f"{self.resource} is not a decorator. {fix}", name=self.name)
 
     def __enter__(self) -> Grant:
-        if (grant := self._acquire(self._options.wait_s, reentrant=True)) is None:
+        if (grant := self._acquire(self._options.wait_s, is_block=True)) is None:
             raise self._timeout_error()
         return grant
 
@@ -260,8 +260,8 @@ class BaseLock:
 
     def _reentry_error(self, state: str) -> InvalidArgument:
         return InvalidArgument(
-            f"{self.resource} is already {state} by this object. Locks are not reentrant, and each "
-            "thread needs its own lock object.",
+            f"{self.resource} is already {state} by this object. Each thread needs its own lock "
+            "object, and only a lock with reentrant=True can be nested.",
             name=self.name,
         )
 

@@ -63,6 +63,9 @@ class GrantRenewer(Protocol):
 class Grant:
     """A held lock. Its attributes reflect the store's most recent response."""
 
+    _entries: frozenset[object] = frozenset()
+    """For a reentrant lock, the acquisitions that share this grant and are not yet released."""
+
     def __init__(
         self,
         request: LockRequest,

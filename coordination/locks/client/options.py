@@ -17,6 +17,8 @@ METADATA_BYTES_MAX = 4_096
 TTL_MS_MAX = 24 * 3_600_000
 COUNT_MAX = 10_000
 LOCK_OPTIONS = ("ttl", "wait", "shared", "renew", "max_hold", "using", "owner", "metadata")
+NESTING_LOCK_OPTIONS = (*LOCK_OPTIONS, "reentrant")
+"""The options of `lock()` and `@locked`."""
 
 Seconds = durations.Seconds
 
@@ -78,6 +80,7 @@ def _validate_cached(
 ) -> LockOptions:
     given = dict(zip(options, values, strict=True))
     defaults = conf.current().locks
+    _flag(given, "reentrant", default=False)
     ttl, max_hold, owner = given.get("ttl"), given.get("max_hold", DEFAULT), given.get("owner")
     return LockOptions(
         ttl_ms=defaults.ttl_ms if ttl is None else _ttl_ms(ttl),

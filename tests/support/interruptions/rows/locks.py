@@ -70,6 +70,21 @@ class HeldLock(FreeLock):
         return concord.lock.request_revoke(self.name, using=self.using, grace=TTL_S, **ACTOR)
 
 
+class ReentrantLock(FreeLock):
+    label = "reentrant"
+
+    def make(self, **options):
+        return super().make(reentrant=True, **options)
+
+    def block(self):
+        with self.subject, self.make(wait=0):
+            pass
+
+    async def ablock(self):
+        async with self.subject, self.make(wait=0):
+            pass
+
+
 class FreeSemaphore(FreeLock):
     label, subject_class = "Semaphore", locks.Semaphore
 
@@ -139,6 +154,8 @@ ROWS = [
     *rows(FreeLock, "acquire", after=1, if_failed=0, is_cold=True, only=("redis", "postgresql")),
     *rows(FreeLock, "block", if_failed=0, covers=BLOCK),
     *rows(FreeLock, "ablock", if_failed=0, covers="Lock.__aenter__ Lock.__aexit__"),
+    *rows(ReentrantLock, "block ablock", if_failed=0),
+    *rows(ReentrantLock, "acquire", after=1, returns=bool, if_failed=0, only=("redis",)),
     *rows(HeldLock, "wait_in_vain await_in_vain", returns=None),
     *rows(HeldLock, "info", returns=lambda info: len(info.holders) == 1),
     *rows(HeldLock, "renew arenew"),

@@ -1,0 +1,174 @@
+"""`lock(name, reentrant=True)`: a lock that its thread, greenlet or asyncio task may nest.
+
+The store sees one grant. Each acquisition gets an entry of its own, and the last entry to be
+released releases the grant, so a repeated `release()` cannot unlock an outer block.
+"""
+
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import TracebackType
+from typing import Final, Never
+
+from coordination.connections.thread_pools import require_no_event_loop
+from coordination.exceptions import InvalidArgument, NotOwner
+from coordination.locks.client import caller_context
+from coordination.locks.client.base_lock import BaseLock
+from coordination.locks.client.grant import Grant
+from coordination.locks.client.options import DEFAULT, LockOptions, Seconds
+from coordination.locks.client.release import release_unused
+from coordination.locks.client.waiter import never_cancelled
+from coordination.locks.core.types import LockMode, Resource
+
+_held: Final = weakref.WeakValueDictionary[tuple[str, str, Resource], Grant]()
+"""The reentrant grants, by caller, store and resource."""
+
+
+class GrantEntry(Grant):
+    """One acquisition of a reentrant lock. It shares the token, lease and state of its grant."""
+
+    __slots__ = ("_key", "context", "outermost")
+
+    def __init__(self, grant: Grant, context: str) -> None:
+        self.__dict__ = grant.__dict__
+        self.outermost, self.context, self._key = grant, context, object()
+
+    @property
+    def released(self) -> bool:
+        """Whether this acquisition was released. Others may still hold the lock."""
+        return self._released or self._key not in self._entries
+
+    def release(self) -> None:
+        """Release this acquisition, and with the last one, the lock."""
+        require_no_event_loop("release", "arelease")
+        with self._releasing() as is_last:
+            if is_last:
+                self.outermost.release()
+
+    async def arelease(self) -> None:
+        """Async version of `release()`."""
+        with self._releasing() as is_last:
+            if is_last:
+                await self.outermost.arelease()
+
+    @contextmanager
+    def _releasing(self) -> Iterator[bool]:
+        """End this entry, unless the store does not respond, after which the caller may retry."""
+        if self.released:
+            raise self._not_owner_error("was already released")
+        try:
+            yield len(self._entries) == 1
+        except NotOwner:
+            self._entries -= {self._key}
+            raise
+        self._entries -= {self._key}
+
+
+class Reentrancy(BaseLock):
+    """Lets a lock's holder acquire it again, through this object or another reentrant one."""
+
+    def __init__(self, resource: Resource, options: LockOptions) -> None:
+        super().__init__(resource, options)
+        self._entries: list[GrantEntry] = []
+        """This object's acquisitions, innermost last."""
+        self._blocks: list[GrantEntry] = []
+        """Those of its `with` blocks, even if they were released inside the block."""
+
+    def _acquire(
+        self,
+        wait_s: float | None,
+        *,
+        is_cancelled: Callable[[], bool] = never_cancelled,
+        is_block: bool = False,
+    ) -> Grant | None:
+        require_no_event_loop("acquire", "aacquire")
+        context = caller_context.current()
+        grant = self._held_grant(context) or super()._acquire(
+            wait_s, is_cancelled=is_cancelled, is_block=is_block
+        )
+        return grant and self._enter(grant, context, is_block=is_block)
+
+    async def aacquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> Grant | None:
+        """Async version of `acquire()`."""
+        context = caller_context.current()
+        grant = None if unknown else self._held_grant(context)
+        grant = grant or await super().aacquire(wait, **unknown)
+        return grant and self._enter(grant, context, is_block=False)
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        try:
+            self._leave_block(has_failed=kind is not None)
+            super().__exit__(kind, error, trace)
+        finally:
+            self._show_innermost()
+
+    async def __aenter__(self) -> Grant:
+        grant = await super().__aenter__()
+        self._blocks.append(self._entries[-1])
+        return grant
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        try:
+            self._leave_block(has_failed=kind is not None)
+            await super().__aexit__(kind, error, trace)
+        finally:
+            self._show_innermost()
+
+    def _held_grant(self, context: str) -> Grant | None:
+        """Return the caller's grant, if it has one. Raises LockLost if that grant is lost."""
+        if any(each.context != context and not each.released for each in self._entries):
+            raise self._reentry_error("held")
+        grant = _held.get((context, self.store, self.resource))
+        if grant is None or grant.released or not grant._entries:
+            return None
+        grant.ensure_held()
+        if grant.request.mode is LockMode.SHARED and self._options.mode is not LockMode.SHARED:
+            raise InvalidArgument(
+                f"{self.resource} is held with shared=True by this caller, which would wait for "
+                "itself. Acquire the exclusive lock first.",
+                name=self.name,
+            )
+        return grant
+
+    def _enter(self, grant: Grant, context: str, *, is_block: bool) -> Grant:
+        try:
+            entry = GrantEntry(grant, context)
+            _held[context, self.store, self.resource] = grant
+            self._entries = [*(each for each in self._entries if not each.released), entry]
+        except BaseException:  # from a signal handler, which can raise only in a call
+            if not grant._entries:
+                release_unused([grant])
+            self._show_innermost()
+            raise
+        self._blocks += [entry] if is_block else []
+        grant._entries |= {entry._key}
+        self.grant = entry
+        return entry
+
+    def _leave_block(self, *, has_failed: bool) -> None:
+        """End the innermost block's entry. Set `grant` only if the lock must now be released."""
+        entry, self.grant = self._blocks.pop(), None
+        if entry.released:
+            return
+        entry._entries -= {entry._key}
+        if not entry._entries:
+            self.grant = entry.outermost
+        elif not has_failed:
+            entry.outermost.ensure_held()
+
+    def _clear_grant(self, grant: Grant) -> None:
+        self._show_innermost()
+
+    def _show_innermost(self) -> None:
+        self._entries = [each for each in self._entries if not each.released]
+        self.grant = self._entries[-1] if self._entries else None

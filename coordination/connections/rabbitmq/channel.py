@@ -297,7 +297,8 @@ class Channel:
             reply.resolve(value)
 
     def _on_deliver(self, values: list[Any], content: Any) -> None:
-        self.on_delivery(_to_delivery(values[1], content))
+        if not self._closing:  # or else the server requeues the message
+            self.on_delivery(_to_delivery(values[1], content))
 
     def _on_get_ok(self, values: list[Any], content: Any) -> None:
         self._resolve_request(spec.Basic.GetOk, _to_delivery(values[0], content))

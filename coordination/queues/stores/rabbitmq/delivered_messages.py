@@ -35,6 +35,13 @@ IDLE_S = 5.0
 
 The AMQP channel is closed later, once nothing uses it.
 """
+SILENT_S, SILENT_WITH_LEASES_S = 4.0, 12.0
+"""The seconds without a delivery after which a subscribed channel is replaced.
+
+If a queue is deleted and at once declared again, RabbitMQ 3.10 moves the subscriptions to the new
+queue without notice, assigns them messages, and never sends those. A client cannot tell this from
+an empty queue, and only closing the channel frees the messages. Leased messages stay leased.
+"""
 PREFETCH_WAIT_S = 0.25
 """The seconds to wait for ready messages that RabbitMQ has not yet pushed to this process."""
 INITIAL_PREFETCH = 64  # the prefetch limit while the size of the messages is unknown
@@ -77,6 +84,7 @@ class Inbox:
         """By consumer tag, whether the broker has confirmed the consumer."""
         self._credit = 0
         self._arrivals = 0
+        self._silent_since = 0.0
         self._reserved_at = 0.0
         self._requeued_at = 0.0
 
@@ -294,6 +302,7 @@ class Inbox:
             return self._channel
         with self._mutex:
             self._channel, self._credit, self._consumers = channel, 0, {}
+            self._silent_since = clock.monotonic()
         self._store.call_at((self, "idle"), clock.monotonic() + IDLE_S, self._check_idle)
         channel.on_delivery = self._on_delivery
         channel.on_closed = lambda: self._on_channel_closed(channel)
@@ -390,6 +399,7 @@ class Inbox:
             messages.warn_missing_id(self.queue.name)
         with self._mutex:
             self._arrivals += 1
+            self._silent_since = clock.monotonic()
             unwanted = not self._consumers
             if not unwanted:
                 self._ready.append(UnackedMessage(channel, message, messages.id_of(message)))
@@ -439,7 +449,7 @@ class Inbox:
 
     def _check_idle(self) -> None:
         """Requeue the prefetched messages if `reserve` was not called for `IDLE_S`, and close the
-        channel once it is unused. Runs periodically.
+        channel once it is unused or silent. Runs periodically.
         """
         now = clock.monotonic()
         with self._mutex:
@@ -450,10 +460,13 @@ class Inbox:
             wanted = bool(self._ready or self._claimed or self._consumers)
             if channel is None:
                 return
-            if now >= idle_at and not (wanted or self._leased or channel.awaited):
-                self._channel = None
-        if self._channel is None:
+            is_unused = now >= idle_at and not (wanted or self._leased)
+            is_done = (
+                is_unused or (now < idle_at and self._is_silent(now))
+            ) and not channel.awaited
+        if is_done:
             channel.send_close()
+            self._on_channel_closed(channel)
             return
         self._store.call_at(
             (self, "idle"), idle_at if now < idle_at else now + IDLE_S, self._check_idle
@@ -461,6 +474,15 @@ class Inbox:
         if wanted and now >= idle_at:
             # Send the cancellations without waiting for the replies.
             next(self._cancel_consumers(), None)
+
+    def _is_silent(self, now: float) -> bool:
+        """Return whether waiting consumers should get a new channel. The caller holds the mutex."""
+        leased = [unacked for _, unacked in self._leased.values()]
+        # A message without an id has no lease that would outlast its channel.
+        if self._ready or self._claimed or not all(each.message.id for each in leased):
+            return False
+        limit_s = SILENT_WITH_LEASES_S if leased else SILENT_S
+        return bool(self._consumers) and now - self._silent_since >= limit_s
 
     def _cancel_consumers(self) -> Steps[None]:
         """Cancel this process's AMQP subscriptions to the queue, and requeue the prefetched

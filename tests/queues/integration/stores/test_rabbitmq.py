@@ -342,6 +342,27 @@ def test_publisher_recreates_a_deleted_queue(q: Queue, node: Node) -> None:
     assert one(q).body == "z"
 
 
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_consumer_goes_on_when_its_queue_is_deleted_and_at_once_declared_again(
+    q: Queue, node: Node, is_busy: bool
+) -> None:
+    handled, go_on = set[object](), threading.Event()
+
+    def handle(message: Delivery) -> None:
+        handled.add(message.body)
+        assert message.body != "long" or go_on.wait(120)
+
+    with running(q, handle, concurrency=2), node.client() as channel:
+        try:
+            q.publish_many([*range(9), "long" if is_busy else 9])
+            until(lambda: len(handled) == 10)
+            channel.queue_delete(QUEUE + q.name)
+            until(lambda: q.publish_many(range(10, 20)), retry_on=Unroutable)
+            until(lambda: len(handled) == 20)
+        finally:
+            go_on.set()
+
+
 def test_deleted_dead_letter_queue_is_recreated(q: Queue, node: Node) -> None:
     letters = queue(f"{q.name}.dlq", using="rabbitmq")
     q.publish_many(["first", "second"])

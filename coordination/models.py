@@ -25,6 +25,7 @@ from coordination.observing.losses.tables import LossReport, StoreMark
 from coordination.observing.records import Intervention, Total, Verdict, Violation
 from coordination.observing.tables import Cursor, Event, EventBatchTable, EventRowTable
 from coordination.queues.bulk.tables import QueueSweep
+from coordination.queues.inbox.tables import InboxRecord
 from coordination.queues.observe.records import (
     MessageRecord,
     QueueBucket,
@@ -77,6 +78,7 @@ __all__ = [
     "Failure",
     "FencedModel",
     "HistoryBucket",
+    "InboxRecord",
     "Incident",
     "Intervention",
     "LockAnswer",

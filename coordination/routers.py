@@ -9,9 +9,10 @@ from django.db import connections
 from coordination import conf
 from coordination.kernel.settings.values import DATABASE
 
-EVERYWHERE = frozenset(
-    {"witness", "barrier", "outboxmessage", "cacheremoval", "cachewatermark", "cachedeadletter"}
+_WITH_PROJECT_ROWS = frozenset(
+    {"outboxmessage", "inboxrecord", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
+EVERYWHERE = _WITH_PROJECT_ROWS | {"witness", "barrier"}
 LOCKS = frozenset({"lockrow", "lockclaim", "lockanswer", "lockfloor"})
 """The lock models. Their tables exist in each PostgreSQL database that is named in
 COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
@@ -46,9 +47,7 @@ They also exist in the coordinator's database.
 
 OF_SQLITE = frozenset({"counterevent", "queueevent", "counterhold", "queuehold"})
 """The models that exist only in SQLite databases that are used as a store."""
-PORTABLE = frozenset(
-    {"outboxmessage", "taskrow", "cacheremoval", "cachewatermark", "cachedeadletter"}
-)
+PORTABLE = _WITH_PROJECT_ROWS | {"taskrow"}
 """The only tables that Concord creates in databases other than PostgreSQL and SQLite, such as
 MySQL. Their rows must commit in the same transaction as the project's own rows.
 """

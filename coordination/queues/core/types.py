@@ -13,6 +13,9 @@ RESULT_TTL_MS = 20_000
 Only Concord's own retries after a lost reply need that result, and they end much sooner.
 """
 
+POSTPONE_MS = 1_000
+"""The delay with which a consumer releases a message that cannot start yet."""
+
 PRIORITY_MAX = 9
 """The highest message priority. The lowest, and the default, is 0."""
 BATCH_MAX = 1_000
@@ -166,7 +169,7 @@ class SettleAction(StrEnum):
     DEAD = "dead"
     """Dead-letter the message. Without a dead-letter queue, retry it later."""
     RELEASE = "release"
-    """Make an unprocessed message ready again at once, without counting the attempt."""
+    """Put an unprocessed message back, without counting the attempt. A suspect stays one."""
 
 
 class Settlement(NamedTuple):
@@ -177,7 +180,7 @@ class Settlement(NamedTuple):
     delay_ms: int = 0
     """The delay before the message is retried, in milliseconds.
 
-    Used for RETRY, and for DEAD if the queue has no dead-letter queue.
+    Used for RETRY and RELEASE, and for DEAD if the queue has no dead-letter queue.
     """
     error: str = ""
     """The error text to save with the message, at most `ERROR_LENGTH_MAX` characters."""

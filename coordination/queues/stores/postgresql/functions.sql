@@ -323,7 +323,7 @@ END $$;
 --   p_receipts  the receipts, each "<attempts>.<op id>.<seq>.<message id>", sorted by seq. p_seqs
 --               and p_ids repeat their last two parts.
 --   p_verbs     the action for each message, or '' if all are acked and no seq occurs twice
---   p_delays    the delay of each retry, in microseconds
+--   p_delays    the delay of each retry or release, in microseconds
 --
 -- Returns a digit for each receipt: 1 if it was settled, and 0 if it is no longer valid.
 CREATE OR REPLACE FUNCTION concord_queue_settle(
@@ -398,9 +398,10 @@ BEGIN
             WHEN v_verbs[v_index] = 'release' THEN
                 -- The message was not processed, so the attempt does not count and a suspect stays
                 -- one.
-                UPDATE concord_queue_message t SET stage = 0, attempts = t.attempts - 1,
-                    taken_by = '',
-                    sort = CASE WHEN t.suspect THEN -1 ELSE 9 - t.priority END
+                UPDATE concord_queue_message t SET attempts = t.attempts - 1, taken_by = '',
+                    stage = CASE WHEN v_delays[v_index] > 0 THEN 1 ELSE 0 END,
+                    sort = CASE WHEN v_delays[v_index] > 0 THEN v_now + v_delays[v_index]
+                        WHEN t.suspect THEN -1 ELSE 9 - t.priority END
                 WHERE t.queue_id = q.id AND t.stage = 4 AND t.sort = m.sort AND t.seq = m.seq;
                 v_released := v_released || m.message;
             ELSE

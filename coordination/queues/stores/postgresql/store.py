@@ -9,6 +9,8 @@ processed. Leases and delays use the server's clock. `functions.sql` describes t
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import cache
 from random import random
 from typing import Any
 
@@ -70,10 +72,21 @@ STATS = sql_codec.stats_sql(name="$1", dead_letter="$2", now="concord_now_us()")
 COUNT_ROWS = sql_codec.count_sql(name="$1", now="concord_now_us()")
 
 
+@dataclass(slots=True)
+class Companion:
+    """An INSERT that is part of the statement that publishes, and so commits with it."""
+
+    sql: str
+    """It selects from `published`, whose `result` is 'ok' on success. `{}` is for `argument`."""
+    argument: str
+    is_applied: bool = False
+
+
 class PostgreSQLQueues(SqlQueues):
     """The queues of one PostgreSQL store. `QueueStore` documents the operations."""
 
     json_integers = "SELECT json_array_elements_text({}::json)::bigint"
+    _companion: Companion | None = None
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         super().__init__(settings, default_deadline_ms=DEADLINE_MS)
@@ -89,6 +102,12 @@ class PostgreSQLQueues(SqlQueues):
             on_missed=self._wakeups.notify_all,
             waiter_count=self._wakeups.__len__,
         )
+
+    def with_companion(self, companion: Companion) -> "PostgreSQLQueues":
+        """Return a view of this store whose `publish` also runs `companion`."""
+        view = object.__new__(type(self))
+        vars(view).update(vars(self), _companion=companion)
+        return view
 
     def declare(
         self,
@@ -120,6 +139,7 @@ class PostgreSQLQueues(SqlQueues):
             "false" if joined else "true",
             *sql_codec.encode_batch(batch),
             self._wait_ms(deadline_ms),
+            *([self._companion.argument] if self._companion else ()),
         )
 
         def call() -> str:
@@ -132,6 +152,8 @@ class PostgreSQLQueues(SqlQueues):
             raise self._stale_snapshot(
                 queue, "has a max_length, and other messages may have been published"
             )
+        if self._companion is not None:
+            self._companion.is_applied = saved == "ok"
         if joined and saved.partition("\n")[0] not in {"paused", "full"}:
             self._wake_after_commit(queue.name, len(batch))
         return saved
@@ -297,12 +319,16 @@ class PostgreSQLQueues(SqlQueues):
 
     def _call(self, function: str, *args: Value, deadline_ms: int | None = None) -> str:
         ((result,),) = self._run(
-            _function_sql(function, [f"${number + 1}" for number in range(1 + len(args))]),
+            self._function_sql(function, 1 + len(args), "${}"),
             *(self._node, *args),
             deadline_ms=deadline_ms,
         )
         self._sometimes_clean_up()
         return str(result)
+
+    def _function_sql(self, function: str, params: int, placeholder: str) -> str:
+        companion = self._companion if function == "publish" else None
+        return _function_sql(function, params, placeholder, companion and companion.sql)
 
     def _sometimes_clean_up(self, calls: int = 1) -> None:
         if random() < CLEANUP_SHARE * calls:  # noqa: S311
@@ -329,7 +355,7 @@ class PostgreSQLQueues(SqlQueues):
         connection.validate_no_broken_transaction()
         params = (self._node, *map(_clean, (name, op, *args)))
         statements = [] if repeatable else [Statement(FIRST_USE, (op,))]
-        statements.append(Statement(_function_sql("publish", ["%s"] * len(params)), params))
+        statements.append(Statement(self._function_sql("publish", len(params), "%s"), params))
         try:
             replies = database.run(self._using, *statements, deadline_ms=self.deadline_ms)
         except StatementError as error:
@@ -399,8 +425,15 @@ class PostgreSQLQueues(SqlQueues):
         return current
 
 
-def _function_sql(function: str, placeholders: Sequence[str]) -> str:
-    return f"SELECT concord_queue_{function}({','.join(placeholders)})"
+@cache
+def _function_sql(function: str, params: int, placeholder: str, companion: str | None) -> str:
+    """Return the statement that calls a function. The last parameter is that of any `companion`."""
+    placeholders = [placeholder.format(number + 1) for number in range(params)]
+    insert = companion and companion.format(placeholders.pop())
+    call = f"SELECT concord_queue_{function}({','.join(placeholders)})"
+    if not insert:
+        return call
+    return f"WITH published (result) AS ({call}), inserted AS ({insert}) TABLE published"
 
 
 def _clean(value: Value) -> Value:

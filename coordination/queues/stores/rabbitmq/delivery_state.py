@@ -126,7 +126,7 @@ def outcome_of(settlement: Settlement) -> AttemptOutcome:
     """
     id_, number, reserved_by = parse_receipt(settlement.receipt)
     delay_ms = 0
-    if settlement.action is SettleAction.RETRY and settlement.delay_ms:
+    if settlement.action in (SettleAction.RETRY, SettleAction.RELEASE) and settlement.delay_ms:
         if settlement.delay_ms > topology.DELAY_BUCKET_MS_MAX:
             raise InvalidArgument(
                 f"delay must be at most {topology.DELAY_BUCKET_MS_MAX // 1000} seconds on RabbitMQ."

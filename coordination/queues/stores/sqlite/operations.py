@@ -370,10 +370,10 @@ def _apply_settlement(tx: QueueTransaction, each: Settlement, row: Row) -> tuple
     """
     if each.action is SettleAction.ACK:
         return "message.acked", tx.delete([row])
-    if each.action is SettleAction.RELEASE:
-        tx.release(row)
-        return "message.released", 1
     due_us = tx.now_us + each.delay_ms * 1_000
+    if each.action is SettleAction.RELEASE:
+        tx.release(row, due_us=due_us)
+        return "message.released", 1
     tx.requeue(row, due_us=due_us, error=encode_error(each.error))
     return RETRIED, 1
 

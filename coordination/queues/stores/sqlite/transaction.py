@@ -189,12 +189,12 @@ class QueueTransaction:
             row, **self._ready_or_delayed(row, due_us), taken_by="", suspect=False, **changed
         )
 
-    def release(self, row: Row) -> None:
-        """Restore an unprocessed message to its state before it was reserved."""
+    def release(self, row: Row, *, due_us: int) -> None:
+        """Restore an unprocessed message to its state before it was reserved, from `due_us` on."""
         state = (
             {"stage": MessageStage.READY, "sort": -1}
-            if row["suspect"]
-            else self._ready_or_delayed(row, 0)
+            if row["suspect"] and due_us <= self.now_us
+            else self._ready_or_delayed(row, due_us)
         )
         self.update(row, **state, taken_by="", attempts=row["attempts"] - 1)
 

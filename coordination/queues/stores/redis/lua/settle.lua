@@ -86,7 +86,7 @@ local function requeue(id, m, t, due)
     t.op = ''
     if t.attempts > 0 then save_attempt(q, id, t) else redis.call('HDEL', q.taken, id) end
     redis.call('ZREM', q.inflight, id)
-    if t.suspect == '1' then place_suspect(q, id, m) else place(q, id, m, due) end
+    if t.suspect == '1' and due <= now then place_suspect(q, id, m) else place(q, id, m, due) end
 end
 
 for _, index in ipairs(valid) do
@@ -100,7 +100,7 @@ for _, index in ipairs(valid) do
         acked[#acked + 1] = id
     elseif verb == 'release' then
         t.attempts = t.attempts - 1   -- the attempt never started; a suspect stays one
-        requeue(id, m, t, 0)
+        requeue(id, m, t, now + tonumber(ARGV[from + 3]))
         released[#released + 1] = id
         freed = freed + 1
     elseif verb == 'dead' and ARGV[6] ~= '' then

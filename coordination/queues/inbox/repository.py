@@ -1,0 +1,133 @@
+"""Writes and prunes the inbox's records.
+
+A record is inserted before the handler runs, in its transaction. The unique key therefore admits
+one attempt at a time, and none after a commit. Until the message's ack is confirmed, the message
+may come back at any time, so the record is kept for `UNACKED_DAYS`. The ack shortens that to
+`OP_ID_TTL`, for which the stores themselves recognize a repeated publish.
+"""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from enum import Enum, auto
+from hashlib import blake2b
+from typing import Final
+from uuid import UUID
+
+from django.db import IntegrityError, connections, transaction
+from django.db.models import Q
+from django.db.models.functions import Now
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.connections.postgresql.pool import DEADLINE_MS, PostgreSQLPool
+from coordination.queues.inbox.tables import InboxRecord
+
+UNACKED_DAYS: Final = 400
+"""Longer than the longest delay of a retry."""
+BATCH_SIZE: Final = 1_000
+
+# The advisory lock spares a second attempt from waiting for the first, and identifies its session.
+_CLAIM: Final = f"""
+WITH guard AS (SELECT pg_try_advisory_xact_lock(%s::bigint) AS is_free), claimed AS (
+    INSERT INTO concord_inbox AS i (key, published_us, forget_at)
+    SELECT %s::uuid, %s::bigint, now() + interval '{UNACKED_DAYS} days' FROM guard WHERE is_free
+    ON CONFLICT (key) DO UPDATE
+        SET published_us = excluded.published_us, forget_at = excluded.forget_at
+        WHERE i.forget_at < now() OR i.published_us <= %s::bigint
+    RETURNING 1)
+SELECT is_free::int, (SELECT count(*) FROM claimed) FROM guard"""  # noqa: S608
+# Sessions belong to the login role, which a role that was assumed may neither see nor end.
+_END_ATTEMPT: Final = """
+SELECT CASE WHEN set_config('role', 'none', true) IS NULL THEN false
+    WHEN (SELECT xact_start FROM pg_stat_get_activity(l.pid))
+        < clock_timestamp() - $2::bigint * interval '1 ms'
+    THEN pg_terminate_backend(l.pid) ELSE false END
+FROM pg_locks l JOIN pg_database d ON d.oid = l.database AND d.datname = current_database()
+WHERE locktype = 'advisory' AND granted AND objsubid = 1
+    AND classid::bigint = $1::bigint >> 32 AND objid::bigint = $1::bigint & 4294967295"""
+_SHORTEN: Final = """
+UPDATE concord_inbox SET forget_at = now() + $2::bigint * interval '1 ms'
+WHERE key = ANY($1::uuid[])"""
+
+
+class Claim(Enum):
+    """The result of inserting a message's record."""
+
+    NEW = auto()
+    DONE = auto()
+    """The message has already taken effect."""
+    BUSY = auto()
+    """Another attempt has its transaction open."""
+
+
+def key_of(queue: str, message: str) -> UUID:
+    """Return the key of a message's record."""
+    return UUID(bytes=blake2b(f"{queue}\n{message}".encode(), digest_size=16).digest())
+
+
+def claim(key: UUID, *, published_us: int, replaces_us: int, using: str) -> Claim:
+    """Insert a record in the open transaction.
+
+    A record of a message that was published at `replaces_us` or earlier is of another message with
+    the same id, and is replaced.
+    """
+    if database.is_postgresql(using):
+        statement = Statement(_CLAIM, (_lock_id(key), key.hex, published_us, replaces_us))
+        ((is_free, inserted),) = database.run(using, statement)[0].rows
+        return Claim.NEW if inserted else Claim.DONE if is_free else Claim.BUSY
+    records = InboxRecord.objects.using(using)
+    fields = {"published_us": published_us, "forget_at": Now() + timedelta(days=UNACKED_DAYS)}
+    try:
+        with transaction.atomic(using=using):
+            records.create(key=key, **fields)
+    except IntegrityError:
+        is_obsolete = Q(forget_at__lt=Now()) | Q(published_us__lte=replaces_us)
+        if not records.filter(is_obsolete, key=key).update(**fields):
+            return Claim.DONE
+    return Claim.NEW
+
+
+def end_attempt(key: UUID, *, older_than_ms: int, using: str) -> bool:
+    """End the session in which an attempt has had its transaction open for that long.
+
+    Return whether any attempt had its transaction open. Only PostgreSQL can tell.
+    """
+    if not database.is_postgresql(using):
+        return False
+    params = (_lock_id(key), older_than_ms)
+    return bool(_pool(using).run(_END_ATTEMPT, params, deadline_ms=DEADLINE_MS))
+
+
+def shorten(keys: Sequence[UUID], *, using: str) -> None:
+    """Let the records of up to `BATCH_SIZE` acked messages expire after `OP_ID_TTL`."""
+    ttl_ms = conf.current().op_id_ttl_ms
+    if database.is_postgresql(using):
+        array = f"{{{','.join(key.hex for key in keys)}}}"
+        _pool(using).run(_SHORTEN, (array, ttl_ms), deadline_ms=DEADLINE_MS)
+        return
+    records = InboxRecord.objects.using(using).filter(key__in=keys)
+    records.update(forget_at=Now() + timedelta(milliseconds=ttl_ms))
+
+
+def prune(using: str) -> int:
+    """Delete up to `BATCH_SIZE` expired records, and return their number."""
+    expired = InboxRecord.objects.using(using).filter(forget_at__lt=Now())
+    oldest = expired.order_by("forget_at").values_list("pk", flat=True)
+    if not connections[using].features.has_select_for_update_skip_locked:
+        # SQLite fails a transaction that reads first and then finds another writer.
+        keys = list(oldest[:BATCH_SIZE])
+        return expired.filter(pk__in=keys).delete()[0]
+    with read_committed(using):
+        keys = list(oldest.select_for_update(skip_locked=True)[:BATCH_SIZE])
+        return expired.filter(pk__in=keys).delete()[0]
+
+
+def _lock_id(key: UUID) -> int:
+    return key.int >> 65
+
+
+@conf.cached
+def _pool(using: str) -> PostgreSQLPool:
+    return PostgreSQLPool(using, store=using)

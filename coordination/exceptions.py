@@ -136,6 +136,18 @@ class QueuePaused(CoordinationError, RuntimeError):
     """An operator has paused publishing to the queue; nothing was published."""
 
 
+class HandlerTimeout(CoordinationError, TimeoutError):
+    """A message's handler was still running after the consumer's `timeout`."""
+
+    applied = None
+
+
+class HandlerCrashed(CoordinationError, RuntimeError):
+    """The child process that was running a message's handler has died."""
+
+    applied = None
+
+
 class StaleReceipt(CoordinationError, RuntimeError):
     """The message's lease expired or it was already acked or nacked, so its receipt is invalid."""
 

@@ -18,7 +18,7 @@ from coordination.kernel.suggestions import fold_choice
 from coordination.queues.bulk.auditing import audited_with_actor
 from coordination.queues.bulk.steps import ProgressCallback, audit_metadata, pick_message, run_steps
 from coordination.queues.client import acknowledgements, aio, op_ids, options
-from coordination.queues.client.consumer import run_consumer
+from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.delivery import Delivery, decode_body
 from coordination.queues.client.handler_failures import capture_failure
 from coordination.queues.client.lease_renewal import confirm_leases
@@ -49,6 +49,7 @@ from coordination.queues.core.types import (
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import get_declaration, redeclare
 from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime.shutdown import stop_on_signal
 from coordination.runtime.waits import clean_up_if_interrupted
 
 __all__ = ["Delivery", "Queue", "Receipts", "decode_body", "queue"]
@@ -229,15 +230,38 @@ class Queue:
         *,
         concurrency: int = 4,
         stop: threading.Event | None = None,
+        atomic: bool | str = False,
+        timeout: Seconds | None = None,
+        pool: str = "threads",
+        **unknown: Never,
     ) -> None:
         """Call `handler` for each message until `stop` is set or SIGTERM or SIGINT arrives.
 
-        The message is acked if the handler returns, and retried if it raises. Its lease is renewed
-        while the handler runs. While handlers are fast, messages are reserved and acked in batches.
-        On shutdown, running handlers finish first. An async handler raises InvalidArgument.
+        The handler may be async. The message is acked if it returns, and retried if it raises. The
+        lease is renewed while it runs. While handlers are fast, messages are reserved and acked in
+        batches. On shutdown, running handlers finish first.
+
+        Args:
+            handler: a function that takes a `Delivery`.
+            concurrency: the number of handlers that run at once.
+            stop: an event that ends the consumer, instead of the signals.
+            atomic: True, or a database alias. The handler then runs in a transaction, and each
+                message changes that database exactly once.
+            timeout: seconds after which an attempt fails with HandlerTimeout.
+            pool: "threads", or "processes" to run the handlers in child processes. Only a process
+                is killed at its `timeout`, and can crash without affecting other messages.
+
+        Raises InvalidArgument or NotSupportedByStore, and HandlerTimeout if too many threads are
+        stuck in handlers that have timed out.
         """
-        workers = options.check_count(concurrency, what="concurrency", maximum=BATCH_MAX)
-        run_consumer(self, handler, to_deliveries=self._deliveries, concurrency=workers, stop=stop)
+        from coordination.queues.client.consumer import prepared_consumer
+        from coordination.queues.client.handlers import FunctionHandler
+
+        given = {"concurrency": concurrency, "atomic": atomic, "timeout": timeout, "pool": pool}
+        chosen = ConsumerOptions().changed(given | unknown)
+        function = FunctionHandler(handler, atomic=chosen.atomic)
+        with prepared_consumer(self, function, chosen) as run, stop_on_signal(stop) as stopped:
+            run(stopped)
 
     def ack(self, deliveries: Receipts) -> None:
         """Acknowledge deliveries or their receipts. Raises StaleReceipt, which lists the receipts
@@ -542,6 +566,13 @@ class Queue:
         Set `settled` on each `Delivery` in `items` whose receipt the store accepted. Raises
         StaleReceipt if any receipt is no longer valid.
         """
+        batch = [
+            outcome
+            for each, outcome in zip(items, batch, strict=True)
+            if not (isinstance(each, Delivery) and each._divert(outcome))
+        ]
+        if items and not batch:
+            return
         stale = acknowledgements.try_settle(self.store, self.declared, batch)
         for each in items:
             if isinstance(each, Delivery) and each.receipt not in stale:

@@ -17,6 +17,7 @@ from django.core.cache import caches
 from django.db import connections
 
 from coordination.runtime import clock
+from coordination.runtime.fork_server import flush_output
 from coordination.runtime.shutdown import SIGNALS
 
 THREAD_EXIT_S: Final = 0.5
@@ -70,7 +71,7 @@ class ForkedProcess:
     ) -> None:
         """Fork. In the child, `detach` drops the parent's signal handlers and descriptors."""
         self._status: int | None = None
-        _flush_output()
+        flush_output()
         gc.freeze()  # a collection would write to every object, and so copy the shared pages
         read_end, write_end = os.pipe()
         self.stdout = os.fdopen(read_end, "rb")
@@ -128,12 +129,6 @@ def _redirect_output(pipe: int) -> None:
         sys.__stdout__.reconfigure(line_buffering=True)
 
 
-def _flush_output() -> None:
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(OSError, ValueError):
-            stream.flush()
-
-
 def _run_and_exit(main: Callable[[], object]) -> NoReturn:
     """Run `main` and exit as Python does, but without returning into the supervisor's code."""
     status = 1
@@ -153,6 +148,6 @@ def _run_and_exit(main: Callable[[], object]) -> NoReturn:
             sys.excepthook(type(error), error, error.__traceback__)
         threading._shutdown()  # type: ignore[attr-defined]
         atexit._run_exitfuncs()
-        _flush_output()
+        flush_output()
     finally:
         os._exit(status)

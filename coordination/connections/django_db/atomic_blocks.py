@@ -6,10 +6,15 @@ from contextlib import contextmanager, suppress
 from django.db import DatabaseError, connections, models
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
+from psycopg.pq import TransactionStatus
 
 from coordination.connections.django_db import patches, testcase
 from coordination.connections.django_db.database import close_if_in_transaction, in_transaction
-from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
+from coordination.connections.django_db.deadlines import (
+    atomic_with_deadline,
+    close_if_streaming,
+    translate_timeouts,
+)
 from coordination.connections.django_db.lifecycle import without_pool
 
 
@@ -106,6 +111,18 @@ def roll_back_to_depth(connection: BaseDatabaseWrapper, depth: int) -> bool:
         with suppress(DatabaseError):
             connection.atomic_blocks[-1].__exit__(type(error), error, None)
     return has_open_blocks
+
+
+def can_commit(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether a COMMIT would apply the open transaction.
+
+    After an error that the caller has caught, PostgreSQL answers it with a silent rollback.
+    """
+    if connection.needs_rollback or close_if_streaming(connection) or not connection.connection:
+        return False
+    if connection.vendor != "postgresql":
+        return True
+    return connection.connection.pgconn.transaction_status != TransactionStatus.INERROR  # type: ignore[no-any-return]
 
 
 def drop_uncommitted(connection: BaseDatabaseWrapper) -> bool:

@@ -4,6 +4,7 @@ It closes broken or expired connections between calls, as Django does between re
 pooled ones to their pool. It can also open a connection that bypasses the pool.
 """
 
+import select
 from contextlib import suppress
 from functools import cache
 from typing import Any
@@ -25,6 +26,7 @@ The packages are django-db-connection-pool and django-db-geventpool.
 """
 POOL_OPTIONS = ("pool", "MAX_CONNS", "REUSE_CONNS")
 POOL_ATTRIBUTES = ("pool", "get_new_connection", "_set_autocommit", "_close", "close")
+KEEP_S = 10.0
 
 _persistent: WeakSet[BaseDatabaseWrapper] = WeakSet()
 """During tests: the connections that CONN_MAX_AGE keeps open in Concord's threads."""
@@ -40,6 +42,35 @@ def close_old_connections() -> None:
     for connection in connections.all(initialized_only=True):
         _close_if_standby(connection)
     django.db.close_old_connections()
+
+
+def reuse_connections() -> None:
+    """Like `close_old_connections`, but let a CONN_MAX_AGE of 0 mean `KEEP_S`.
+
+    Django's default would cost a consumer a new connection for each message. A connection that the
+    server has ended is closed, so that keeping it fails no handler.
+    """
+    for connection in connections.all(initialized_only=True):
+        if connection.connection is None or is_pooled(connection):
+            continue
+        is_new = connection.close_at != vars(connection).get("concord_close_at")
+        if is_new and connection.settings_dict["CONN_MAX_AGE"] == 0:
+            assert connection.close_at is not None
+            vars(connection)["concord_close_at"] = connection.close_at = (
+                connection.close_at + KEEP_S
+            )
+            vars(connection)["health_check_enabled"] |= connection.vendor != "postgresql"
+        if connection.vendor == "postgresql" and _has_unexpected_input(connection.connection):
+            connection.errors_occurred = True  # Django then tests it
+    close_old_connections()
+
+
+def _has_unexpected_input(raw: Any) -> bool:
+    if raw.closed:
+        return True
+    poller = select.poll()
+    poller.register(raw.fileno(), select.POLLIN)
+    return bool(poller.poll(0))
 
 
 def release_connections() -> None:

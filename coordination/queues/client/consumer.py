@@ -5,8 +5,7 @@ handlers are fast. A worker that finds no next message acks all finished ones in
 handlers turn slow, the calling thread sends those acks and releases the prefetched messages.
 
 A crash costs every reserved message an attempt. A message on its last attempt therefore never waits
-for a worker or for its ack. A message whose previous lease expired (a "suspect") may have crashed
-its consumer, so it runs alone.
+for a worker or for its ack. `suspect_gate` has the rules for a message that may have caused one.
 """
 
 from __future__ import annotations
@@ -14,76 +13,87 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import takewhile
+from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 
 from coordination import conf
-from coordination.connections.django_db import tenants
-from coordination.connections.django_db.lifecycle import (
-    close_old_connections,
-    return_pooled_connections,
-)
-from coordination.connections.thread_pools import bind_worker, require_no_event_loop
+from coordination.connections.django_db.lifecycle import return_pooled_connections
+from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
     NotSupportedByStore,
     OutcomeUnknown,
 )
-from coordination.failpoints import hit
 from coordination.kernel.backoff import backoff_ms
-from coordination.kernel.callables import require_sync_function
-from coordination.queues.client import acknowledgements, op_ids
+from coordination.queues.client import exactly_once, op_ids
+from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.client.delivery import Delivery
-from coordination.queues.client.handler_call import call_handler
-from coordination.queues.client.handler_failures import capture_failure
+from coordination.queues.client.handlers import Handler
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer, confirm_leases
 from coordination.queues.client.prefetch_buffer import STOP_CHECK_S, PrefetchBuffer
+from coordination.queues.client.process_pool import fork_server
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.client.reservation import Reservation, ReservedBatch
 from coordination.queues.client.settler import MessageSettler
-from coordination.queues.client.tracing import handler_span
+from coordination.queues.client.suspect_gate import gate
+from coordination.queues.client.workers import Workers
 from coordination.queues.core import prefetch_rules
 from coordination.queues.core.prefetch_rules import HOLD_S
 from coordination.queues.core.retry_rules import is_last_attempt
-from coordination.queues.core.types import Declaration
+from coordination.queues.core.types import POSTPONE_MS, Declaration
+from coordination.queues.inbox.retention import InboxRetention
 from coordination.queues.stores.protocol import PrefetchingStore
 from coordination.runtime import clock
-from coordination.runtime.shutdown import stop_on_signal
+
+if TYPE_CHECKING:
+    from coordination.runtime.fork_server import ForkServer
 
 logger = logging.getLogger(__name__)
 
 BACKOFF_MS, BACKOFF_MS_MAX = 250, 5_000
 
 
-def run_consumer(
-    queue: QueueHandle,
-    handler: Callable[[Delivery], object],
-    *,
-    to_deliveries: Callable[[ReservedBatch], list[Delivery]],
-    concurrency: int,
-    stop: threading.Event | None,
-) -> None:
-    """Consume until `stop` is set or a signal arrives, then wait for running handlers.
+@contextmanager
+def prepared_consumer(
+    queue: QueueHandle, handler: Handler, options: ConsumerOptions
+) -> Iterator[Callable[[threading.Event], None]]:
+    """Yield a function that consumes until its event is set, and then waits for running handlers.
 
-    `to_deliveries` converts reserved messages to the objects that the handler receives. Raises
-    InvalidArgument if called inside an event loop, or if the options passed to `queue()` differ
-    from those saved in the store.
+    Enter this before starting any thread, because it may fork. Raises InvalidArgument inside an
+    event loop, and NotSupportedByStore if the inbox is missing. The function raises InvalidArgument
+    if the options passed to `queue()` differ from those saved in the store.
     """
-    require_sync_function(handler, what="handler")
     require_no_event_loop("run()", "a thread")
+    if handler.atomic is not None:
+        exactly_once.require_inbox(handler.atomic)
     return_pooled_connections()  # free this thread's connections for the handlers
-    with stop_on_signal(stop) as stopped:
-        QueueConsumer(
-            queue, handler, to_deliveries=to_deliveries, concurrency=concurrency, stop=stopped
-        ).run()
+    with ExitStack() as stack:
+        is_forked = options.pool is Pool.PROCESSES
+        server = stack.enter_context(fork_server(queue, handler)) if is_forked else None
+        yield lambda stop: QueueConsumer(queue, handler, options, server, stop).run()
+
+
+class _GatedReservation(Reservation):
+    """Polls only while no suspect is alone. After messages, the caller must call `end_reserve`."""
+
+    def __init__(self, consumer: QueueConsumer, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._consumer = consumer
+
+    def poll(self) -> ReservedBatch:
+        gate.begin_reserve(self._consumer)
+        batch = super().poll()
+        if batch.is_empty:
+            gate.end_reserve(self._consumer, self.declared)
+        return batch
 
 
 class QueueConsumer:
-    """Runs a handler on the messages of one queue, in a pool of threads."""
+    """Reserves the messages of one queue for its workers."""
 
     _declared: Declaration
     """The queue's options when the last batch was reserved."""
@@ -91,17 +101,17 @@ class QueueConsumer:
     def __init__(
         self,
         queue: QueueHandle,
-        handler: Callable[[Delivery], object],
-        *,
-        to_deliveries: Callable[[ReservedBatch], list[Delivery]],
-        concurrency: int,
+        handler: Handler,
+        options: ConsumerOptions,
+        server: ForkServer | None,
         stop: threading.Event,
     ) -> None:
-        self._queue, self._handler, self._concurrency = queue, handler, concurrency
-        self._to_deliveries, self._stop = to_deliveries, stop
+        self._queue, self._handler, self._stop = queue, handler, stop
         self._renewer = MessageLeaseRenewer(queue)
-        self._settler = MessageSettler(queue, self._renewer, stop)
-        self._buffer = PrefetchBuffer[Delivery](workers=concurrency, stop=stop)
+        self._inbox = None if handler.atomic is None else InboxRetention(handler.atomic)
+        self._settler = MessageSettler(queue, handler, self._renewer, self._inbox, stop)
+        self._buffer = PrefetchBuffer[Delivery](workers=options.concurrency, stop=stop)
+        self._workers = Workers(handler, options, server, self._buffer, self._settler)
         self._prefetch = 0
         self._peak_prefetch = 0
         """The largest prefetch since the store last requeued what it had fetched ahead."""
@@ -114,41 +124,24 @@ class QueueConsumer:
 
     def run(self) -> None:
         """Consume until `stop` is set, then wait for running handlers."""
-        # The workers exit first, so leases are renewed until the last message is settled.
-        with self._renewer.running(), self._worker_threads():
-            self._reserve_loop()
-
-    @contextmanager
-    def _worker_threads(self) -> Iterator[None]:
-        """Run the worker threads during the block, and wait for them to finish when it exits."""
-        # Use plain threads: a child process forked in an executor's thread exits with a failure
-        # status.
-        threads = [
-            threading.Thread(
-                target=bind_worker(self._worker_loop), name=f"concord-consumer-{number}"
-            )
-            for number in range(self._concurrency)
-        ]
-        try:
-            for each in threads:
-                each.start()
-            yield
-        finally:
-            self._stop_prefetching(self._buffer.close())
-            self._send_acks()
-            for each in threads:
-                if each.ident is not None:  # None if the thread could not be started
-                    each.join()
-
-    def _send_acks(self) -> None:
-        with self._buffer.sending_acks() as finished:
-            self._settler.ack(finished)
-
-    # The reserving thread
+        with ExitStack() as stack:
+            stack.callback(gate.leave, self)
+            if self._inbox is not None:
+                stack.enter_context(self._inbox.running())
+            # The workers exit first, so leases are renewed until the last message is settled.
+            stack.enter_context(self._renewer.running())
+            stack.enter_context(self._workers.running())
+            try:
+                self._reserve_loop()
+            finally:
+                self._stop_prefetching(self._buffer.close())
+                self._workers.send_acks()
+        if self._workers.failure is not None:
+            raise self._workers.failure
 
     def _reserve_loop(self) -> None:
         buffer, failures = self._buffer, 0
-        while not buffer.is_closed():
+        while not (buffer.is_closed() or self._workers.failure):
             idle_workers = self._wait_for_idle_workers()
             if idle_workers == 0 or buffer.is_closed():
                 continue
@@ -172,9 +165,7 @@ class QueueConsumer:
                 continue
             failures = 0
             self._renewer.add(deliveries)
-            if any(each.suspect for each in deliveries):
-                self._run_alone(deliveries)
-            elif deliveries:
+            if deliveries := self._admit(deliveries):
                 self._dispatch(deliveries, max(idle_workers, buffer.demand()))
 
     def _wait_for_idle_workers(self) -> int:
@@ -187,28 +178,46 @@ class QueueConsumer:
         # Read the demand first: once there is some, no worker leaves an ack behind.
         idle_workers = buffer.demand()
         is_stalled = buffer.is_stalled()
-        self._send_acks()
+        self._workers.send_acks()
         if is_stalled:
             self._stop_prefetching(buffer.take_prefetched())
         return idle_workers
 
     def _reserve(self, idle_workers: int) -> list[Delivery]:
         queue = self._queue
-        self._declared = queue.declared
+        declared = self._declared = self._workers.declared = queue.declared
+        if gate.suspect is not None and is_last_attempt(declared, 1):
+            self._stop.wait(HOLD_S)  # every message would be postponed
+            return []
         self._adapt_prefetch()
         count = prefetch_rules.batch_size(idle_threads=idle_workers, prefetch=self._prefetch)
+        deliveries: list[Delivery] = []
         try:
-            batch = Reservation(
-                queue.store, self._declared, op=self._op, count=count, wait_s=STOP_CHECK_S
+            batch = _GatedReservation(
+                self, queue.store, declared, op=self._op, count=count, wait_s=STOP_CHECK_S
             ).run()
+            found = [Delivery(queue, m, trusted_until=batch.trusted_until) for m in batch.messages]
+            deliveries = confirm_leases(queue, found) if self._op_reused else found
         except OutcomeUnknown:
             self._op_reused = True
             raise  # a retry with the same op id, however late, finds any reserved messages
-        deliveries = self._to_deliveries(batch)
-        if self._op_reused:
-            deliveries = confirm_leases(queue, deliveries)
+        finally:
+            gate.end_reserve(self, declared, deliveries)
         self._op, self._op_reused = op_ids.new(), False
         return deliveries
+
+    def _admit(self, deliveries: Sequence[Delivery]) -> list[Delivery]:
+        """Return the messages that may start now, and put the others back in the queue."""
+        if (suspect := next((each for each in deliveries if each.suspect), None)) is not None:
+            self._settler.release([each for each in deliveries if each is not suspect])
+            postponed = [] if gate.isolate(suspect) else [suspect]
+            deliveries = [suspect]
+        elif gate.suspect is not None:
+            postponed = [m for m in deliveries if is_last_attempt(self._declared, m.attempts)]
+        else:
+            return list(deliveries)
+        self._settler.release(postponed, delay_ms=POSTPONE_MS)
+        return [each for each in deliveries if each not in postponed]
 
     def _adapt_prefetch(self) -> None:
         handled, handler_s = self._buffer.take_timings()
@@ -232,6 +241,7 @@ class QueueConsumer:
                 # The release waited out an outage, so another consumer may have the rest by now.
                 self._settler.release([*assigned, *prefetched])
                 return
+        self._handler.before_dispatch([*assigned, *prefetched])
         deadline = min(clock.monotonic() + HOLD_S, deliveries[0].trusted_until)
         self._buffer.fill(assigned, prefetched, deadline=deadline)
 
@@ -246,12 +256,6 @@ class QueueConsumer:
         expires_at = delivery.expires_at
         return expires_at is None or expires_at.timestamp() > clock.time_ms() / 1000 + HOLD_S
 
-    def _run_alone(self, deliveries: Sequence[Delivery]) -> None:
-        for delivery in deliveries:
-            self._buffer.wait_until_idle()
-            self._buffer.fill([delivery], [], deadline=0)
-        self._buffer.wait_until_idle()
-
     def _stop_prefetching(self, unstarted: Sequence[Delivery]) -> None:
         """Return the `unstarted` messages to the queue, and reset the prefetch count to 0."""
         self._settler.release(unstarted)
@@ -264,72 +268,3 @@ class QueueConsumer:
         self._peak_prefetch = 0
         if isinstance(store := self._queue.store, PrefetchingStore):
             store.requeue_prefetched(self._declared)
-
-    # The workers
-
-    def _worker_loop(self) -> None:
-        caller_tenants = tenants.current()
-        try:
-            while (delivery := self._buffer.wait_for_message()) is not None:
-                self._close_old_connections()
-                while delivery is not None:
-                    # A tenant that one handler selects must not apply to the next message.
-                    with tenants.activated(caller_tenants):
-                        delivery = self._process(delivery)
-                self._send_acks()
-                self._buffer.mark_idle()
-        finally:
-            connections.close_all()
-
-    def _process(self, delivery: Delivery) -> Delivery | None:
-        """Handle a message, and return the next one that this worker should handle, if any."""
-        is_last, started = is_last_attempt(self._declared, delivery.attempts), clock.monotonic()
-        try:
-            needs_ack = self._run_handler(delivery)
-        except Exception:
-            logger.exception(
-                "%r could not be acked or nacked and will be delivered again", delivery
-            )
-            needs_ack = False
-        if not needs_ack:
-            self._renewer.remove([delivery])
-        elif is_last:
-            self._settler.ack([delivery])
-        return self._buffer.finish(
-            to_ack=delivery if needs_ack and not is_last else None,
-            # Last attempts are never prefetched, so a run of them must not raise the prefetch.
-            handler_s=None if is_last else clock.monotonic() - started,
-        )
-
-    def _run_handler(self, delivery: Delivery) -> bool:
-        """Run the handler on a message, and return whether the message still has to be acked.
-
-        If the handler raises, the message is nacked, unless the handler has already acked, nacked
-        or rejected it.
-        """
-        hit("queue.body.before")
-        try:
-            with handler_span(self._queue.name, delivery):
-                call_handler(
-                    lambda: self._handler(delivery),
-                    what="handler",
-                    after_database_use=self._close_old_connections,
-                )
-        except BaseException as error:  # noqa: BLE001 - it fails the attempt
-            # Catch SystemExit too: in a thread it would not end the process, and would go
-            # unreported.
-            capture_failure(error, [delivery])
-            if not delivery.settled:
-                nack = acknowledgements.for_nack(
-                    self._queue.declared, [delivery.receipt], delay=None, error=error
-                )
-                self._settler.settle([delivery], nack)
-            return False
-        hit("queue.body.after")
-        return not delivery.settled
-
-    def _close_old_connections(self) -> None:
-        try:
-            close_old_connections()
-        except Exception:
-            logger.exception("%s: could not close old database connections.", self._queue)

@@ -1,16 +1,18 @@
 """`Delivery`: a reserved message, as its consumer sees it."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import datetime
 from types import MappingProxyType
 from typing import Any, Final
 
+from coordination.exceptions import CoordinationError
 from coordination.kernel import typed_values
 from coordination.kernel.timestamps import from_us
 from coordination.queues.client.options import Seconds
 from coordination.queues.client.queue_handle import QueueHandle
-from coordination.queues.core.types import ReservedMessage
+from coordination.queues.core.types import ReservedMessage, SettleAction, Settlement
 
 _NOT_DECODED: Final = object()
 _DECODER = json.JSONDecoder()
@@ -21,6 +23,18 @@ class Delivery:
     """One delivery of a message. The consumer holds the message until it acks, nacks or rejects it,
     or until the lease ends at `trusted_until`.
     """
+
+    # The state of an attempt in `Queue.run()`.
+    _attachment: Any = None
+    """Data of the consumer's `Handler`. It is copied to a child process and back."""
+    _defers_settling = False
+    _deferred: Settlement | None = None
+    """With `_defers_settling`, the outcome to send once the handler's transaction has ended."""
+    _settle_with: Callable[[Settlement], None] | None = None
+    """In a child process, the function that asks the parent to settle the message."""
+    _is_timed_out = False
+    _cancel: Callable[[], object] = staticmethod(lambda: None)
+    """Cancels an async handler, from any thread."""
 
     def __init__(
         self, queue: QueueHandle, message: ReservedMessage, *, trusted_until: float
@@ -88,7 +102,7 @@ class Delivery:
     def suspect(self) -> bool:
         """Whether the previous delivery's lease expired without an ack, nack or reject.
 
-        The message may have crashed its consumer, so it is not delivered in a batch with others.
+        The message may have crashed its consumer, so it is kept apart from other messages.
         """
         return self._message.suspect
 
@@ -150,6 +164,23 @@ class Delivery:
     async def aextend(self, seconds: Seconds | None = None) -> None:
         """Async version of `extend`."""
         await self.queue.aextend(self, seconds=seconds)
+
+    def _divert(self, outcome: Settlement) -> bool:
+        """Pass `outcome` to the running consumer. Return False if it must go to the store."""
+        if self._defers_settling:
+            self._deferred = self._deferred or outcome
+        elif self._settle_with is not None:
+            self._settle_with(outcome)
+        else:
+            return False
+        self.settled = True
+        return True
+
+    def _release(self, *, delay_ms: int = 0) -> None:
+        """Put the message back without counting the attempt. If that fails, its lease expires."""
+        with suppress(CoordinationError):
+            self.queue._settle([self], [Settlement(self.receipt, SettleAction.RELEASE, delay_ms)])
+        self.settled = True
 
     def __repr__(self) -> str:
         return f"<Delivery {self.id} of {self.queue.name}, attempt {self.attempts}>"

@@ -23,18 +23,11 @@ def call_handler(
     """Call the message handler `function`, clean up after it, and return its result.
 
     Raises whatever the handler raises, and InvalidArgument if the handler left work unfinished,
-    such as an open transaction. If the handler forks, the child process exits as soon as it leaves
-    the handler. `what` names the handler in error messages. `after_database_use` is called last,
-    if this thread has any database connections.
+    such as an open transaction. `what` names the handler in error messages. `after_database_use` is
+    called last, if this thread has any database connections.
     """
-    parent_pid = os.getpid()
     try:
-        result = require_eager_result(function(), what=what)
-    except BaseException:
-        _exit_if_forked_child(parent_pid, code=1)
-        raise
-    else:
-        _exit_if_forked_child(parent_pid, code=0)
+        result = function()
     finally:
         # Listing the connections costs more than a fast handler, so it is done only once.
         used = connections.all(initialized_only=True)
@@ -43,6 +36,21 @@ def call_handler(
             after_database_use()
     if problem is not None:
         raise InvalidArgument(f"{what} {problem}")
+    return result
+
+
+def call_eagerly(function: Callable[[], T], *, what: str) -> T:
+    """Call the project's `function`. Raises InvalidArgument if that has not run its code.
+
+    If the function forks, the child process exits as soon as it leaves the function.
+    """
+    parent_pid = os.getpid()
+    try:
+        result = require_eager_result(function(), what=what)
+    except BaseException:
+        _exit_if_forked_child(parent_pid, code=1)
+        raise
+    _exit_if_forked_child(parent_pid, code=0)
     return result
 
 

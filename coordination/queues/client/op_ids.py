@@ -5,12 +5,15 @@ repeating the operation.
 """
 
 import hashlib
+import re
 import secrets
 from collections.abc import Sequence
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.names import name_text
 from coordination.kernel.reprs import short_repr
+
+_DERIVED = re.compile(r"[0-9a-f]{24}(-[0-9]+)?")
 
 
 def new() -> str:
@@ -48,3 +51,8 @@ def derive(
 def for_step(op: str, number: int) -> str:
     """Return the op id of one step of a bulk operation."""
     return f"{op}-{number}"
+
+
+def is_derived(message_id: str) -> bool:
+    """Return whether a message's id comes from a caller's `op_id`, and so may be used again."""
+    return _DERIVED.fullmatch(message_id) is not None

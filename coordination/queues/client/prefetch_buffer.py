@@ -66,14 +66,17 @@ class PrefetchBuffer(Generic[M]):
 
     # For the workers
 
-    def wait_for_message(self) -> M | None:
-        """Wait for a message and count this worker as busy. Return None on shutdown."""
+    def wait_for_message(self, timeout_s: float) -> M | None:
+        """Wait for a message and count this worker as busy. Return None on shutdown or timeout."""
         with self._mutex:
+            is_waiting = True
             while not self.is_closed():
                 if self._assigned or (self._prefetched and clock.monotonic() < self._deadline):
                     self._busy += 1
                     return self._start_next()
-                self._filled.wait()
+                if not is_waiting:
+                    return None
+                is_waiting = self._filled.wait(timeout_s)
             self._changed.notify()
             return None
 
@@ -141,12 +144,6 @@ class PrefetchBuffer(Generic[M]):
             if timeout_s <= 0 and not (self._prefetched or self._unacked):
                 timeout_s = STOP_CHECK_S
             self._changed.wait_for(lambda: self._demand() or self.is_closed(), timeout_s)
-
-    def wait_until_idle(self) -> None:
-        """Wait until the buffer is empty and all worker threads are idle, or the consumer stops."""
-        with self._mutex:
-            while (self._busy or not self._is_empty()) and not self.is_closed():
-                self._changed.wait(STOP_CHECK_S)
 
     def is_stalled(self) -> bool:
         """Return whether the message handlers are too slow for prefetching.

@@ -8,6 +8,7 @@ from django.db import connections
 from coordination.connections.django_db import atomic_blocks, patches, testcase
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
+from coordination.queues.client.exactly_once import handler_database
 from coordination.queues.client.message import check_batch_bytes
 from coordination.queues.client.tracing import with_trace_context
 from coordination.queues.core.types import Declaration, OutgoingMessage
@@ -61,6 +62,12 @@ def _joined_database(within: str | None, store: QueueStore) -> str | None:
     published, or None to publish them at once.
     """
     open_blocks = atomic_blocks.open_aliases()
+    if not open_blocks and (alias := handler_database.get()) is not None:
+        raise InvalidArgument(
+            f"This thread is outside the handler's transaction on {alias!r}, so the message would "
+            "be published again with each attempt. In an async handler, use `await apublish()` "
+            "or `aenqueue()`."
+        )
     if within is not None:
         if within not in open_blocks and not (within in connections and testcase.is_open(within)):
             raise InvalidArgument(

@@ -7,11 +7,14 @@ from collections.abc import Sequence
 
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
-from coordination.queues.client import acknowledgements, op_ids
+from coordination.queues.client import acknowledgements, exactly_once, op_ids
 from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.handlers import Handler
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer
 from coordination.queues.client.queue_handle import QueueHandle
+from coordination.queues.client.suspect_gate import gate
 from coordination.queues.core.types import BATCH_MAX, SettleAction, Settlement
+from coordination.queues.inbox.retention import InboxRetention
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -29,9 +32,15 @@ class MessageSettler:
     """
 
     def __init__(
-        self, queue: QueueHandle, renewer: MessageLeaseRenewer, stop: threading.Event
+        self,
+        queue: QueueHandle,
+        handler: Handler,
+        renewer: MessageLeaseRenewer,
+        inbox: InboxRetention | None,
+        stop: threading.Event,
     ) -> None:
-        self._queue, self._renewer, self._stop = queue, renewer, stop
+        self._queue, self._handler, self._stop = queue, handler, stop
+        self._renewer, self._inbox = renewer, inbox
 
     def ack(self, deliveries: Sequence[Delivery]) -> None:
         """Ack messages whose handlers returned."""
@@ -44,7 +53,14 @@ class MessageSettler:
         # Read the leases now, as renewals will move them.
         lease_ends = max(each.trusted_until for each in deliveries)
         try:
+            self._handler.before_settle(deliveries, outcomes)
             stale = self._send(outcomes, retry_until=lease_ends)
+            if self._inbox is not None:
+                self._inbox.add(
+                    exactly_once.key_of(each)
+                    for each, outcome in zip(deliveries, outcomes, strict=True)
+                    if outcome.action is SettleAction.ACK and each.receipt not in stale
+                )
             for each in deliveries if stale else ():
                 if each.receipt in stale:
                     logger.warning(
@@ -56,14 +72,17 @@ class MessageSettler:
                 "%r could not be acked or nacked and will be delivered again", deliveries
             )
         finally:
-            self._renewer.remove(deliveries)
+            self.drop(deliveries)
 
-    def release(self, deliveries: Sequence[Delivery]) -> None:
+    def release(self, deliveries: Sequence[Delivery], *, delay_ms: int = 0) -> None:
         """Put messages that no handler has seen back in the queue, without counting an attempt."""
         if not deliveries:
             return
         try:
-            releases = [Settlement(each.receipt, SettleAction.RELEASE) for each in deliveries]
+            releases = [
+                Settlement(each.receipt, SettleAction.RELEASE, delay_ms) for each in deliveries
+            ]
+            self._handler.before_settle(deliveries, releases)
             self._send(releases, retry_until=0)
         except Exception as error:
             logger.warning(
@@ -75,7 +94,13 @@ class MessageSettler:
                 exc_info=not isinstance(error, CoordinationError),
             )
         finally:
-            self._renewer.remove(deliveries)
+            self.drop(deliveries)
+
+    def drop(self, deliveries: Sequence[Delivery]) -> None:
+        """Stop holding messages that are settled, or whose leases must expire."""
+        self._renewer.remove(deliveries)
+        gate.remove(deliveries)
+        self._handler.after_settle(deliveries)
 
     def _send(self, settlements: Sequence[Settlement], *, retry_until: float) -> list[str]:
         """Send acks, nacks or releases, and return the receipts that the store rejected as stale.

@@ -89,6 +89,20 @@ def test_released_suspect_stays_suspect(made: Callable[..., Queue]) -> None:
     assert one(q).suspect
 
 
+def test_postponed_suspect_lets_others_pass_and_keeps_its_attempt(
+    made: Callable[..., Queue],
+) -> None:
+    q = made(visibility=2)
+    q.publish("suspect")
+    one(q)  # never settled
+    one(q)._release(delay_ms=3_000)
+    q.publish("other")
+    other = one(q)
+    other.ack()
+    again = one(q)
+    assert (other.body, again.body, again.attempts, again.suspect) == ("other", "suspect", 2, True)
+
+
 def test_poison_message_is_eventually_dead_lettered(made: Callable[..., Queue], using: str) -> None:
     q = made(visibility=0.03, max_attempts=3)
     id_ = q.publish("poison")

@@ -8,6 +8,7 @@ import pytest
 from coordination import queue
 from coordination.django_tasks import heartbeats_and_pruning
 from coordination.membership.api import Membership
+from coordination.queues.client import attempts
 from coordination.queues.client import consumer as queue_consumer
 from coordination.workers import beat, heartbeat
 from coordination.workers.types import ProcessKind, ProcessStatus
@@ -36,11 +37,11 @@ def test_consumer_handles_the_next_message(fail_once, monkeypatch, redis_queues,
     source, handled, stop = queue(name, using=redis_queues), [], threading.Event()
     source.publish_many([1, 2])
     if stage == "reserve":
-        fail_once(queue_consumer, "Reservation")
+        fail_once(queue_consumer, "_GatedReservation")
 
     def handle(delivery):
         if stage == "cleanup" and not handled:
-            fail_once(queue_consumer, "close_old_connections")
+            fail_once(attempts, "reuse_connections")
         handled.append(delivery.body)
 
     consumer = threading.Thread(

@@ -11,11 +11,11 @@ from tests.support.queues.consumption import DEADLINE_S
 
 @contextmanager
 def running(
-    q: Queue, handler: Callable[[Delivery], object], *, concurrency: int = 4
+    q: Queue, handler: Callable[[Delivery], object], *, concurrency: int = 4, **options: object
 ) -> Iterator[threading.Event]:
     stop = threading.Event()
     with ThreadPoolExecutor(1) as pool:
-        ended = pool.submit(q.run, handler, concurrency=concurrency, stop=stop)
+        ended = pool.submit(q.run, handler, concurrency=concurrency, stop=stop, **options)
         try:
             yield stop
         finally:

@@ -10,6 +10,7 @@ from django.contrib.auth.models import Group
 from django.db import connection, transaction
 
 from coordination import queue
+from coordination.connections.django_db import lifecycle
 from coordination.exceptions import InvalidArgument
 from coordination.queues.api import Delivery, Queue
 from tests.support.databases import ALIASES
@@ -141,3 +142,25 @@ def test_obsolete_connection_is_closed_between_the_messages_of_a_batch(q: Queue)
     with running(q, handler, concurrency=1):
         until(lambda: q.stats().held == 0)
     assert was_closed == [True] * 40
+
+
+@pytest.mark.django_db(transaction=True, databases=ALIASES)
+def test_connection_is_kept_at_the_default_age_and_replaced_once_the_server_ends_it(
+    q: Queue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
+    monkeypatch.setitem(connection.settings_dict, "CONN_HEALTH_CHECKS", False)
+    monkeypatch.setattr(lifecycle, "KEEP_S", 600)
+    sessions: list[int] = []
+
+    def handler(_: Delivery) -> None:
+        with connection.cursor() as cursor:
+            sessions.append(cursor.execute("SELECT pg_backend_pid()").fetchone()[0])
+
+    q.publish_many(range(2))
+    with running(q, handler, concurrency=1), connection.cursor() as cursor:
+        until(lambda: len(sessions) == 2 and q.stats().held == 0)
+        cursor.execute("SELECT pg_terminate_backend(%s, 20000)", sessions[:1])
+        q.publish("later")
+        until(lambda: len(sessions) == 3 or q.stats().dead)
+    assert (len(sessions), len(set(sessions[:2])), len(set(sessions))) == (3, 1, 2)

@@ -13,6 +13,7 @@ from coordination.alerts import delivery
 from coordination.caches.client import pending_deletions
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.connections.django_db import database
+from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.counters.observe.records import CounterRecord
 from coordination.health.tracker import make_tracker_loop
 from coordination.locks.continuations import repository
@@ -357,6 +358,30 @@ class Consumer(Role):
         self.world.delete_queues(self.name)
 
 
+class AtomicConsumer(Consumer):
+    """The state is whether the message is acked and has left exactly one row."""
+
+    label, stores = "atomic_consumer", ("postgresql", "redis")
+
+    def run(self):
+        stop = threading.Event()
+        timer = threading.Timer(0.1, stop.set)
+        timer.start()
+
+        def handle(message):
+            stop.set()
+            with statement_deadline("default"):  # Concord does not limit a handler's queries
+                Owner.objects.create(name=self.name)
+
+        self.queue.run(handle, concurrency=1, stop=stop, atomic=True)
+        timer.cancel()
+
+    def state(self):
+        rows = Owner.objects.filter(name=self.name).count()
+        assert rows <= 1
+        return rows == 1 and not self.queue.stats().held
+
+
 ROWS = [
     *rows(Sweeper, "run once"),
     *rows(Worker, "prepare"),
@@ -370,6 +395,7 @@ ROWS = [
     *rows(Beat, "run", after=True),
     *rows(Alerts, "run", after=True),
     *rows(Consumer, "run", after=True, covers="queue.run"),
+    *rows(AtomicConsumer, "run", after=True),
     *rows(Auditors, "run"),
     *rows(Upkeep, "run"),
     *rows(Retention, "run"),

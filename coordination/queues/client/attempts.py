@@ -1,0 +1,78 @@
+"""Runs one attempt at a message in the current thread, and decides how to settle it."""
+
+import logging
+
+from django.db import connections
+
+from coordination.connections.django_db import tenants
+from coordination.connections.django_db.lifecycle import reuse_connections
+from coordination.failpoints import hit
+from coordination.queues.client import acknowledgements, exactly_once
+from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.handler_call import call_handler
+from coordination.queues.client.handler_failures import capture_failure
+from coordination.queues.client.handlers import Handler
+from coordination.queues.client.tracing import handler_span
+from coordination.queues.core.types import SettleAction, Settlement
+
+logger = logging.getLogger(__name__)
+
+
+class AttemptRunner:
+    """Runs the attempts of one worker thread or child process."""
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+        self._tenants = tenants.current()
+
+    def run(self, delivery: Delivery) -> Settlement | None:
+        """Run the handler. Return the message's outcome, or None if it needs none any more."""
+        hit("queue.body.before")
+        # An ack must not precede the commit, and a rollback must not undo a nack on SQLite.
+        delivery._defers_settling = self._handler.atomic is not None
+        try:
+            # A tenant that one handler selects must not apply to the next message.
+            with tenants.activated(self._tenants), handler_span(delivery.queue.name, delivery):
+                call_handler(
+                    lambda: self._handler(delivery),
+                    what="handler",
+                    after_database_use=self.check_connections,
+                )
+        except BaseException as error:  # noqa: BLE001 - it fails the attempt
+            # Catch SystemExit too: in a thread it would not end the process, and would go
+            # unreported.
+            if delivery._is_timed_out:
+                return None
+            capture_failure(error, [delivery])
+            if (deferred := delivery._deferred) is None:
+                return None if delivery.settled else _nack(delivery, error)
+            return _nack(delivery, error) if deferred.action is SettleAction.ACK else deferred
+        hit("queue.body.after")
+        if delivery.settled:
+            return delivery._deferred
+        return Settlement(delivery.receipt, SettleAction.ACK)
+
+    def check_connections(self) -> None:
+        """Close the database connections that the next handler should not use."""
+        try:
+            reuse_connections()
+        except Exception:
+            logger.exception("Could not close a handler's old database connections.")
+
+    def close(self) -> None:
+        """Free what the attempts have used."""
+        connections.close_all()
+
+
+def abort(handler: Handler, delivery: Delivery, error: BaseException) -> Settlement | None:
+    """Fail an attempt that timed out or crashed. The result is that of `AttemptRunner.run`."""
+    if handler.atomic is not None:
+        exactly_once.end_attempt(delivery, using=handler.atomic)  # which frees its row locks
+    capture_failure(error, [delivery])
+    handler.after_abort(delivery, error)
+    return None if delivery.settled and handler.atomic is None else _nack(delivery, error)
+
+
+def _nack(delivery: Delivery, error: BaseException) -> Settlement:
+    declared = delivery.queue.declared
+    return acknowledgements.for_nack(declared, [delivery.receipt], delay=None, error=error)[0]

@@ -1,0 +1,152 @@
+"""Runs a handler in one database transaction with its message's inbox record (`atomic=True`)."""
+
+import logging
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Final
+from uuid import UUID
+
+from django.db import Error as DjangoError
+from django.db import connections, transaction
+from django.db.transaction import TransactionManagementError
+
+from coordination import conf
+from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
+from coordination.connections.django_db.introspection import has_table
+from coordination.exceptions import CoordinationError, NotSupportedByStore
+from coordination.failpoints import hit
+from coordination.kernel.timestamps import to_us
+from coordination.queues.client import op_ids
+from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.handler_failures import capture_failure
+from coordination.queues.core.types import POSTPONE_MS, SettleAction
+from coordination.queues.inbox import repository
+from coordination.queues.inbox.repository import Claim
+from coordination.queues.inbox.tables import InboxRecord
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+STALE_LEASES: Final = 3
+"""After how many visibility timeouts the transaction of an attempt that lost its lease is ended."""
+
+handler_database: Final = ContextVar[str | None]("concord_handler_database", default=None)
+"""The database of the running atomic handler. Its event loop and `to_thread()` inherit this."""
+
+
+def require_inbox(using: str) -> None:
+    """Raise NotSupportedByStore if the database is reachable but has no inbox table."""
+    try:
+        is_migrated = has_table(using, InboxRecord._meta.db_table)
+    except DjangoError:
+        is_migrated = True  # the consumer waits for the database
+    if not connections[using].in_atomic_block:
+        connections[using].close()  # this thread would keep it for good
+    if not is_migrated:
+        raise NotSupportedByStore(
+            f"Database {using!r} has no concord_inbox table, which atomic= needs. Run manage.py "
+            f"migrate coordination --database={using}. If the project sets DATABASE_ROUTERS, add "
+            "coordination.routers.CoordinationRouter at the start of that list before you migrate.",
+            store=using,
+        )
+
+
+def key_of(delivery: Delivery) -> UUID:
+    """Return the key of the message's inbox record."""
+    return repository.key_of(delivery.queue.name, delivery.id)
+
+
+def run_once(delivery: Delivery, work: Callable[[], object], *, using: str) -> bool:
+    """Commit `work`'s writes unless the message has taken effect. Return whether it now has.
+
+    Otherwise the writes are rolled back, and either this raises or the message is settled: `work`
+    has nacked or rejected it, or could not start, in which case the attempt does not count.
+    """
+    claim, is_committed = None, False
+
+    def note_commit() -> None:
+        nonlocal is_committed
+        is_committed = True
+        lift_deadline(using)  # it is not meant for the handler's own commit hooks
+
+    try:
+        with atomic_with_commit_deadline(using):
+            if (claim := _claim(delivery, using)) is Claim.NEW:
+                transaction.on_commit(note_commit, using=using)
+                _work(delivery, work, using)
+            else:
+                transaction.set_rollback(True, using=using)
+    except Exception as error:
+        if claim is None:
+            logger.warning("%r waits for database %r: %s", delivery, using, error)
+            connections[using].close()
+        elif is_committed:
+            capture_failure(error, [delivery])  # of a commit hook, which no retry would run again
+        else:
+            raise
+    if is_committed:
+        hit("queue.atomic.after")
+        return True
+    if claim is Claim.DONE:
+        logger.info("%r has already taken effect; skipping it", delivery)
+        return True
+    if claim is Claim.BUSY:
+        is_running_elsewhere(delivery, using=using)
+    if claim is not Claim.NEW:
+        delivery._release(delay_ms=POSTPONE_MS)
+    elif not _is_withdrawn(delivery):
+        raise TransactionManagementError(
+            f"The handler returned, but its transaction on {using!r} was rolled back. Catch a "
+            "database error only around an inner atomic() block."
+        )
+    return False
+
+
+def is_running_elsewhere(delivery: Delivery, *, using: str) -> bool:
+    """Return whether an earlier attempt is still in its transaction, and end that if it is old.
+
+    Its consumer has lost the lease. It may be about to commit, or be frozen or cut off for good.
+    """
+    if clock.monotonic() >= delivery.trusted_until:
+        return False  # the other attempt may be the later one
+    limit_ms = STALE_LEASES * delivery.queue.declared.visibility_ms
+    return end_attempt(delivery, older_than_ms=limit_ms, using=using)
+
+
+def end_attempt(delivery: Delivery, *, older_than_ms: int = 0, using: str) -> bool:
+    """Like `repository.end_attempt`, but log an outage and return False."""
+    try:
+        return repository.end_attempt(key_of(delivery), older_than_ms=older_than_ms, using=using)
+    except CoordinationError as error:
+        logger.warning("Could not look for an open transaction of %r: %s", delivery, error)
+        return False
+
+
+def _claim(delivery: Delivery, using: str) -> Claim:
+    ttl_ms, published_us = conf.current().op_id_ttl_ms, to_us(delivery.published_at)
+    # After OP_ID_TTL, the same op id publishes a new message with the same message id.
+    replaces_us = published_us - ttl_ms * 1000 if op_ids.is_derived(delivery.id) else -1
+    claim = repository.claim(
+        key_of(delivery), published_us=published_us, replaces_us=replaces_us, using=using
+    )
+    if clock.monotonic() > delivery.trusted_until + ttl_ms / 1000:
+        return Claim.BUSY  # this process was frozen for so long that a record may have expired
+    return claim
+
+
+def _work(delivery: Delivery, work: Callable[[], object], using: str) -> None:
+    token = handler_database.set(using)
+    try:
+        work()
+    finally:
+        handler_database.reset(token)
+    hit("queue.atomic.before")
+    if _is_withdrawn(delivery) or not atomic_blocks.can_commit(connections[using]):
+        transaction.set_rollback(True, using=using)
+
+
+def _is_withdrawn(delivery: Delivery) -> bool:
+    """Return whether the attempt has timed out, or its handler has nacked or rejected it."""
+    deferred = delivery._deferred
+    return delivery._is_timed_out or (deferred is not None and deferred.action != SettleAction.ACK)

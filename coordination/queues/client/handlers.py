@@ -1,0 +1,70 @@
+"""The interface between a consumer and the code that it runs, and its form for a function."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from asgiref.sync import async_to_sync, iscoroutinefunction
+
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.callables import layers, require_sync_function
+from coordination.kernel.reprs import short_repr
+from coordination.queues.client import exactly_once
+from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.handler_call import call_eagerly
+from coordination.queues.core.types import Settlement
+
+
+class Handler:
+    """Processes messages. Only `__call__` may run in a child process, and the rest is optional."""
+
+    atomic: str | None = None
+    """The database on which `__call__` uses `exactly_once.run_once`."""
+
+    def __call__(self, delivery: Delivery) -> None:
+        """Process a message. Returning acks it and raising nacks it, unless it is settled."""
+
+    def before_dispatch(self, deliveries: Sequence[Delivery]) -> None:
+        """Prepare a batch that is about to be processed. This must not raise."""
+
+    def before_settle(self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement]) -> None:
+        """React before the consumer sends these outcomes. If this raises, they are not sent."""
+
+    def after_abort(self, delivery: Delivery, error: BaseException) -> None:
+        """React to a call that timed out or crashed."""
+
+    def after_settle(self, deliveries: Sequence[Delivery]) -> None:
+        """React once the consumer no longer holds these messages, for whatever reason."""
+
+
+class FunctionHandler(Handler):
+    """Calls the project's function, sync or async, with each message."""
+
+    def __init__(self, function: Callable[[Delivery], object], *, atomic: str | None) -> None:
+        """Raises InvalidArgument unless calling `function` runs its code."""
+        self.atomic = atomic
+        self._function = function
+        if any(map(iscoroutinefunction, layers(function, decorators=False))):
+            # Django's async ORM and `apublish` then run in this thread, and so in its transaction.
+            self._function = lambda delivery: async_to_sync(_await)(function, delivery)
+        elif not callable(function):
+            raise InvalidArgument(
+                f"handler must be a function that takes a message, not {short_repr(function, 60)}."
+            )
+        else:
+            require_sync_function(function, what="handler")
+
+    def __call__(self, delivery: Delivery) -> None:
+        work = partial(call_eagerly, partial(self._function, delivery), what="handler")
+        if self.atomic is None:
+            work()
+        else:
+            exactly_once.run_once(delivery, work, using=self.atomic)
+
+
+async def _await(function: Callable[[Delivery], Any], delivery: Delivery) -> None:
+    task, loop = asyncio.current_task(), asyncio.get_running_loop()
+    assert task is not None
+    delivery._cancel = partial(loop.call_soon_threadsafe, task.cancel)
+    await function(delivery)

@@ -1,0 +1,197 @@
+"""Runs handlers in child processes (`pool="processes"`), one for each worker thread.
+
+The parent holds the messages: it renews their leases and settles them. A handler that holds the
+GIL, hangs or crashes therefore affects only its own attempt.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import os
+import signal
+import socket
+import tempfile
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from multiprocessing.connection import Connection
+from typing import Any, Final
+
+from django.core.cache import caches
+from django.db import connections
+
+from coordination.connections.django_db.lifecycle import KEEP_S
+from coordination.exceptions import CoordinationError, HandlerCrashed, InvalidArgument
+from coordination.queues.client.attempts import AttemptRunner, abort
+from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.handlers import Handler
+from coordination.queues.client.queue_handle import QueueHandle
+from coordination.queues.client.watchdog import timeout_error
+from coordination.queues.core.types import Settlement
+from coordination.runtime import clock
+from coordination.runtime.fork_server import ForkServer, flush_output
+
+DUMP_SIGNAL: Final = signal.SIGUSR1
+DUMP_S: Final = 0.1
+"""The time that a child gets to write its stack before it is killed."""
+DUMP_BYTES_MAX: Final = 4_000
+EXIT_S: Final = 5.0
+
+
+class PoolBroken(CoordinationError, RuntimeError):
+    """No child process can be started, so the consumer must stop."""
+
+
+@contextmanager
+def fork_server(queue: QueueHandle, handler: Handler) -> Iterator[ForkServer]:
+    """Run the process that forks the children. Enter this before starting any thread."""
+    if any(each.in_atomic_block for each in connections.all(initialized_only=True)):
+        raise InvalidArgument(
+            'pool="processes" cannot start inside atomic(), because the children would share its '
+            "connection. In a test, use TransactionTestCase."
+        )
+    connections.close_all()
+    caches.close_all()
+    server = ForkServer(partial(_serve, queue, handler))
+    try:
+        yield server
+    finally:
+        server.close()
+
+
+class ChildRunner(AttemptRunner):
+    """Runs the attempts of one worker thread in a child process, which it replaces as needed."""
+
+    def __init__(self, handler: Handler, server: ForkServer, timeout_s: float | None) -> None:
+        super().__init__(handler)
+        self._server, self._timeout_s = server, timeout_s
+        self._child: _Child | None = None
+
+    def run(self, delivery: Delivery) -> Settlement | None:
+        """Also raises PoolBroken, before the handler has started."""
+        child = self._live_child()
+        try:
+            try:
+                return child.run(delivery, self._timeout_s)
+            except TimeoutError:
+                self._child, stack = None, child.kill(dumps_stack=True)[1]
+                error: CoordinationError = timeout_error(delivery, self._timeout_s or 0)
+            except (EOFError, OSError):
+                self._child, (ending, stack) = None, child.kill()
+                error = HandlerCrashed(f"The handler's process {ending}.", name=delivery.queue.name)
+            if stack:
+                error.add_note(stack)
+            raise error from None  # only an error that was raised is recorded
+        except CoordinationError as failure:
+            return abort(self._handler, delivery, failure)
+
+    def close(self) -> None:
+        if self._child is not None:
+            self._child.stop()
+        super().close()
+
+    def _live_child(self) -> _Child:
+        if self._child is not None and self._child.has_exited():
+            self._child.kill()  # for example, by the OOM killer; that must cost no attempt
+            self._child = None
+        if self._child is None:
+            try:
+                self._child = _Child(self._server)
+            except OSError as error:
+                raise PoolBroken(f"Cannot start a process for the handler: {error}.") from error
+        return self._child
+
+
+class _Child:
+    """The parent's end of one child process."""
+
+    def __init__(self, server: ForkServer) -> None:
+        ours, theirs = socket.socketpair()
+        with ours, theirs, tempfile.TemporaryFile() as dump:
+            self._server, self._pid = server, server.start([theirs.fileno(), dump.fileno()])
+            self._channel, self._dump = _connection(ours.detach()), os.dup(dump.fileno())
+
+    def has_exited(self) -> bool:
+        return self._channel.poll(0)  # an idle child sends nothing
+
+    def run(self, delivery: Delivery, timeout_s: float | None) -> Settlement | None:
+        """Raises TimeoutError, and EOFError or OSError if the child has died."""
+        due = None if timeout_s is None else clock.monotonic() + timeout_s
+        self._channel.send((delivery._message, delivery.trusted_until, delivery._attachment))
+        while self._channel.poll(None if due is None else max(0, due - clock.monotonic())):
+            is_final, outcome, attachment = self._channel.recv()
+            if is_final:
+                delivery._attachment = attachment
+                return outcome  # type: ignore[no-any-return]
+            self._channel.send(_settle_for_child(delivery, outcome))
+        raise TimeoutError
+
+    def kill(self, *, dumps_stack: bool = False) -> tuple[str, str]:
+        """Kill the child. Return how it ended, and its last stack if that is known."""
+        try:
+            if dumps_stack:
+                os.kill(self._pid, DUMP_SIGNAL)
+                threading.Event().wait(DUMP_S)
+            code = self._server.kill(self._pid)
+            ending = f"exited with status {code}"
+            if code < 0:
+                ending = f"was killed by signal {-code} ({signal.strsignal(-code)})"
+        except OSError:  # the server has died, and cannot be asked
+            with suppress(OSError):
+                os.killpg(self._pid, signal.SIGKILL)
+            ending = "ended"
+        self._channel.close()
+        stack = os.pread(self._dump, DUMP_BYTES_MAX, 0).decode(errors="replace")
+        os.close(self._dump)
+        return ending, stack.strip()
+
+    def stop(self) -> None:
+        with suppress(OSError):
+            self._channel.send(None)
+            self._channel.poll(EXIT_S)
+        self.kill()
+
+
+def _settle_for_child(delivery: Delivery, outcome: Settlement) -> CoordinationError | None:
+    try:
+        delivery.queue._settle([delivery], [outcome])
+    except CoordinationError as error:
+        return error
+    return None
+
+
+def _connection(descriptor: int) -> Connection[Any, Any]:
+    os.set_blocking(descriptor, True)  # gevent and socket.setdefaulttimeout() turn it off
+    return Connection(descriptor)
+
+
+# The child
+
+
+def _serve(queue: QueueHandle, handler: Handler, descriptor: int, dump: int) -> None:
+    channel, runner = _connection(descriptor), AttemptRunner(handler)
+    # The parent notices a crash by the end of the channel, which no fork may therefore keep open.
+    os.register_at_fork(after_in_child=channel.close)
+    faulthandler.enable(dump, all_threads=False)
+    faulthandler.register(DUMP_SIGNAL, dump, all_threads=True)
+
+    def settle(outcome: Settlement) -> None:
+        # On RabbitMQ, only the process that reserved a message can settle it.
+        channel.send((False, outcome, None))
+        if (error := channel.recv()) is not None:
+            raise error
+
+    with suppress(EOFError, ConnectionError):
+        while True:
+            while not channel.poll(KEEP_S):
+                runner.check_connections()
+            if (request := channel.recv()) is None:
+                break
+            delivery = Delivery(queue, request[0], trusted_until=request[1])
+            delivery._attachment, delivery._settle_with = request[2], settle
+            runner.check_connections()
+            outcome = runner.run(delivery)
+            flush_output()
+            channel.send((True, outcome, delivery._attachment))
+    runner.close()

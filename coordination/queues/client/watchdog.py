@@ -1,0 +1,76 @@
+"""Enforces `timeout` on handlers that run in threads. A thread cannot be killed, only abandoned."""
+
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from traceback import walk_stack
+from types import TracebackType
+
+from coordination import runtime
+from coordination.exceptions import HandlerTimeout
+from coordination.queues.client.attempts import AttemptRunner
+from coordination.queues.client.delivery import Delivery
+from coordination.runtime import clock
+
+OnTimeout = Callable[[threading.Thread, Delivery, HandlerTimeout], None]
+
+
+class HandlerWatchdog:
+    """Takes an attempt away from its thread once the handler has run for `timeout_s`."""
+
+    def __init__(self, timeout_s: float, on_timeout: OnTimeout) -> None:
+        self.stop = threading.Event()
+        self._timeout_s, self._on_timeout = timeout_s, on_timeout
+        self._mutex = runtime.mutex()
+        self._running: dict[Delivery, tuple[float, threading.Thread]] = {}
+
+    def begin(self, delivery: Delivery) -> None:
+        """Start timing an attempt of the current thread."""
+        with self._mutex:
+            due = clock.monotonic() + self._timeout_s
+            self._running[delivery] = due, threading.current_thread()
+
+    def end(self, delivery: Delivery) -> bool:
+        """Stop timing an attempt. Return False if it has timed out, and so belongs to another."""
+        with self._mutex:
+            return self._running.pop(delivery, None) is not None
+
+    def run(self) -> None:
+        """Report each overdue attempt until `stop` is set."""
+        while not self.stop.wait(self._expire()):
+            pass
+
+    def _expire(self) -> float:
+        """Report the overdue attempts, and return the seconds until another can be overdue."""
+        now = clock.monotonic()
+        # Under the mutex, so that a thread cannot exit before its replacement exists.
+        with self._mutex:
+            for delivery, (due, thread) in list(self._running.items()):
+                if due > now:
+                    return due - now
+                del self._running[delivery]
+                delivery._is_timed_out = True
+                error = timeout_error(delivery, self._timeout_s).with_traceback(_stack_of(thread))
+                with suppress(RuntimeError):  # its event loop has just closed
+                    delivery._cancel()
+                self._on_timeout(thread, delivery, error)
+        return self._timeout_s
+
+
+def timeout_error(delivery: Delivery, timeout_s: float) -> HandlerTimeout:
+    """Return the error of an attempt that took too long."""
+    return HandlerTimeout(
+        f"The handler was still running after its timeout of {timeout_s:g} s.",
+        name=delivery.queue.name,
+    )
+
+
+def _stack_of(thread: threading.Thread) -> TracebackType | None:
+    """Return the frames in which a thread is now. For a greenlet, return this thread's."""
+    innermost, stack = sys._current_frames().get(thread.ident or 0) or sys._getframe(), None
+    for frame, line in walk_stack(innermost):
+        stack = TracebackType(stack, frame, frame.f_lasti, line or 0)
+        if frame.f_code is AttemptRunner.run.__code__:
+            break
+    return stack

@@ -1,0 +1,175 @@
+"""A consumer's worker threads. Each takes messages from the buffer and runs their attempts."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import count
+from typing import Final
+
+from coordination.connections.django_db.lifecycle import KEEP_S
+from coordination.connections.thread_pools import bind_worker
+from coordination.exceptions import CoordinationError, HandlerTimeout
+from coordination.queues.client.attempts import AttemptRunner, abort
+from coordination.queues.client.consumer_options import ConsumerOptions
+from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.handlers import Handler
+from coordination.queues.client.prefetch_buffer import PrefetchBuffer
+from coordination.queues.client.process_pool import ChildRunner, PoolBroken
+from coordination.queues.client.settler import MessageSettler
+from coordination.queues.client.watchdog import HandlerWatchdog
+from coordination.queues.core.retry_rules import is_last_attempt
+from coordination.queues.core.types import Declaration, SettleAction, Settlement
+from coordination.runtime import clock
+from coordination.runtime.fork_server import ForkServer
+from coordination.runtime.shutdown import background_thread
+
+logger = logging.getLogger(__name__)
+
+STUCK_THREADS_MAX: Final = 16
+"""How many more threads than `concurrency` may be stuck in handlers that have timed out."""
+JOIN_S: Final = 0.1
+
+Attempt = Callable[[], Settlement | None]
+
+
+class _Replaced(Exception):
+    """The attempt has timed out, and another thread has taken this one's place."""
+
+
+class Workers:
+    """Keeps `concurrency` threads working, and replaces one whose handler has timed out."""
+
+    declared: Declaration
+    """The queue's options when the last batch was reserved."""
+
+    def __init__(
+        self,
+        handler: Handler,
+        options: ConsumerOptions,
+        server: ForkServer | None,
+        buffer: PrefetchBuffer[Delivery],
+        settler: MessageSettler,
+    ) -> None:
+        """With a `server`, the handlers run in its child processes."""
+        self._handler, self._options, self._server = handler, options, server
+        self._buffer, self._settler = buffer, settler
+        self._threads: set[threading.Thread] = set()
+        self._stuck: list[threading.Thread] = []
+        self._numbers = count()
+        self._watchdog = None
+        if options.timeout is not None and server is None:
+            self._watchdog = HandlerWatchdog(options.timeout, self._replace)
+        self.failure: CoordinationError | None = None
+        """Why the consumer cannot go on."""
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Run the threads during the block, which must close the buffer. Then wait for them."""
+        with ExitStack() as stack:
+            if (watchdog := self._watchdog) is not None:
+                run = bind_worker(watchdog.run)  # the threads that it starts inherit its context
+                stack.enter_context(
+                    background_thread(run, name="concord-timeouts", stop=watchdog.stop)
+                )
+            stack.callback(self._join)
+            stack.callback(self._buffer.close)  # in case a thread cannot be started
+            for _ in range(self._options.concurrency):
+                self._start()
+            yield
+
+    def send_acks(self) -> None:
+        """Ack the messages whose handlers have finished."""
+        with self._buffer.sending_acks() as finished:
+            self._settler.ack(finished)
+
+    def _start(self, timed_out: tuple[Delivery, Attempt] | None = None) -> None:
+        # Use plain threads: a child process forked in an executor's thread exits with a failure
+        # status.
+        thread = threading.Thread(
+            target=bind_worker(partial(self._serve, timed_out)),
+            name=f"concord-consumer-{next(self._numbers)}",
+            daemon=True if self._watchdog else None,  # a stuck one must not block the exit
+        )
+        thread.start()
+        self._threads.add(thread)
+
+    def _join(self) -> None:
+        while alive := [each for each in self._threads.copy() if each.is_alive()]:
+            alive[0].join(JOIN_S)
+
+    def _replace(self, thread: threading.Thread, delivery: Delivery, error: HandlerTimeout) -> None:
+        self._start((delivery, partial(abort, self._handler, delivery, error)))
+        self._threads.discard(thread)
+        self._stuck = [each for each in (*self._stuck, thread) if each.is_alive()]
+        if len(self._stuck) > self._options.concurrency + STUCK_THREADS_MAX:
+            self.failure = HandlerTimeout(
+                f"{delivery.queue}: {len(self._stuck)} handlers have timed out and still run, and "
+                "only a restart frees their threads. Give their calls a time limit, or use "
+                'pool="processes".',
+                name=delivery.queue.name,
+            )
+
+    def _serve(self, timed_out: tuple[Delivery, Attempt] | None) -> None:
+        runner = AttemptRunner(self._handler)
+        if self._server is not None:
+            runner = ChildRunner(self._handler, self._server, self._options.timeout)
+        try:
+            if timed_out is not None:
+                self._work_through(runner, self._conclude(*timed_out, is_timed=False))
+            while not self._buffer.is_closed():
+                delivery = self._buffer.wait_for_message(KEEP_S)
+                runner.check_connections()
+                if delivery is not None:
+                    self._work_through(runner, delivery)
+        except _Replaced:
+            pass
+        finally:
+            runner.close()
+
+    def _work_through(self, runner: AttemptRunner, delivery: Delivery | None) -> None:
+        """Handle messages until the buffer has no next one, then send the acks."""
+        attempt = runner.run if self._watchdog is None else partial(self._run_timed, runner)
+        while delivery is not None:
+            delivery = self._conclude(delivery, partial(attempt, delivery))
+        self.send_acks()
+        self._buffer.mark_idle()
+
+    def _run_timed(self, runner: AttemptRunner, delivery: Delivery) -> Settlement | None:
+        assert self._watchdog is not None
+        self._watchdog.begin(delivery)
+        try:
+            return runner.run(delivery)
+        finally:
+            if not self._watchdog.end(delivery):
+                raise _Replaced
+
+    def _conclude(
+        self, delivery: Delivery, attempt: Attempt, *, is_timed: bool = True
+    ) -> Delivery | None:
+        """Settle a message as `attempt` decides. Return this worker's next message, if any."""
+        is_last, started = is_last_attempt(self.declared, delivery.attempts), clock.monotonic()
+        try:
+            outcome = attempt()
+        except _Replaced:
+            raise
+        except PoolBroken as error:
+            self.failure, outcome = error, Settlement(delivery.receipt, SettleAction.RELEASE)
+        except Exception:
+            logger.exception(
+                "%r could not be acked or nacked and will be delivered again", delivery
+            )
+            outcome = None
+        waits = outcome is not None and outcome.action is SettleAction.ACK and not is_last
+        if outcome is None:
+            self._settler.drop([delivery])
+        elif not waits:
+            self._settler.settle([delivery], [outcome])
+        return self._buffer.finish(
+            to_ack=delivery if waits else None,
+            # Last attempts are never prefetched, so a run of them must not raise the prefetch.
+            handler_s=clock.monotonic() - started if is_timed and not is_last else None,
+        )

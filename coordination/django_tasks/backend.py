@@ -22,7 +22,7 @@ from coordination.connections.django_db.deadlines import (
     translate_connection_errors,
     translate_timeouts,
 )
-from coordination.django_tasks import results
+from coordination.django_tasks import batched_results, results
 from coordination.django_tasks.framework import (
     DEFAULT_TASK_QUEUE_NAME,
     TASK_MAX_PRIORITY,
@@ -39,8 +39,13 @@ from coordination.exceptions import CoordinationError
 from coordination.kernel.settings import validators
 from coordination.kernel.suggestions import unknown_message
 from coordination.queues.api import Queue, queue
-from coordination.queues.core.types import ALL_CAPABILITIES, PRIORITY_MAX, Capability
+from coordination.queues.client import op_ids
+from coordination.queues.client.consumer_options import ConsumerOptions
+from coordination.queues.client.message import Message, encode_message
+from coordination.queues.client.publisher import publish
+from coordination.queues.core.types import ALL_CAPABILITIES, PRIORITY_MAX, RESULT_TTL_MS, Capability
 from coordination.queues.stores.backends import queue_store
+from coordination.queues.stores.postgresql.store import PostgreSQLQueues
 from coordination.security.project_identity import HEADER, own_identity
 
 P = ParamSpec("P")
@@ -53,7 +58,8 @@ PREFIX: Final = "tasks."
 
 It keeps task queues apart from the project's other queues, so task workers receive only tasks.
 """
-OPTIONS: Final = ("USING", "ACCEPT_FROM")
+CONSUMER_OPTIONS: Final = ("ATOMIC", "TIMEOUT", "POOL")
+OPTIONS: Final = ("USING", "ACCEPT_FROM", *CONSUMER_OPTIONS)
 DEFAULT_MESSAGE_PRIORITY: Final = 4
 """The message priority of a task with the default priority."""
 
@@ -127,21 +133,10 @@ class QueueBackend(BaseTaskBackend):
         open_aliases, using = atomic_blocks.open_aliases(), self.database
         within = using if using in open_aliases else None
         # Do everything that can fail before publishing, or the caller would enqueue the task twice.
-        row = results.new_row("", call)
-        row.pk = self.queue(task.queue_name).publish(
-            call, within=within, **self._publish_options(task)
-        )
-        if open_aliases and within is None:
-            # Not a partial: Django logs the `__qualname__` of a hook that raises.
-            transaction.on_commit(
-                lambda: _insert_or_log(row, using=using), using=open_aliases[0], robust=True
-            )
-        elif open_aliases:
-            with translate_timeouts(using):
-                results.insert(row, using=using)
-        else:
-            _insert_or_log(row, using=using)
+        row = results.new_row(op_ids.new(), call)
         result = results.to_task_result(row, task)
+        if not self._publish(task, row, within):
+            _insert_separately(row, open_aliases, using=using)
         task_enqueued.send_robust(sender=type(self), task_result=result)
         return result
 
@@ -164,10 +159,37 @@ class QueueBackend(BaseTaskBackend):
                 yield Error(f"{where}['OPTIONS']: {message}", id="concord.E070")
         try:
             self.accepted_nodes()
+            worker_options(self)
             for name in sorted(self.queues) or [DEFAULT_TASK_QUEUE_NAME]:
                 self.queue(name)
         except (CoordinationError, ImproperlyConfigured) as error:
             yield Error(f"{where}: {error}", id="concord.E070")
+
+    def _publish(self, task: Task[..., Any], row: TaskRow, within: str | None) -> bool:
+        """Publish a task's message. Return whether the same statement has inserted its `row`."""
+        target, insertion = self.queue(task.queue_name), None
+        store = target.store
+        message = encode_message(
+            Message(row.call, **self._publish_options(task)),
+            row.pk,
+            queue=target.name,
+            store=store.alias,
+            capabilities=store.capabilities,
+        )
+        if isinstance(store, PostgreSQLQueues):
+            store = store.with_companion(insertion := batched_results.insertion(row))
+        publish(
+            store,
+            lambda: target.declared,
+            [message],
+            op=row.pk,
+            result_ttl_ms=RESULT_TTL_MS,
+            digest="",
+            within=within,
+            name=target.name,
+            given={},
+        )
+        return insertion is not None and insertion.is_applied  # the outbox does not apply it
 
     def _publish_options(self, task: Task[..., Any]) -> dict[str, Any]:
         """Return the `publish` options for a task's message."""
@@ -183,6 +205,12 @@ class QueueBackend(BaseTaskBackend):
         return options
 
 
+def worker_options(backend: QueueBackend) -> ConsumerOptions:
+    """Return the options that the backend's OPTIONS give its worker. Raises InvalidArgument."""
+    given = {name.lower(): it for name, it in backend.options.items() if name in CONSUMER_OPTIONS}
+    return ConsumerOptions().changed(given)
+
+
 def message_priority(priority: int) -> int:
     """Map a task priority (-100 to 100) to a message priority (0 to 9).
 
@@ -196,6 +224,20 @@ def message_priority(priority: int) -> int:
     return DEFAULT_MESSAGE_PRIORITY - math.ceil(
         priority * DEFAULT_MESSAGE_PRIORITY / TASK_MIN_PRIORITY
     )
+
+
+def _insert_separately(row: TaskRow, open_aliases: Sequence[str], *, using: str) -> None:
+    """Insert the result row of a published task, in the open transaction or after its commit."""
+    if using in open_aliases:
+        with translate_timeouts(using):
+            results.insert(row, using=using)
+    elif open_aliases:
+        # Not a partial: Django logs the `__qualname__` of a hook that raises.
+        transaction.on_commit(
+            lambda: _insert_or_log(row, using=using), using=open_aliases[0], robust=True
+        )
+    else:
+        _insert_or_log(row, using=using)
 
 
 def _insert_or_log(row: TaskRow, *, using: str) -> None:

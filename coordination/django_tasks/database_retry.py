@@ -28,17 +28,31 @@ DATABASE_OUTAGES = (OperationalError, InterfaceError)
 
 
 def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
-    """Call `write()` and return its result, retrying while the database is unavailable.
+    """Call `write()`, which uses the ORM, and retry it while the database is unavailable.
 
     After `RETRY_TIMEOUT_S`, the database error is re-raised.
     """
+
+    def attempt() -> T:
+        try:
+            with statement_deadline(using):
+                return retry_read_committed(write, using=using)
+        except DATABASE_OUTAGES:
+            connections[using].close()
+            raise
+
+    result = retry(attempt, DATABASE_OUTAGES, using=using)
+    return_pooled_connections()  # the task may run for a long time without a connection
+    return result
+
+
+def retry(write: Callable[[], T], outages: tuple[type[Exception], ...], *, using: str) -> T:
+    """Call `write()` until it raises none of `outages`, but for at most `RETRY_TIMEOUT_S`."""
     deadline, is_logged = clock.monotonic() + RETRY_TIMEOUT_S, False
     while True:
         try:
-            with statement_deadline(using):
-                result = retry_read_committed(write, using=using)
-        except DATABASE_OUTAGES as error:
-            connections[using].close()
+            return write()
+        except outages as error:
             if clock.monotonic() > deadline:
                 raise
             if not is_logged:
@@ -47,6 +61,3 @@ def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
                 )
             is_logged = True
             threading.Event().wait(RETRY_INTERVAL_S)
-        else:
-            return_pooled_connections()  # the task may run for a long time without a connection
-            return result

@@ -6,6 +6,9 @@ No other module needs to know which one is installed. If both are, Django's own 
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
+from weakref import ref
+
+from django.dispatch import Signal
 
 if TYPE_CHECKING:
     from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task, task_backends
@@ -56,6 +59,7 @@ __all__ = [
     "TaskResult",
     "TaskResultDoesNotExist",
     "TaskResultStatus",
+    "has_own_receivers",
     "normalize_json",
     "task",
     "task_backends",
@@ -63,3 +67,10 @@ __all__ = [
     "task_finished",
     "task_started",
 ]
+
+
+def has_own_receivers(signal: Signal) -> bool:
+    """Return whether a signal of the framework has receivers besides the framework's logging."""
+    receivers = (each() if isinstance(each, ref) else each for _, each, *_ in signal.receivers)
+    modules = (str(getattr(each, "__module__", "")) for each in receivers if each is not None)
+    return not all(each.startswith(("django.tasks.", "django_tasks.")) for each in modules)

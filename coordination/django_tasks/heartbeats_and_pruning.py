@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Iterable, Mapping
+from contextlib import AbstractContextManager
 from typing import Final
 
 from coordination import runtime
 from coordination.django_tasks import results
-from coordination.django_tasks.tables import TaskRow
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.shutdown import background_thread
 
@@ -31,16 +30,16 @@ class ResultMaintainer:
         """Send heartbeats and delete expired results in a thread, during the `with` block."""
         return background_thread(self._run, name="concord-task-results", stop=self._stopped)
 
-    @contextmanager
-    def track(self, row: TaskRow) -> Iterator[None]:
-        """Send heartbeats for this task during the block."""
+    def add(self, receipts: Mapping[str, str]) -> None:
+        """Start sending heartbeats for tasks. `receipts` maps each receipt to its task's id."""
         with self._mutex:
-            self._running[row.receipt] = row.pk
-        try:
-            yield
-        finally:
-            with self._mutex:
-                del self._running[row.receipt]
+            self._running |= receipts
+
+    def remove(self, receipts: Iterable[str]) -> None:
+        """Stop sending heartbeats for these attempts."""
+        with self._mutex:
+            for each in receipts:
+                self._running.pop(each, None)
 
     def step(self) -> int:
         """Send heartbeats and prune results once. Return the number of running tasks."""

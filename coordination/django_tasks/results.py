@@ -18,6 +18,7 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from coordination import conf
+from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
 from coordination.django_tasks import value_encoding
 from coordination.django_tasks.database_retry import retry_during_outage
@@ -106,10 +107,30 @@ def succeed(row: TaskRow, value: Any, *, using: str) -> bool:
 
     Return False if another attempt has already succeeded.
     """
-    row.status, row.value, row.finished_at = SUCCESSFUL, value, timezone.now()
+    mark_successful(row, value)
     row.forget_at = _prune_at()
     rows = TaskRow.objects.using(using).filter(pk=row.pk)
     return _save_fields(row, rows, "status", "value", "finished_at", "forget_at")
+
+
+def mark_successful(row: TaskRow, value: Any) -> None:
+    """Change the row in memory as `succeed` does."""
+    row.status, row.value, row.finished_at = SUCCESSFUL, value, timezone.now()
+
+
+def save_value(row: TaskRow, value: Any, *, using: str) -> None:
+    """Save an atomic task's return value before its commit, which no later attempt can repeat."""
+    if value is not None or row.value is not None:
+        row.value = value
+        with statement_deadline(using):
+            rows = TaskRow.objects.using(using).filter(pk=row.pk)
+            rows.update(value=converted(row, "value", with_current_key))
+
+
+def running_row(id_: str, *, receipt: str, using: str) -> TaskRow | None:
+    """Return a task's row if it shows the attempt `receipt` as running."""
+    rows = TaskRow.objects.using(using).filter(pk=id_, receipt=receipt, status=RUNNING)
+    return retry_during_outage(rows.first, using=using)
 
 
 def fail(row: TaskRow, error: BaseException, *, is_final: bool, using: str) -> bool:
@@ -180,13 +201,19 @@ def prune(*, using: str, at_most: int) -> int:
         return old.filter(pk__in=ids).delete()[0] if ids else 0
 
 
-def _mark_running(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_last: bool) -> bool:
-    fail_if_worker_lost(row, redelivered=True)
-    now = timezone.now()
+def mark_started(row: TaskRow, *, receipt: str, is_last: bool, at: datetime, worker: str) -> None:
+    """Change the row in memory as `start_attempt` does."""
     row.status, row.receipt, row.is_last = RUNNING, receipt, is_last
-    row.started_at, row.last_attempted_at, row.finished_at = row.started_at or now, now, None
+    row.started_at, row.last_attempted_at, row.finished_at = row.started_at or at, at, None
+    row.workers.append(worker)
+
+
+def _mark_running(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_last: bool) -> bool:
+    if (row.status, row.receipt) == (RUNNING, receipt):  # by a batch whose reply was lost
+        return True
+    fail_if_worker_lost(row, redelivered=True)
+    mark_started(row, receipt=receipt, is_last=is_last, at=timezone.now(), worker=identity())
     row.heard_until = _shared_now(rows.db) + HEARTBEAT_TIMEOUT
-    row.workers.append(identity())
     return _save_fields(
         row,
         rows,

@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+import json
 import logging
-from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
+from django.utils import timezone
+
 from coordination import conf
 from coordination.connections.django_db import tenants
-from coordination.django_tasks import results, value_encoding
-from coordination.django_tasks.database_retry import DATABASE_OUTAGES
+from coordination.connections.django_db.database import is_postgresql
+from coordination.django_tasks import batched_results, results, value_encoding
+from coordination.django_tasks.batched_results import Success
+from coordination.django_tasks.database_retry import DATABASE_OUTAGES, retry
 from coordination.django_tasks.framework import (
     InvalidTask,
     Task,
     TaskContext,
     TaskResult,
+    has_own_receivers,
     normalize_json,
     task_finished,
     task_started,
@@ -25,12 +33,17 @@ from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import TENANTS_HEADER, is_call, task_of
 from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.tables import TaskRow
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.json_values import json_value
 from coordination.queues.api import Delivery
-from coordination.queues.client.handler_call import call_handler
-from coordination.queues.client.message_iterator import release
+from coordination.queues.client.exactly_once import is_running_elsewhere, run_once
+from coordination.queues.client.handler_call import call_eagerly, call_handler
+from coordination.queues.client.handlers import Handler
 from coordination.queues.core.retry_rules import is_last_attempt
+from coordination.queues.core.types import POSTPONE_MS, SettleAction, Settlement
+from coordination.runtime.process_identity import identity
 from coordination.security import encryption
+from coordination.security.project_identity import HEADER, own_identity
 
 logger = logging.getLogger(__name__)
 
@@ -41,15 +54,89 @@ The task's code may be missing only because a deployment is in progress.
 """
 FOREIGN_TASK_DELAY_S: Final = 10
 """The same for a task of another project, whose own worker may receive the next attempt."""
+BATCHED_VALUE_CHARS_MAX: Final = 4_000
+"""A task with a larger return value saves its result by itself, which keeps a batch small."""
 
 
-class TaskHandler:
-    """Runs the task in each delivered message. All threads of a worker share one instance."""
+@dataclass(slots=True)
+class _BatchState:
+    """What the consumer's batches have done, and must still do, for one task's result."""
 
-    def __init__(self, maintainer: ResultMaintainer, accepted_nodes: Sequence[str] = ()) -> None:
+    started: tuple[datetime, str] | None = None
+    """When and for which worker the row was marked as running."""
+    success: Success | None = None
+
+
+class _UnstorableValue(Exception):
+    """The task has returned a value that cannot be stored. The cause says why."""
+
+
+class TaskHandler(Handler):
+    """Runs the task in each delivered message. All threads of a worker share one instance.
+
+    On PostgreSQL, one statement marks a reserved batch as running, and another saves the results
+    of a batch before it is acked.
+    """
+
+    def __init__(
+        self,
+        maintainer: ResultMaintainer,
+        accepted_nodes: Sequence[str] = (),
+        *,
+        atomic: str | None = None,
+    ) -> None:
         """Create a handler that uses `maintainer` to send the heartbeats of running tasks."""
         self._maintainer, self._using = maintainer, maintainer.using
-        self._accepted = accepted_nodes
+        self._accepted, self.atomic = accepted_nodes, atomic
+        self._is_batched = is_postgresql(self._using)
+
+    def before_dispatch(self, deliveries: Sequence[Delivery]) -> None:
+        self._maintainer.add({each.receipt: each.id for each in deliveries})
+        if not self._is_batched:
+            return
+        now, started = timezone.now(), set[str]()
+        try:
+            own = own_identity().text()
+            attempts = {
+                each.id: (each.receipt, is_last_attempt(each.queue.declared, 1))
+                for each in deliveries
+                if each.attempts == 1 and each.headers.get(HEADER) == own
+            }
+            started = (
+                batched_results.start(attempts, at=now, using=self._using) if attempts else started
+            )
+        except Exception as error:  # noqa: BLE001 - each task then marks its own row
+            logger.warning("Could not mark %s tasks as running: %s", len(deliveries), error)
+        for each in deliveries:
+            each._attachment = _BatchState((now, identity()) if each.id in started else None)
+
+    def before_settle(self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement]) -> None:
+        successes, released = {}, {}
+        for each, outcome in zip(deliveries, outcomes, strict=True):
+            if (state := each._attachment) is None:
+                continue
+            if state.success is not None:
+                successes[each.id] = state.success
+            elif outcome.action is SettleAction.RELEASE:
+                released[each.id] = each.receipt
+        if successes:
+            save = partial(batched_results.succeed, successes, using=self._using)
+            retry(save, (StoreUnavailable, OutcomeUnknown), using=self._using)
+        if released:
+            with suppress(CoordinationError):  # the next attempt then reports a vanished worker
+                batched_results.undo_start(released, using=self._using)
+
+    def after_abort(self, delivery: Delivery, error: BaseException) -> None:
+        with suppress(*DATABASE_OUTAGES, InvalidTask):
+            row = results.running_row(delivery.id, receipt=delivery.receipt, using=self._using)
+            if row is not None:
+                try:
+                    raise error  # Django's receiver logs the exception that is being handled
+                except CoordinationError:
+                    self._fail(row, error, is_final=row.is_last, task=task_of(row.call))
+
+    def after_settle(self, deliveries: Sequence[Delivery]) -> None:
+        self._maintainer.remove(each.receipt for each in deliveries)
 
     def __call__(self, delivery: Delivery) -> None:
         """Run the task in a delivered message.
@@ -57,59 +144,102 @@ class TaskHandler:
         The consumer acks the message if this returns and nacks it if this raises, unless this
         method has already rejected, nacked or released the message.
         """
-        call = delivery.body
-        if not is_call(call):
+        if not is_call(delivery.body):
             delivery.reject(
                 error="the message is not a task: it was not published by QueueBackend.enqueue()"
             )
             return
-        last = is_last_attempt(delivery.queue.declared, delivery.attempts)
         try:
-            if sender := foreign_sender(delivery, using=self._using, accepted=self._accepted):
-                _hand_back(delivery, sender)
-                return
-            row = results.start_attempt(
-                delivery.id, call, receipt=delivery.receipt, is_last=last, using=self._using
-            )
+            row = self._start(delivery)
         except DATABASE_OUTAGES:
             # The task has not started, so do not count an attempt: an outage must not dead-letter
             # every task.
-            release(delivery.queue, deque([delivery]))
-            delivery.settled = True
+            delivery._release()
             return
-        if row is None:
-            logger.info("%r already succeeded but its ack was lost; skipping it", delivery)
-            return
-        with self._maintainer.track(row):
+        if row is not None:
             self._run_task(delivery, row)
+
+    def _start(self, delivery: Delivery) -> TaskRow | None:
+        """Return the task's row, which is marked as running, or None if the task must not run."""
+        call, receipt, state = delivery.body, delivery.receipt, delivery._attachment
+        is_last = is_last_attempt(delivery.queue.declared, delivery.attempts)
+        if state is not None and state.started is not None:
+            row, (at, worker) = results.new_row(delivery.id, call), state.started
+            results.mark_started(row, receipt=receipt, is_last=is_last, at=at, worker=worker)
+            return row
+        if sender := foreign_sender(delivery, using=self._using, accepted=self._accepted):
+            _hand_back(delivery, sender)
+            return None
+        if self.atomic and delivery.suspect and is_running_elsewhere(delivery, using=self.atomic):
+            delivery._release(delay_ms=POSTPONE_MS)
+            return None
+        found = results.start_attempt(
+            delivery.id, call, receipt=receipt, is_last=is_last, using=self._using
+        )
+        if found is None:
+            logger.info("%r already succeeded but its ack was lost; skipping it", delivery)
+        return found
 
     def _run_task(self, delivery: Delivery, row: TaskRow) -> None:
         try:
-            task = task_of(row.call)
+            task = task_of(delivery.body)
         except InvalidTask as error:
             # The enqueuing process may run newer code than this worker, so allow a retry.
             logger.warning("%r: %s", delivery, error)
             self._fail(row, error, is_final=row.is_last, task=None)
             delivery.nack(delay=UNKNOWN_TASK_DELAY_S * delivery.attempts, error=error)
             return
-        result = results.to_task_result(row, task)
         try:
+            run = partial(self._run_or_skip, delivery, row, task)
+            if not call_handler(run, what=f"task {task.module_path}"):
+                return
+        except _UnstorableValue as failure:
+            # A retry would repeat the task's work, and return the same.
+            cause = failure.__cause__ or failure
+            is_dead_lettered = delivery.queue.declared.dead_letter is not None
+            try:
+                raise cause from None
+            except (TypeError, ValueError):
+                self._fail(row, cause, is_final=is_dead_lettered, task=task)
+            delivery.reject(error=cause)
+            return
+        except BaseException as error:
+            if not delivery._is_timed_out:
+                self._fail(row, error, is_final=row.is_last, task=task)
+            raise
+        if not delivery._is_timed_out:
+            self._succeed(delivery, row, task)
+
+    def _run_or_skip(self, delivery: Delivery, row: TaskRow, task: Task[..., Any]) -> bool:
+        """Run the task and set `row.value`. Return False if it was postponed instead."""
+        result = results.to_task_result(row, task)
+
+        def run() -> Any:
             task_started.send(sender=type(task.get_backend()), task_result=result)
             call = partial(_call_task, task, result, delivery.headers.get(TENANTS_HEADER))
-            returned = call_handler(call, what=f"task {task.module_path}")
-        except BaseException as error:
-            self._fail(row, error, is_final=row.is_last, task=task)
-            raise
-        try:
-            value = _storable_return_value(returned, task)
-        except (TypeError, ValueError) as error:
-            # The task has done its work, so a retry would not help.
-            is_dead_lettered = delivery.queue.declared.dead_letter is not None
-            self._fail(row, error, is_final=is_dead_lettered, task=task)
-            delivery.reject(error=error)
+            returned = call_eagerly(call, what=f"task {task.module_path}")
+            try:
+                return _storable_return_value(returned, task)
+            except (TypeError, ValueError) as error:
+                raise _UnstorableValue from error
+
+        if self.atomic is None:
+            row.value = run()
+            return True
+        return run_once(
+            delivery, lambda: results.save_value(row, run(), using=self._using), using=self.atomic
+        )
+
+    def _succeed(self, delivery: Delivery, row: TaskRow, task: Task[..., Any]) -> None:
+        state = delivery._attachment
+        is_small = row.value is None or len(json.dumps(row.value)) <= BATCHED_VALUE_CHARS_MAX
+        # A receiver of the project may expect the result to be saved.
+        if state is not None and is_small and not has_own_receivers(task_finished):
+            results.mark_successful(row, row.value)
+            state.success = batched_results.success_of(row)
+        elif not results.succeed(row, row.value, using=self._using):
             return
-        if results.succeed(row, value, using=self._using):
-            _send_finished(row, task)
+        _send_finished(row, task)
 
     def _fail(
         self, row: TaskRow, error: BaseException, *, is_final: bool, task: Task[..., Any] | None

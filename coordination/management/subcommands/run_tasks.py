@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
-from coordination.management.subcommands.consume import parse_concurrency
+from coordination.management.subcommands.consume import add_consumer_arguments, with_given_options
 
 if TYPE_CHECKING:
     from coordination.django_tasks.backend import QueueBackend
@@ -24,17 +24,13 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--backend", default="default", help="Alias of the backend in TASKS (default: 'default')."
     )
-    parser.add_argument(
-        "--concurrency",
-        type=parse_concurrency,
-        default=4,
-        help="Number of tasks to run at once for each queue, in threads (default: 4).",
-    )
+    add_consumer_arguments(parser, "tasks to run at once for each queue")
+    parser.epilog = "The backend's OPTIONS can set ATOMIC, TIMEOUT and POOL too."
 
 
 def handle(options: Mapping[str, Any]) -> None:
     """Run tasks until SIGTERM or SIGINT, then finish the tasks that are running."""
-    backend, concurrency = _load_backend(options["backend"]), options["concurrency"]
+    backend = _load_backend(options["backend"])
     names = sorted({*options["queues"]} or backend.queues)
     unknown = [name for name in names if backend.queues and name not in backend.queues]
     if unknown:
@@ -44,14 +40,16 @@ def handle(options: Mapping[str, Any]) -> None:
             "The backend's QUEUES is empty, which allows any queue, so the worker cannot tell "
             "which queues to run. Pass the queue names as arguments."
         )
+    from coordination.django_tasks.backend import worker_options
     from coordination.django_tasks.worker import run_worker
 
+    chosen = with_given_options(worker_options(backend), options)
     sys.stdout.write(
         f"running tasks from {', '.join(names)} on {backend.store!r}, "
-        f"concurrency {concurrency} per queue\n"
+        f"{chosen.describe()} per queue\n"
     )
     sys.stdout.flush()
-    run_worker(backend, names, concurrency=concurrency)
+    run_worker(backend, names, chosen)
 
 
 def _load_backend(alias: str) -> "QueueBackend":

@@ -85,8 +85,9 @@ def test_task_without_a_heartbeat_is_not_reported_as_running(
     assert row is not None
     TaskRow.objects.update(heard_until=timezone.now())
     keeper = ResultMaintainer(using)
-    with keeper.track(row):
-        keeper.step()
+    keeper.add({row.receipt: row.pk})
+    keeper.step()
+    keeper.remove([row.receipt])
     result.refresh()
     assert result.status == RUNNING
     TaskRow.objects.update(heard_until=timezone.now())

@@ -6,6 +6,7 @@ from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
+from django.db import transaction
 
 from coordination.django_tasks.framework import TaskContext, task
 from coordination.testing.child_processes import die
@@ -54,3 +55,16 @@ def deadly(context: TaskContext[Any, Any]) -> int:
     if context.attempt == 1:
         die()
     return context.attempt
+
+
+@task(takes_context=True)
+def once(context: TaskContext[Any, Any], name: str) -> str:
+    """Create a group, and kill the worker as soon as that has committed."""
+    Group.objects.create(name=f"{name} {context.attempt}")
+    transaction.on_commit(die)
+    return name
+
+
+@task
+def endless() -> None:
+    pass_time(600)

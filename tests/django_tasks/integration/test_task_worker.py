@@ -1,0 +1,158 @@
+"""The task worker's batches, its connections, and its options."""
+
+import signal
+
+import pytest
+from django.contrib.auth.models import Group
+from django.db import connections, transaction
+
+from coordination.connections.postgresql.pool import PostgreSQLPool
+from coordination.django_tasks import task_handler
+from coordination.django_tasks.backend import worker_options
+from coordination.django_tasks.framework import task_finished
+from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.worker import run_worker
+from coordination.queues.client.consumer_options import ConsumerOptions
+from coordination.queues.core.types import SettleAction, Settlement
+from tests.support.databases import ALIASES
+from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.task_queues import anywhere, backend, database, name
+from tests.support.queues import agents
+from tests.support.queues.consumption import one
+from tests.support.queues.stores import postgresql_queues, redis_queues, sqlite_queues
+from tests.support.waiting import until
+
+__all__ = [
+    "anywhere",
+    "backend",
+    "database",
+    "name",
+    "postgresql_queues",
+    "redis_queues",
+    "sqlite_queues",
+]
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+
+
+@pytest.fixture
+def worker(name, tmp_path):
+    """Start a forked worker with these options."""
+    started = []
+
+    def start(backend, **options):
+        chosen = ConsumerOptions().changed(options)
+        connections.close_all()
+        started.append(
+            agents.start(tmp_path / "log", lambda _: run_worker(backend, [name], chosen))
+        )
+        return started[-1]
+
+    yield start
+    for each in started:
+        each.kill()
+
+
+def finished(result):
+    until(lambda: result.refresh() or result.is_finished)
+    return result
+
+
+@pytest.fixture
+def statements(monkeypatch):
+    """The statements that Concord's own connections send, apart from the random clean-up."""
+    sent, run = [], PostgreSQLPool.run
+
+    def record(self, sql, *args, **options):
+        sent.extend([] if "concord_queue_tidy" in sql else [sql])
+        return run(self, sql, *args, **options)
+
+    monkeypatch.setattr(PostgreSQLPool, "run", record)
+    return sent
+
+
+def test_enqueue_is_one_statement(database, name, statements, django_assert_num_queries):
+    add = task_bodies.add.using(queue_name=name)
+    add.enqueue()
+    statements.clear()
+    with django_assert_num_queries(0):
+        result = add.enqueue(1, 2)
+    assert sum("concord_queue_declare" not in each for each in statements) == 1
+    with transaction.atomic(), django_assert_num_queries(0):
+        add.enqueue("rolled back")
+        transaction.set_rollback(True)
+    assert (TaskRow.objects.count(), add.get_result(result.id).args) == (2, [1, 2])
+
+
+def test_batch_of_results_takes_two_statements_and_a_release_undoes_its_start(
+    database, name, statements, django_assert_num_queries
+):
+    results = [task_bodies.add.using(queue_name=name).enqueue(number) for number in range(20)]
+    handler = task_handler.TaskHandler(task_handler.ResultMaintainer("default"))
+    *batch, unstarted = deliveries = database.queue(name).reserve(20)
+    statements.clear()
+    with django_assert_num_queries(0):
+        handler.before_dispatch(deliveries)
+        for each in batch:
+            handler(each)
+        handler.before_settle(batch, [Settlement(each.receipt, SettleAction.ACK) for each in batch])
+    assert sum("concord_task" in each for each in statements) == 2
+    assert TaskRow.objects.get(pk=unstarted.id).status == "RUNNING"
+    handler.before_settle([unstarted], [Settlement(unstarted.receipt, SettleAction.RELEASE)])
+    for each in results:
+        each.refresh()
+    assert [each.return_value for each in results[:-1]] == list(range(19))
+    assert {each.attempts for each in results[:-1]} == {1}
+    assert (results[-1].status, results[-1].attempts, results[-1].started_at) == ("READY", 0, None)
+
+
+def test_receiver_of_task_finished_finds_the_result_saved(database, name):
+    task_bodies.add.using(queue_name=name).enqueue(1)
+    handler = task_handler.TaskHandler(task_handler.ResultMaintainer("default"))
+    delivery, seen = one(database.queue(name)), []
+
+    def receiver(task_result, **_):
+        seen.append(TaskRow.objects.get(pk=task_result.id).status)
+
+    task_finished.connect(receiver)
+    try:
+        handler.before_dispatch([delivery])
+        handler(delivery)
+    finally:
+        task_finished.disconnect(receiver)
+    assert seen == ["SUCCESSFUL"]
+
+
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_atomic_task_that_is_killed_after_its_commit_keeps_its_effect_and_value(
+    anywhere, name, worker, pool
+):
+    anywhere.queue(name).redeclare(visibility=1)
+    result = task_bodies.once.using(queue_name=name).enqueue(name)
+    first = worker(anywhere, atomic=True, pool=pool)
+    if pool == "threads":
+        assert first.wait() == -signal.SIGKILL
+        worker(anywhere, atomic=True)
+    assert finished(result).return_value == name
+    assert [each.name for each in Group.objects.filter(name__startswith=name)] == [f"{name} 1"]
+
+
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_task_fails_at_its_timeout(database, name, worker, pool):
+    database.queue(name).redeclare(max_attempts=1)
+    result = task_bodies.endless.using(queue_name=name).enqueue()
+    agent = worker(database, timeout=1, pool=pool)
+    (error,) = finished(result).errors
+    assert error.exception_class_path == "coordination.exceptions.HandlerTimeout"
+    assert "in endless" in error.traceback
+    agent.send(signal.SIGTERM)
+    assert agent.wait() == 0
+
+
+def test_backend_checks_the_options_of_its_worker(database):
+    database.options = database.options | {"ATOMIC": True, "TIMEOUT": "90", "POOL": "processes"}
+    assert worker_options(database).describe() == (
+        "concurrency 4, in processes, atomic on 'default', timeout 90 s"
+    )
+    database.options["POOL"] = "fork"
+    assert ["'fork'" in each.msg for each in database.check()] == [True]

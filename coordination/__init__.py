@@ -24,6 +24,8 @@ if TYPE_CHECKING:
         CoordinationError,
         Deadlock,
         DecryptionFailed,
+        HandlerCrashed,
+        HandlerTimeout,
         InvalidArgument,
         InvalidName,
         LockLost,
@@ -53,6 +55,7 @@ if TYPE_CHECKING:
     from coordination.locks.semaphores import semaphore
     from coordination.queues.api import Delivery, queue
     from coordination.queues.client.message import Message
+    from coordination.queues.declared_consumers import consumer
     from coordination.transactions.api import distributed_transaction
     from coordination.transactions.client.read_fence import aread_fence, read_fence
     from coordination.transactions.participants.context import Context
@@ -70,6 +73,8 @@ __all__ = [
     "DecryptionFailed",
     "Delivery",
     "Grant",
+    "HandlerCrashed",
+    "HandlerTimeout",
     "InvalidArgument",
     "InvalidName",
     "LockLost",
@@ -92,6 +97,7 @@ __all__ = [
     "Unroutable",
     "aread_fence",
     "barrier",
+    "consumer",
     "counter",
     "distributed_transaction",
     "election",
@@ -116,6 +122,7 @@ _MODULES = {
     "TCC": "transactions.participants.registry",
     "aread_fence": "transactions.client.read_fence",
     "barrier": "locks.barriers",
+    "consumer": "queues.declared_consumers",
     "counter": "counters.api",
     "distributed_transaction": "transactions.api",
     "election": "locks.elections",

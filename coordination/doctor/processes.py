@@ -15,6 +15,7 @@ NAMES: Final = {
     Role.OBSERVE: "observer",
     Role.FLUSH: "cache flusher",
     Role.TASKS: "task worker",
+    Role.CONSUME: "consumers",
 }
 
 

@@ -60,6 +60,8 @@ class Cause(StrEnum):
     OBSERVER_LAGGING = "observer_lagging"
     FLUSHER_MISSING = "flusher_missing"
     TASK_WORKER_MISSING = "task_worker_missing"
+    CONSUMER_STOPPED = "consumer_stopped"
+    """A declared consumer is not running. The subject is `<store> <queue name>`."""
     CONSUMER_MISSING = "consumer_missing"
     """Messages wait in a queue that has no consumer. The subject is `<store> <queue name>`."""
     DATA_LOST = "data_lost"
@@ -105,6 +107,7 @@ ROLE_CAUSES: Final = {
     Role.OBSERVE: Cause.OBSERVER_MISSING,
     Role.FLUSH: Cause.FLUSHER_MISSING,
     Role.TASKS: Cause.TASK_WORKER_MISSING,
+    Role.CONSUME: Cause.CONSUMER_STOPPED,
 }
 """For each kind of background process, the cause to report when no such process is running."""
 PROCESS_CAUSES: Final = frozenset({*ROLE_CAUSES.values(), Cause.ALL_PROCESSES_MISSING})

@@ -51,6 +51,8 @@ class ProjectNeeds:
     roles: frozenset[Role] = frozenset()
     on_demand_roles: frozenset[Role] = frozenset()
     """The workers that are needed only if tasks wait for them, or if one has crashed."""
+    consumers: tuple[str, ...] = ()
+    """The queues that have a declared consumer, as `<store> <queue name>`."""
     participant_nodes: frozenset[str] = frozenset()
     """The names of the nodes (services) whose Celery workers run transaction participants.
 

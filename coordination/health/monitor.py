@@ -92,6 +92,7 @@ def _read_needs() -> ProjectNeeds:
         coordinator=settings.transactions.using,
         roles=checked.intersection(needed_roles(facts)),
         on_demand_roles=checked.intersection(on_demand_roles(facts)),
+        consumers=tuple(f"{store} {queue}" for store, queue in facts.consumers),
         checks_keys=not conf.is_silenced(KEY_CHECK_ID),
         current_keys=key_fingerprints.current_keys(),
         participant_nodes=frozenset(

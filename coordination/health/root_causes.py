@@ -55,6 +55,9 @@ def explains(root: Problem, symptom: Problem) -> bool:
     if root.cause is Cause.TASK_WORKER_MISSING:
         waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
         return waits and is_task_queue(symptom.subject)
+    if root.cause is Cause.CONSUMER_STOPPED:
+        waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
+        return waits and symptom.subject == root.subject
     if root.key == (Cause.VERDICT_VIOLATED, "atomicity"):
         return symptom.cause is Cause.HEURISTIC
     # These two are only degraded if no transaction depends on them.

@@ -11,14 +11,16 @@ from coordination import conf
 from coordination.celery_support import application
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.queues.declared_consumers import declared_consumers
 from coordination.supervisor.roles import ProjectFacts
 from coordination.workers import celery_worker
 
 
-def read_facts() -> ProjectFacts:
+def read_facts(*, strict: bool = False) -> ProjectFacts:
     """Collect the Django and Celery settings that decide which processes `concord run` starts.
 
     When checking whether the project has Celery tasks, only tasks that are already imported count.
+    With `strict`, raise the error of a consumer that cannot be imported.
     """
     settings = conf.current()
     concurrency = str(current_app.conf.worker_concurrency)
@@ -32,6 +34,7 @@ def read_facts() -> ProjectFacts:
         has_callers=bool(settings.signing and settings.signing.callers),
         has_write_back_cache=bool(cache_aliases("WriteBackCache")),
         task_queues={alias: entry.get("QUEUES", ["default"]) for alias, entry in tasks},
+        consumers={key: each.path for key, each in declared_consumers(strict=strict).items()},
         has_celery_app=application.project_has_app(),
         has_celery_tasks=celery_worker.project_has_tasks(),
         default_queue=current_app.conf.task_default_queue,

@@ -18,6 +18,7 @@ class Role(StrEnum):
     OBSERVE = "observe"
     FLUSH = "flush"
     TASKS = "tasks"
+    CONSUME = "consume"
 
 
 QUEUE_SUFFIXES: Final = {
@@ -31,7 +32,9 @@ A prepared transaction branch holds locks, so commits and rollbacks have a worke
 never wait behind prepare tasks.
 """
 CONCURRENCY: Final = {Role.PREPARE: 4, Role.FINISH: 2, Role.CALL: 2, Role.TASKS: 4}
-STOPPED_FIRST: Final = frozenset({Role.PREPARE, Role.CALL, Role.TASKS})
+SIZED: Final = (*CONCURRENCY, Role.CONSUME)
+"""The roles whose concurrency can be set. By default, a consumer's is that of its declaration."""
+STOPPED_FIRST: Final = frozenset({Role.PREPARE, Role.CALL, Role.TASKS, Role.CONSUME})
 """The roles that take on new work, and so are stopped first at shutdown.
 
 While they drain, the other roles keep running to finish, flush and record that work.
@@ -44,6 +47,7 @@ PURPOSES: Final = {
     Role.OBSERVE: "updates the dashboard and audits the guarantees",
     Role.FLUSH: "writes the changes of write-back caches to the database",
     Role.TASKS: "runs Django's tasks",
+    Role.CONSUME: "runs a declared consumer",
 }
 CHECK_IDS: Final = dict.fromkeys(Role, "concord.W180") | {
     Role.OBSERVE: "concord.W145",
@@ -55,6 +59,7 @@ _KINDS: Final = {
     Role.OBSERVE: ProcessKind.OBSERVE,
     Role.FLUSH: ProcessKind.FLUSH,
     Role.TASKS: ProcessKind.PERFORM,
+    Role.CONSUME: ProcessKind.CONSUME,
 }
 
 
@@ -76,6 +81,8 @@ class ProjectFacts:
     """The queue names (QUEUES) of each `QueueBackend` in Django's TASKS setting, by
     backend alias.
     """
+    consumers: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    """The dotted path of each declared consumer's handler, by store and queue."""
     has_celery_app: bool = False
     has_celery_tasks: bool = False
     """Whether the project defines Celery tasks of its own."""
@@ -125,6 +132,8 @@ def why_not_needed(role: Role, facts: ProjectFacts) -> str | None:
         return "CACHES has no WriteBackCache"
     if role is Role.TASKS and not facts.task_queues:
         return "TASKS has no QueueBackend"
+    if role is Role.CONSUME and not facts.consumers:
+        return "no app's consumers.py has a @consumer"
     return None
 
 
@@ -191,6 +200,8 @@ def plan(
                     processes.append(_task_worker(name, alias, queues, sizes[role]))
                 else:
                     skipped[name] = f"TASKS[{alias!r}]['QUEUES'] is empty; list the queues there"
+        elif role is Role.CONSUME:
+            processes += _consumers(facts, sizes.get(role))
         else:
             processes.append(ProcessSpec(name=role, role=role, arguments=(role,)))
     return RunPlan(processes=tuple(processes), skipped=skipped)
@@ -235,3 +246,18 @@ def _task_worker(name: str, alias: str, queues: Collection[str], size: int) -> P
         arguments=("run-tasks", f"--backend={alias}", f"--concurrency={size}"),
         detail=f" (queues: {', '.join(sorted(queues))}; concurrency {size} each)",
     )
+
+
+def _consumers(facts: ProjectFacts, size: int | None) -> list[ProcessSpec]:
+    """Return a process for each consumer, so that a crash in one costs the others nothing."""
+    queues = [queue for _, queue in facts.consumers]
+    options = [] if size is None else [f"--concurrency={size}"]
+    return [
+        ProcessSpec(
+            name=f"{Role.CONSUME}.{queue}" + (f".{store}" if queues.count(queue) > 1 else ""),
+            role=Role.CONSUME,
+            arguments=("consume", f"--using={store}", *options, "--", queue),
+            detail=f" ({path})",
+        )
+        for (store, queue), path in facts.consumers.items()
+    ]

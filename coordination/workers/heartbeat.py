@@ -71,13 +71,15 @@ class ProcessHeartbeat:
             logger.info("Could not remove the heartbeat of %s: %s", self._name, error)
 
 
-def send_heartbeats_until(stop: Event, kind: ProcessKind) -> None:
+def send_heartbeats_until(stop: Event, kind: ProcessKind, *, consumes: str = "") -> None:
     """Send heartbeats for this process until `stop` is set."""
     started_at = clock.monotonic()
 
     def report() -> ProcessStatus:
         up_ms = round((clock.monotonic() - started_at) * 1000)
-        return ProcessStatus(kind=kind, host=host(), pid=os.getpid(), up_ms=up_ms)
+        return ProcessStatus(
+            kind=kind, host=host(), pid=os.getpid(), up_ms=up_ms, consumes=consumes
+        )
 
     heartbeat = ProcessHeartbeat(f"{kind}@{identity()}", report)
     heartbeat.send()

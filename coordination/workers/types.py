@@ -20,6 +20,7 @@ class ProcessKind(StrEnum):
     SWEEP = "sweep"
     FLUSH = "flush"
     PERFORM = "perform"
+    CONSUME = "consume"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +46,8 @@ class ProcessStatus:
     pid: int
     up_ms: int
     queues: tuple[str, ...] = ()
+    consumes: str = ""
+    """For a consumer, its queue as `<store> <queue name>`."""
     slots: int = 0
     """The number of tasks that the process can run at once."""
     busy: int = 0
@@ -61,7 +64,9 @@ class ProcessStatus:
 
     def text(self) -> str:
         """Serialize the status as JSON."""
-        return json.dumps(asdict(self), separators=(",", ":"))
+        # Earlier releases fail on a kind that they do not know.
+        kind = ProcessKind.WORKER if self.consumes else self.kind
+        return json.dumps(asdict(self) | {"kind": kind}, separators=(",", ":"))
 
     @classmethod
     def read(cls, text: str | bytes) -> ProcessStatus:
@@ -69,7 +74,7 @@ class ProcessStatus:
         data = json.loads(text)
         jobs = tuple(RunningTask(**_known_fields(RunningTask, job)) for job in data.get("jobs", ()))
         rest = {
-            "kind": ProcessKind(data["kind"]),
+            "kind": ProcessKind.CONSUME if data.get("consumes") else ProcessKind(data["kind"]),
             "queues": tuple(data.get("queues", ())),
             "jobs": jobs,
         }

@@ -126,6 +126,7 @@ PROCESS_DESCRIPTIONS: Final[dict[str, Text]] = {
     "sweep": _("recovers interrupted work"),
     "flush": _("flushes caches to the database"),
     "perform": _("runs Django tasks"),
+    "consume": _("handles a queue's messages"),
 }
 CELERY_QUEUE_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
     "deserted": (_("No worker"), "bad", "bad", False),

@@ -11,6 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_safe
 
 from coordination.audit.actions import Action
+from coordination.queues.declared_consumers import declared_consumers
 from coordination.queues.operations import QueueRef
 
 from ..database import QueryTimeoutError
@@ -150,6 +151,7 @@ def queue_detail(request: HttpRequest, store: str, name: str = "") -> HttpRespon
         row=row,
         item=QueueListItem.at(row, read_freshness().as_of_ms),
         outcomes=outcomes,
+        consumer=declared_consumers(strict=False).get((store, name)),
         detail=detail,
         letters=detail.related.dead_letters,
         sheet=_balance_sheet(row),

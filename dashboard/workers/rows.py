@@ -64,6 +64,11 @@ class WorkerRow:
         return self.name if kind is ProcessKind.WORKER else f"concord {kind}"
 
     @property
+    def queues(self) -> tuple[str, ...]:
+        """The Celery queues of a worker, or the queue of a consumer."""
+        return self.report.queues or tuple(self.report.consumes.split(" ", 1)[1:])
+
+    @property
     def alive(self) -> bool:
         """Whether the process has sent a heartbeat recently."""
         return self.state is not WorkerState.SILENT
@@ -75,6 +80,7 @@ class WorkerRow:
             "state": self.state,
             "called": self.display_name,
             "heard": self.heard_ms,
+            "queues": self.queues,
         }
         jobs = [asdict(job) for job in self.report.jobs]
         return asdict(self.report) | rest | {"up": self.up_since_ms, "jobs": jobs}

@@ -16,6 +16,7 @@ from coordination.health.descriptions.parts import (
     is_task_queue,
     with_error,
 )
+from coordination.queues.declared_consumers import declared_consumers
 from coordination.translatable import Text
 
 _VIOLATED_TITLES: Final = {
@@ -182,7 +183,18 @@ def _consumer_command(key: str) -> str:
     if is_task_queue(key):
         return concord_command("run", "--only", "tasks")
     store, _space, name = key.partition(" ")
+    if (store, name) in declared_consumers(strict=False):
+        return concord_command("run", "--only", "consume")
     return concord_command("consume", name, "--using", store, "--handler", "HANDLER")
+
+
+def _consumer_stopped(key: str, _params: Params) -> ProblemDescription:
+    return ProblemDescription(
+        format_lazy(_("The consumer of the queue {name} is not running"), name=_queue_label(key)),
+        _("The queue's messages are not handled."),
+        _("Start the process. If it should be running, restart it and read its log."),
+        concord_command("run", "--only", "consume"),
+    )
 
 
 def _consumer_missing(key: str, params: Params) -> ProblemDescription:
@@ -231,6 +243,7 @@ def _dead_letters(key: str, params: Params) -> ProblemDescription:
 
 
 DESCRIBERS: Final = {
+    Cause.CONSUMER_STOPPED: _consumer_stopped,
     Cause.CONSUMER_MISSING: _consumer_missing,
     Cause.VERDICT_VIOLATED: _violated,
     Cause.COMMITS_STOPPED: _commits_stopped,

@@ -14,11 +14,11 @@ from coordination.workers.types import SILENT_MS, LastHeartbeat
 
 def find(facts: HealthFacts) -> list[Problem]:
     """Return a problem for each required background process that is missing or lagging."""
-    needed = [role for role in Role if _is_needed(role, facts)]
+    needed = [each for role in Role if _is_needed(role, facts) for each in _processes(role, facts)]
     problems = [
-        _allow_restart(problem, role, facts)
-        for role in needed
-        if (problem := _check_role(role, facts))
+        replace(_allow_restart(problem, role, own_facts), subject=subject)
+        for role, subject, own_facts in needed
+        if (problem := _check_role(role, own_facts))
     ]
     missing = [
         each
@@ -49,6 +49,21 @@ def is_observer_starting(facts: HealthFacts) -> bool:
     """Return whether every running observer has only just started."""
     ages = [each.report.up_ms for each in _heartbeats(Role.OBSERVE, facts) if not each.is_silent]
     return bool(ages) and max(ages) < thresholds.OBSERVER_START_MS
+
+
+def _processes(role: Role, facts: HealthFacts) -> list[tuple[Role, str, HealthFacts]]:
+    """Return the role, subject and relevant facts of each process that the role must have."""
+    if role is not Role.CONSUME:
+        return [(role, "", facts)]
+
+    def facts_of(queue: str) -> HealthFacts:
+        def own(reports: Sequence[LastHeartbeat]) -> tuple[LastHeartbeat, ...]:
+            return tuple(each for each in reports if each.report.consumes == queue)
+
+        heartbeats = None if facts.heartbeats is None else own(facts.heartbeats)
+        return replace(facts, heartbeats=heartbeats, shutdowns=own(facts.shutdowns))
+
+    return [(role, queue, facts_of(queue)) for queue in facts.needs.consumers]
 
 
 def _heartbeats(role: Role, facts: HealthFacts) -> list[LastHeartbeat]:
@@ -100,7 +115,7 @@ def _check_role(role: Role, facts: HealthFacts) -> Problem | None:
 def _missing(role: Role, facts: HealthFacts, *, since_ms: int | None, **params: Any) -> Problem:
     # The sweeper does the finish worker's job too, only later. A project may never send a call.
     runs_participants = role is Role.PREPARE and facts.needs.node in facts.needs.participant_nodes
-    stops_work = runs_participants or role in (Role.FLUSH, Role.TASKS)
+    stops_work = runs_participants or role in (Role.FLUSH, Role.TASKS, Role.CONSUME)
     return Problem(
         cause=ROLE_CAUSES[role],
         status=HealthStatus.DOWN if stops_work else HealthStatus.DEGRADED,

@@ -67,7 +67,8 @@ def add_arguments(parser: ArgumentParser) -> None:
         action="extend",
         metavar="[ROLE=]N",
         help="Number of tasks that a role runs at once: one number for all, or a list such as "
-        f"`prepare=8,call=1` (default: {sizes}, or CELERY_WORKER_CONCURRENCY for Celery workers).",
+        f"`prepare=8,call=1` (default: {sizes}, or CELERY_WORKER_CONCURRENCY for Celery workers; "
+        "a consumer's is that of its declaration).",
     )
     parser.add_argument(
         "--queues",
@@ -122,9 +123,9 @@ def parse_sizes(text: str) -> list[tuple[Role, int]]:
     sizes: list[tuple[Role, int]] = []
     for item in sorted(parse_names(text), key=lambda item: "=" in item):
         name, _, number = item.rpartition("=")
-        for role in parse_roles(name) if name else roles.CONCURRENCY:
-            if role not in roles.CONCURRENCY:
-                sized = ", ".join(roles.CONCURRENCY)
+        for role in parse_roles(name) if name else roles.SIZED:
+            if role not in roles.SIZED:
+                sized = ", ".join(roles.SIZED)
                 raise ArgumentTypeError(
                     f"the role {role} has no concurrency setting; it can be set only for {sized}"
                 )
@@ -216,7 +217,7 @@ def _plan(options: Mapping[str, Any]) -> RunPlan:
     if application.has_broker() and not application.project_has_app():
         celery_worker.import_tasks()
     plan = roles.plan(
-        project.read_facts(),
+        project.read_facts(strict=_may_consume(options)),
         instance=secrets.token_hex(3),
         only=_parsed_roles(options["only"]),
         excluded=_parsed_roles(options["excluded"]),
@@ -235,6 +236,11 @@ def _plan(options: Mapping[str, Any]) -> RunPlan:
             returncode=2,
         )
     return plan
+
+
+def _may_consume(options: Mapping[str, Any]) -> bool:
+    only = _parsed_roles(options["only"]) or [Role.CONSUME]
+    return Role.CONSUME in only and Role.CONSUME not in _parsed_roles(options["excluded"])
 
 
 def _parsed_roles(value: str | list[Role] | None) -> list[Role]:

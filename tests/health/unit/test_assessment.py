@@ -26,6 +26,7 @@ NEEDS = ProjectNeeds(
     node="shop", roles=frozenset(Role), participant_nodes=frozenset({"shop", "legacy"}), acceptors=3
 )
 KINDS = {"sweep": "sweep", "observe": "observe", "flush": "flush", "tasks": "perform"}
+CONSUMERS = replace(NEEDS, consumers=("redis emails", "redis reports"))
 TRANSFER = AffectedObject("transaction", "shop-1", "transfer")
 
 
@@ -34,6 +35,14 @@ def heartbeat(name, ago_ms):
     kind = ProcessKind(KINDS.get(name, "worker"))
     report = ProcessStatus(kind=kind, host="a", pid=1, up_ms=60_000, queues=(queue,))
     return LastHeartbeat(name=name, ago_ms=ago_ms, report=report)
+
+
+def consuming(base, *queues):
+    """Return the facts with a live consumer for each of the queues."""
+    status = {"kind": ProcessKind.CONSUME, "host": "a", "pid": 1, "up_ms": 60_000}
+    reports = [ProcessStatus.read(ProcessStatus(consumes=q, **status).text()) for q in queues]
+    live = [LastHeartbeat(name=each.consumes, ago_ms=0, report=each) for each in reports]
+    return replace(base, heartbeats=[*base.heartbeats, *live])
 
 
 def observer(age_ms, *, lagging=False):
@@ -126,6 +135,11 @@ CASES = {
     "task worker": (
         facts(gone=["tasks"], queues=queue("tasks.default", **OLD, delivered=0)),
         ["down task_worker_missing < consumer_missing"],
+    ),
+    "every declared consumer runs": (consuming(facts(needs=CONSUMERS), *CONSUMERS.consumers), []),
+    "one declared consumer is missing": (
+        consuming(facts(needs=CONSUMERS, queues=queue(**OLD, delivered=0)), "redis reports"),
+        ["down consumer_stopped redis emails < consumer_missing"],
     ),
     "roles that are not needed": (facts(gone=Role, needs=replace(NEEDS, roles=frozenset())), []),
     "nothing runs": (

@@ -135,7 +135,7 @@ def test_roles_and_sizes_are_read_as_people_type_them(capsys):
     ("options", "message"),
     [
         ("--only=sweeper", "Unknown role 'sweeper'. Did you mean 'sweep'"),
-        ("--except=xyz", "Known: 'call', 'finish'"),
+        ("--except=xyz", "Known: 'call', 'consume', 'finish'"),
         ("--only=,", "at least one name"),
         ("--only=flush", "(?s)nothing to run.*CACHES has no WriteBackCache"),
         ("--concurrency=sweep=2", "sweep has no concurrency"),

@@ -38,7 +38,7 @@ ORIGINS = env.list("ORIGINS", default=[f"http://{host}:{PORT}" for host in LOCAL
 CSRF_TRUSTED_ORIGINS = ORIGINS
 # The demo bank: its app, its two databases, its participants.
 DEMO = env.bool("DEMO", default=False)
-# The staged mishaps of the demo, and its write-back cache, which needs a flusher.
+# The staged mishaps of the demo, and its write-back cache and consumer, which need processes.
 DEMO_SCENES = DEMO and env.bool("DEMO_SCENES", default=False)
 
 # --- Security: the defaults assume HTTPS; `make up` and the tests set HTTPS=0 ---

@@ -1,4 +1,4 @@
-"""The bank's mail room, which publishes and consumes two queues: statements and reminders.
+"""The bank's mail room, which publishes and consumes statements, and publishes reminders.
 
 Some deliveries fail occasionally and a few always fail, so that the dashboard has failed attempts,
 delays and dead letters to show.
@@ -35,15 +35,12 @@ def statements() -> Queue:
 class MailRoom(Actor):
     """Threads that publish statements at a given rate and consume them."""
 
-    def __init__(self, per_second: float) -> None:
+    def __init__(self, per_second: float, *, reminds: bool = False) -> None:
         self._per_second = per_second
         self._statements = statements()
-        self._reminders = queue("bank.reminders", visibility=30, max_attempts=5)
-        loops: list[Callable[[], None]] = [
-            *(self._write, self._remind, self._trim_dead_letters),
-            lambda: self._send(self._statements, SENDERS),
-            lambda: self._send(self._reminders, 1),
-        ]
+        self._reminders = queue("bank.reminders")
+        loops = [self._write, self._send, self._trim_dead_letters]
+        loops += [self._remind] if reminds else []
         super().__init__([partial(self._repeat, loop) for loop in loops] if per_second > 0 else [])
 
     def _repeat(self, loop: Callable[[], None]) -> None:
@@ -69,8 +66,8 @@ class MailRoom(Actor):
         self._reminders.publish_many([reminder])
         self._stop.wait(rng.uniform(2, 6))
 
-    def _send(self, source: Queue, senders: int) -> None:
-        source.run(self._deliver, concurrency=senders, stop=self._stop)
+    def _send(self) -> None:
+        self._statements.run(self._deliver, concurrency=SENDERS, stop=self._stop)
 
     def _deliver(self, message: Delivery) -> None:
         rng = random.Random(f"{message.id} {message.attempts}")

@@ -21,6 +21,7 @@ PARTS = {
     "--queues=bank.call,celery",
     "observe",
     "sweep",
+    "bank.reminders",
     "demo",
 }
 

@@ -146,3 +146,19 @@ def test_orders_stay_consistent_when_a_worker_is_killed_on_each_side(site):
         assert states(site)["confirmed"] > 1
         assert_consistent(site, report)
     assert supervisor.returncode == 0
+
+
+@pytest.mark.slow
+def test_declared_consumer_creates_the_invoice(site):
+    place(site, "ada 2 tea")
+    site.shop._options["env"]["PYTHONPATH"] = str(ROOT)
+    settings = "--settings=shop.consumer_settings"
+    site.shop.manage("migrate", settings)
+    with (
+        site.warehouse.running("manage.py", "concord", "run"),
+        site.shop.running("manage.py", "concord", "run", "--only=consume", settings),
+    ):
+        invoices = until(
+            lambda: query(site.orders, "SELECT order_id FROM orders_invoice"), within_s=120
+        )
+    assert invoices == query(site.orders, "SELECT id FROM orders_order")

@@ -66,10 +66,11 @@ class Command(BaseCommand):
         try:
             with _stop_signals() as self._signals:
                 if self._seed(options["accounts"]) and not options["no_load"]:
+                    has_scenes = getattr(settings, "DEMO_SCENES", False)
                     actors = (
                         Clerks(options["clerks"]),
-                        MailRoom(options["letters"]),
-                        Scenes(enabled=getattr(settings, "DEMO_SCENES", False)),
+                        MailRoom(options["letters"], reminds=has_scenes),
+                        Scenes(enabled=has_scenes),
                     )
                     for actor in actors:
                         actor.start()

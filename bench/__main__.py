@@ -5,7 +5,7 @@ import json
 import subprocess
 import sys
 
-from bench import caches, counters, dashboard, locks, queues, scaling, security, transactions
+from bench import caches, counters, dashboard, locks, queues, scaling, security, tasks, transactions
 from bench.system import runner as system
 from config.servers import ServerError
 
@@ -14,6 +14,7 @@ PARTS = {
     "locks": locks.measure,
     "counters": counters.measure,
     "queues": queues.measure,
+    "tasks": tasks.measure,
     "caches": caches.measure,
     "security": security.measure,
     "dashboard": dashboard.measure,

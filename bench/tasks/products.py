@@ -1,0 +1,58 @@
+"""How to install and run each product."""
+
+from dataclasses import dataclass, replace
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Product:
+    """A job queue. The commands are arguments of `python -m`."""
+
+    job: str
+    worker: str
+    finished: str
+    """A query for the number of jobs whose success is committed."""
+    apps: str = ""
+    backend: str = ""
+    install: str = "django migrate"
+
+
+CONCORD, ATOMIC, OWN_ATOMIC = "Concord", "consumer, atomic=True", "consumer, own atomic()"
+PROCRASTINATE, PGQUEUER = "Procrastinate", "pgqueuer"
+_UNACKED = "(SELECT count(*) FROM concord_queue_message)"
+_CONSUME = "django concord consume jobs --handler bench.tasks.project.consumer_job"
+_CONSUMER = Product(
+    job="consumer_job",
+    worker=f"{_CONSUME}.insert --atomic",
+    finished=f"SELECT count(*) - {_UNACKED} FROM effects",
+    apps="coordination",
+)
+PRODUCTS = {
+    CONCORD: Product(
+        job="django_job",
+        worker="django concord run-tasks",
+        finished=f"SELECT count(*) - {_UNACKED} FROM concord_task WHERE status = 'SUCCESSFUL'",
+        apps="django_tasks coordination",
+        backend="coordination.django_tasks.QueueBackend",
+    ),
+    PROCRASTINATE: Product(
+        job="procrastinate_job",
+        worker="django procrastinate worker --concurrency 4",
+        finished="SELECT count(*) FROM procrastinate_jobs WHERE status = 'succeeded'",
+        apps="procrastinate.contrib.django",
+    ),
+    "django-tasks-db": Product(
+        job="django_job",
+        worker="django db_worker --no-startup-delay --verbosity 0",
+        finished="SELECT count(finished_at) FROM django_tasks_database_dbtaskresult",
+        apps="django_tasks django_tasks_db",
+        backend="django_tasks_db.DatabaseBackend",
+    ),
+    PGQUEUER: Product(
+        job="pgqueuer_job",
+        worker="bench.tasks.project.pgqueuer_job",
+        finished="SELECT count(*) FROM pgqueuer_log WHERE status = 'successful'",
+        install="pgqueuer install",
+    ),
+    ATOMIC: _CONSUMER,
+    OWN_ATOMIC: replace(_CONSUMER, worker=f"{_CONSUME}.insert_in_atomic"),
+}

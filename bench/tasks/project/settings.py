@@ -1,0 +1,12 @@
+"""Django's default settings, apart from the database and the product's apps."""
+
+import os
+
+import environ
+
+SECRET_KEY = "only-for-the-bench"  # noqa: S105
+INSTALLED_APPS = os.environ["BENCH_APPS"].split()
+DATABASES = {"default": environ.Env().db_url("DATABASE_URL")}
+COORDINATION = {"NODE": "bench"}
+TASKS = {"default": {"BACKEND": os.environ["BENCH_BACKEND"]}} if os.environ["BENCH_BACKEND"] else {}
+PROCRASTINATE_IMPORT_PATHS = [os.environ["BENCH_JOB"]]

@@ -18,12 +18,20 @@ class Order(models.Model):
 
 
 def check_consumer_sends_mail(emails):
-    emails.publish({"to": "bob@example.com"})
+    run_until(lambda: mail.outbox, "consume emails")
 
-    run_until(lambda: mail.outbox, "consume emails --handler shop.mail.send --concurrency 4")
-
-    assert [each.to for each in mail.outbox] == [["bob@example.com"]]
+    assert [each.to for each in mail.outbox] == [["ann@example.com"]]
     assert emails.stats().held == 0
+
+
+def check_atomic_consumer():
+    queue("checkouts").publish({"email": "bob@example.com"})
+
+    run_until(Order.objects.exists, "consume checkouts")
+
+    (message,) = queue("emails").reserve(10)
+    assert message.body["order"] == Order.objects.get().pk
+    message.ack()
 
 
 def check_only_commits_publish(emails, order):

@@ -21,12 +21,6 @@ DEADLINE_MS: Final = 5_000
 
 # A join with the argument could make PostgreSQL scan the table.
 _LISTED: Final = "t.id = ANY(ARRAY(SELECT jsonb_object_keys($1::jsonb)))"
-_INSERT: Final = """
-INSERT INTO concord_task
-    (id, call, status, enqueued_at, workers, errors, receipt, is_last, forget_at)
-SELECT r ->> 0, r -> 1, 'READY', (r ->> 2)::timestamptz, '[]', '[]', '', false,
-    (r ->> 3)::timestamptz
-FROM published, CAST({} AS jsonb) r WHERE result = 'ok' ON CONFLICT DO NOTHING"""
 # If a crash of the server loses this change, the tasks only show as READY while they run.
 _START: Final = f"""
 UPDATE concord_task t SET status = 'RUNNING', receipt = $1::jsonb -> t.id ->> 0,
@@ -50,10 +44,11 @@ Success = tuple[Any, str]
 
 
 def insertion(row: TaskRow) -> Companion:
-    """Return the statement that inserts a new task's row together with its message."""
+    """Return the call that inserts a new task's row together with its message."""
     call = converted(row, "call", with_current_key)
     return Companion(
-        _INSERT, json.dumps([row.pk, call, _text(row.enqueued_at), _text(row.forget_at)])
+        "concord_task_insert",
+        json.dumps([row.pk, call, _text(row.enqueued_at), _text(row.forget_at)]),
     )
 
 

@@ -89,7 +89,15 @@ class Chain:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("atomic", [True, False])
-@pytest.mark.parametrize("technology", ["postgresql", "sqlite", "redis", "rabbitmq"])
+@pytest.mark.parametrize(
+    "technology",
+    # Through the outbox, the chain takes minutes.
+    [
+        "postgresql",
+        "sqlite",
+        *(pytest.param(each, marks=pytest.mark.soak) for each in ("redis", "rabbitmq")),
+    ],
+)
 def test_only_atomic_consumers_leave_one_row_for_each_step(
     technology, using, atomic, effects, servers, tmp_path
 ):

@@ -204,6 +204,23 @@ BEGIN
 END $$;
 
 
+-- Insert the result row of a Django task whose message was just published. p_published is the
+-- result of concord_queue_publish, and is returned. p_row is [id, call, enqueued_at, forget_at].
+-- Called by QueueBackend.enqueue().
+CREATE OR REPLACE FUNCTION concord_task_insert(p_published text, p_row jsonb)
+RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    IF p_published = 'ok' THEN
+        INSERT INTO concord_task (id, call, status, enqueued_at, forget_at, workers, errors,
+            receipt, is_last)
+        VALUES (p_row ->> 0, p_row -> 1, 'READY', (p_row ->> 2)::timestamptz,
+            (p_row ->> 3)::timestamptz, '[]', '[]', '', false)
+        ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN p_published;
+END $$;
+
+
 -- Reserve up to p_count messages, or register a waiter if there are none.
 -- Called by QueueStore.reserve().
 --

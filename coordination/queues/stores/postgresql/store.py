@@ -74,10 +74,10 @@ COUNT_ROWS = sql_codec.count_sql(name="$1", now="concord_now_us()")
 
 @dataclass(slots=True)
 class Companion:
-    """An INSERT that is part of the statement that publishes, and so commits with it."""
+    """A SQL function that is part of the statement that publishes, and so commits with it."""
 
-    sql: str
-    """It selects from `published`, whose `result` is 'ok' on success. `{}` is for `argument`."""
+    function: str
+    """It takes the result of the publish and `argument`, and returns that result."""
     argument: str
     is_applied: bool = False
 
@@ -328,7 +328,7 @@ class PostgreSQLQueues(SqlQueues):
 
     def _function_sql(self, function: str, params: int, placeholder: str) -> str:
         companion = self._companion if function == "publish" else None
-        return _function_sql(function, params, placeholder, companion and companion.sql)
+        return _function_sql(function, params, placeholder, companion and companion.function)
 
     def _sometimes_clean_up(self, calls: int = 1) -> None:
         if random() < CLEANUP_SHARE * calls:  # noqa: S311
@@ -429,11 +429,9 @@ class PostgreSQLQueues(SqlQueues):
 def _function_sql(function: str, params: int, placeholder: str, companion: str | None) -> str:
     """Return the statement that calls a function. The last parameter is that of any `companion`."""
     placeholders = [placeholder.format(number + 1) for number in range(params)]
-    insert = companion and companion.format(placeholders.pop())
-    call = f"SELECT concord_queue_{function}({','.join(placeholders)})"
-    if not insert:
-        return call
-    return f"WITH published (result) AS ({call}), inserted AS ({insert}) TABLE published"
+    argument = placeholders.pop() if companion else ""
+    call = f"concord_queue_{function}({','.join(placeholders)})"
+    return f"SELECT {companion}({call},{argument})" if companion else f"SELECT {call}"
 
 
 def _clean(value: Value) -> Value:

@@ -45,6 +45,12 @@ def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
 
 
 @pytest.fixture
+def long_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a postponed message from becoming due by itself on a busy machine."""
+    monkeypatch.setattr(relay, "BACKOFF_MS", relay.BACKOFF_MS_MAX)
+
+
+@pytest.fixture
 def q() -> Queue:
     return queue(f"test:{secrets.token_hex(4)}", using="redis")
 
@@ -112,6 +118,7 @@ def test_relay_killed_before_deleting_rows_publishes_once(own: OwnRedis, q: Queu
     balanced(q)
 
 
+@pytest.mark.usefixtures("long_backoff")
 def test_rejected_message_stays_with_its_error_and_blocks_no_other(own: OwnRedis, q: Queue) -> None:
     full = queue(f"{q.name}:full", using="redis", max_length=1)
     full.publish("x")
@@ -242,6 +249,7 @@ def test_relay_that_locked_a_group_also_publishes_its_later_messages(
     assert [each.body for each in drained(q)] == ["first", "x", "second"]
 
 
+@pytest.mark.usefixtures("long_backoff")
 def test_batches_spanning_groups_do_not_block_each_other(own: OwnRedis, q: Queue) -> None:
     own.kill()
     for number in range(2):
@@ -274,6 +282,7 @@ def test_unreachable_store_does_not_block_other_stores(
     assert OutboxMessage.objects.filter(attempts__gt=0).count() == 1
 
 
+@pytest.mark.usefixtures("long_backoff")
 def test_frozen_store_delays_only_the_first_commit(own: OwnRedis, q: Queue) -> None:
     q.publish("before")
     with unresponsive(own):
@@ -312,6 +321,7 @@ def test_lost_connection_is_reported_as_not_applied(own: OwnRedis, q: Queue) -> 
         transaction.set_rollback(True)
 
 
+@pytest.mark.usefixtures("long_backoff")
 def test_paused_queue_does_not_block_other_queues(own: OwnRedis, q: Queue) -> None:
     paused = queue(f"{q.name}:paused", using="redis")
     paused.pause()
@@ -325,6 +335,7 @@ def test_paused_queue_does_not_block_other_queues(own: OwnRedis, q: Queue) -> No
     assert relay.relay("default") == relay.BATCH_SIZE
 
 
+@pytest.mark.usefixtures("long_backoff")
 def test_sqlite_outbox_keeps_order_and_postpones(
     own: OwnRedis, q: Queue, sqlite_queues: str
 ) -> None:
@@ -346,6 +357,7 @@ def test_sqlite_outbox_keeps_order_and_postpones(
     assert rows(sqlite_queues) == []
 
 
+@pytest.mark.usefixtures("long_backoff")
 def test_paused_queue_is_tried_once_for_all_its_publications(own: OwnRedis, q: Queue) -> None:
     q.pause()
     committed_and_killed(*(lambda: q.publish("x") for _ in range(3)))

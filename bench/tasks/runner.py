@@ -36,7 +36,7 @@ COLUMNS = {
     "drain": ("jobs/s", ",.0f"),
     "latency": ("latency ms", ",.1f"),
 }
-BACKLOG, SAMPLES, PAUSE_S = 1_500, 30, 0.05
+BACKLOG, SAMPLES, PAUSE_S = 1_000, 20, 0.05
 TIMEOUT_S = 120
 
 

@@ -1,8 +1,28 @@
 """Adds the table that records which messages have taken effect in a database."""
 
+from pathlib import Path
+
+from django.apps.registry import Apps
 from django.db import migrations, models
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._existing import CreateWhereMissing
+
+SOURCE = Path(__file__).parent / "sql" / "0046_inbox.sql"
+
+
+def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    if schema_editor.connection.vendor != "postgresql":
+        return
+    with schema_editor.connection.cursor() as cursor:
+        cursor.execute("SELECT to_regclass('concord_inbox') IS NOT NULL")
+        if cursor.fetchone()[0]:
+            cursor.execute(SOURCE.read_text())
+
+
+def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    if schema_editor.connection.vendor == "postgresql":
+        schema_editor.execute("DROP FUNCTION IF EXISTS concord_inbox_claim")
 
 
 class Migration(migrations.Migration):
@@ -20,5 +40,6 @@ class Migration(migrations.Migration):
                 "default_permissions": (),
                 "indexes": [models.Index(fields=["forget_at"], name="concord_inbox_forget")],
             },
-        )
+        ),
+        migrations.RunPython(create, drop, elidable=False),
     ]

@@ -8,7 +8,7 @@ may come back at any time, so the record is kept for `UNACKED_DAYS`. The ack sho
 
 from collections.abc import Sequence
 from datetime import timedelta
-from enum import Enum, auto
+from enum import StrEnum, auto
 from hashlib import blake2b
 from typing import Final
 from uuid import UUID
@@ -28,16 +28,7 @@ UNACKED_DAYS: Final = 400
 """Longer than the longest delay of a retry."""
 BATCH_SIZE: Final = 1_000
 
-# The advisory lock spares a second attempt from waiting for the first, and identifies its session.
-_CLAIM: Final = f"""
-WITH guard AS (SELECT pg_try_advisory_xact_lock(%s::bigint) AS is_free), claimed AS (
-    INSERT INTO concord_inbox AS i (key, published_us, forget_at)
-    SELECT %s::uuid, %s::bigint, now() + interval '{UNACKED_DAYS} days' FROM guard WHERE is_free
-    ON CONFLICT (key) DO UPDATE
-        SET published_us = excluded.published_us, forget_at = excluded.forget_at
-        WHERE i.forget_at < now() OR i.published_us <= %s::bigint
-    RETURNING 1)
-SELECT is_free::int, (SELECT count(*) FROM claimed) FROM guard"""  # noqa: S608
+_CLAIM: Final = f"SELECT concord_inbox_claim(%s, %s, %s, %s, {UNACKED_DAYS})"
 # Sessions belong to the login role, which a role that was assumed may neither see nor end.
 _END_ATTEMPT: Final = """
 SELECT CASE WHEN set_config('role', 'none', true) IS NULL THEN false
@@ -52,7 +43,7 @@ UPDATE concord_inbox SET forget_at = now() + $2::bigint * interval '1 ms'
 WHERE key = ANY($1::uuid[])"""
 
 
-class Claim(Enum):
+class Claim(StrEnum):
     """The result of inserting a message's record."""
 
     NEW = auto()
@@ -74,9 +65,8 @@ def claim(key: UUID, *, published_us: int, replaces_us: int, using: str) -> Clai
     the same id, and is replaced.
     """
     if database.is_postgresql(using):
-        statement = Statement(_CLAIM, (_lock_id(key), key.hex, published_us, replaces_us))
-        ((is_free, inserted),) = database.run(using, statement)[0].rows
-        return Claim.NEW if inserted else Claim.DONE if is_free else Claim.BUSY
+        statement = Statement(_CLAIM, (key.hex, _lock_id(key), published_us, replaces_us))
+        return Claim(database.run(using, statement)[0].rows[0][0])
     records = InboxRecord.objects.using(using)
     fields = {"published_us": published_us, "forget_at": Now() + timedelta(days=UNACKED_DAYS)}
     try:

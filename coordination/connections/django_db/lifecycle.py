@@ -53,12 +53,11 @@ def reuse_connections() -> None:
     for connection in connections.all(initialized_only=True):
         if connection.connection is None or is_pooled(connection):
             continue
-        is_new = connection.close_at != vars(connection).get("concord_close_at")
-        if is_new and connection.settings_dict["CONN_MAX_AGE"] == 0:
-            assert connection.close_at is not None
-            vars(connection)["concord_close_at"] = connection.close_at = (
-                connection.close_at + KEEP_S
-            )
+        options, close_at = connection.settings_dict, connection.close_at
+        # Without autocommit, closing is what rolls back a handler's uncommitted writes.
+        is_default = options["CONN_MAX_AGE"] == 0 and options["AUTOCOMMIT"]
+        if is_default and close_at not in (None, vars(connection).get("concord_close_at")):
+            vars(connection)["concord_close_at"] = connection.close_at = (close_at or 0) + KEEP_S
             vars(connection)["health_check_enabled"] |= connection.vendor != "postgresql"
         if connection.vendor == "postgresql" and _has_unexpected_input(connection.connection):
             connection.errors_occurred = True  # Django then tests it

@@ -68,7 +68,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         metavar="[ROLE=]N",
         help="Number of tasks that a role runs at once: one number for all, or a list such as "
         f"`prepare=8,call=1` (default: {sizes}, or CELERY_WORKER_CONCURRENCY for Celery workers; "
-        "a consumer's is that of its declaration).",
+        "consumers keep their declared number unless you pass `consume=N`).",
     )
     parser.add_argument(
         "--queues",
@@ -117,13 +117,13 @@ def parse_roles(text: str) -> list[Role]:
 def parse_sizes(text: str) -> list[tuple[Role, int]]:
     """Parse the value of `--concurrency` into (role, concurrency) pairs.
 
-    A bare number applies to every role (kind of background process) whose concurrency can be set.
+    A bare number applies to every role (kind of background process) that has a default concurrency.
     An item `role=number` overrides that number for one role.
     """
     sizes: list[tuple[Role, int]] = []
     for item in sorted(parse_names(text), key=lambda item: "=" in item):
         name, _, number = item.rpartition("=")
-        for role in parse_roles(name) if name else roles.SIZED:
+        for role in parse_roles(name) if name else roles.CONCURRENCY:
             if role not in roles.SIZED:
                 sized = ", ".join(roles.SIZED)
                 raise ArgumentTypeError(

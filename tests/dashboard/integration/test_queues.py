@@ -7,7 +7,8 @@ from http import HTTPStatus
 import pytest
 from django.test import Client
 
-from coordination import queue
+from coordination import consumer, queue
+from coordination.queues import declared_consumers
 from coordination.queues.bulk.tables import BulkAction, BulkState
 from dashboard.format.links import message_url, queue_url
 from dashboard.format.timestamps import now_ms
@@ -315,3 +316,12 @@ def test_search_finds_a_queue_by_name() -> None:
         ("email", "/queues/redis/emails"),
     ):
         assert client.get("/find", {"q": text}).get("Location") == address, text
+
+
+def test_queue_page_shows_its_declared_consumer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(declared_consumers, "_declared", {})
+    consumer("declared", using="redis", atomic=True, timeout=90, pool="processes")(print)
+    record("declared")
+    page = signed_in(viewer()).get(queue_url("redis", "declared")).text
+    facts = re.findall(r"<dd[^>]*>(.*?)</dd>", page.partition('id="consumer"')[2])[:4]
+    assert facts == ["builtins.print", "4", "default", "1 min 30 s"]

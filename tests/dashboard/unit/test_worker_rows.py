@@ -96,3 +96,12 @@ def test_a_report_round_trips_and_ignores_unknown_fields() -> None:
     text = report.text()
     assert ProcessStatus.read(text) == report
     assert ProcessStatus.read(text.replace('{"kind"', '{"mood":"good","kind"', 1)) == report
+
+
+def test_a_consumer_shows_its_queue_and_is_no_celery_worker() -> None:
+    sent = ProcessStatus(kind=ProcessKind.CONSUME, host="a", pid=7, up_ms=1, consumes="redis a b")
+    heartbeat = LastHeartbeat(name="c", ago_ms=0, report=ProcessStatus.read(sent.text()))
+    shown = WorkerRow.from_heartbeat(heartbeat, NOW)
+    assert (shown.display_name, shown.to_json()["queues"]) == ("concord consume", ("a b",))
+    assert celery_queue_rows([shown], [], {}) == ()
+    assert '"kind":"worker"' in sent.text(), "earlier releases read this heartbeat too"

@@ -29,7 +29,7 @@ PUBLISH = "from coordination import queue; queue('orders').publish('sent')"
 def test_concord_run_runs_each_declared_consumer(tmp_path):
     project = UserProject(tmp_path, files={"orders/consumers.py": CONSUMERS})
     assert project.manage("migrate").returncode == 0
-    with project.run() as supervisor:
+    with project.run("--concurrency=9") as supervisor:
         supervisor.wait_for("consuming 'orders' on 'database', concurrency 2, atomic on 'default'")
         supervisor.wait_for("consuming 'emails' on 'database', concurrency 4, in processes")
         assert project.shell(PUBLISH).returncode == 0
@@ -44,7 +44,7 @@ def test_doctor_names_the_consumer_that_is_not_running(tmp_path):
     stores = {"NODE": f"n{secrets.token_hex(4)}", "STORES": {"redis": os.environ["REDIS_URL"]}}
     files = {"orders/consumers.py": CONSUMERS.replace("atomic=True, ", "")}
     project = UserProject(tmp_path, f"COORDINATION = {stores!r}", files)
-    with project.run("--only=consume", "--concurrency=1") as supervisor:
+    with project.run("--only=consume", "--concurrency=consume=1") as supervisor:
         supervisor.wait_for("concurrency 1", count=2)
         until(lambda: "The consumer of" not in doctor(project))
         assert supervisor.stop() == 0

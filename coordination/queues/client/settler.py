@@ -9,10 +9,10 @@ from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnav
 from coordination.failpoints import hit
 from coordination.queues.client import acknowledgements, exactly_once, op_ids
 from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.execution.suspect_gate import gate
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer
 from coordination.queues.client.queue_handle import QueueHandle
-from coordination.queues.client.suspect_gate import gate
 from coordination.queues.core.types import BATCH_MAX, SettleAction, Settlement
 from coordination.queues.inbox.retention import InboxRetention
 from coordination.runtime import clock

@@ -14,7 +14,7 @@ from django.db import connections
 
 from coordination import queue
 from coordination.exceptions import HandlerTimeout
-from coordination.queues.client import workers
+from coordination.queues.client.execution import workers
 from coordination.security import failures
 from tests.support.databases import ALIASES
 from tests.support.queues import agents

@@ -8,8 +8,8 @@ import pytest
 from coordination import queue
 from coordination.django_tasks import heartbeats_and_pruning
 from coordination.membership.api import Membership
-from coordination.queues.client import attempts
 from coordination.queues.client import consumer as queue_consumer
+from coordination.queues.client.execution import attempts
 from coordination.workers import beat, heartbeat
 from coordination.workers.types import ProcessKind, ProcessStatus
 from tests.support.databases import ALIASES

@@ -13,14 +13,14 @@ from typing import Final
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.connections.thread_pools import bind_worker
 from coordination.exceptions import CoordinationError, HandlerTimeout
-from coordination.queues.client.attempts import AttemptRunner, abort
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.execution.attempts import AttemptRunner, abort
+from coordination.queues.client.execution.process_pool import ChildRunner, PoolBroken
+from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
-from coordination.queues.client.process_pool import ChildRunner, PoolBroken
 from coordination.queues.client.settler import MessageSettler
-from coordination.queues.client.watchdog import HandlerWatchdog
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.runtime import clock

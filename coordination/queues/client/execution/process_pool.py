@@ -23,11 +23,11 @@ from django.db import connections
 
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.exceptions import CoordinationError, HandlerCrashed, InvalidArgument
-from coordination.queues.client.attempts import AttemptRunner, abort
 from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.execution.attempts import AttemptRunner, abort
+from coordination.queues.client.execution.watchdog import timeout_error
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.queue_handle import QueueHandle
-from coordination.queues.client.watchdog import timeout_error
 from coordination.queues.core.types import Settlement
 from coordination.runtime import clock
 from coordination.runtime.fork_server import ForkServer, flush_output

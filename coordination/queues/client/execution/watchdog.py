@@ -9,8 +9,8 @@ from types import TracebackType
 
 from coordination import runtime
 from coordination.exceptions import HandlerTimeout
-from coordination.queues.client.attempts import AttemptRunner
 from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.execution.attempts import AttemptRunner
 from coordination.runtime import clock
 
 OnTimeout = Callable[[threading.Thread, Delivery, HandlerTimeout], None]

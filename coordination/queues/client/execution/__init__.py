@@ -1,0 +1,1 @@
+"""Runs the handlers of a consumer, in threads or in child processes."""

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
         QueueStats,
         QueueTotals,
     )
+    from coordination.queues.declared_consumers import consumer
 
 __all__ = [
     "Capability",
@@ -29,12 +30,14 @@ __all__ = [
     "Queue",
     "QueueStats",
     "QueueTotals",
+    "consumer",
     "queue",
 ]
 
 _MODULES = {
     "Queue": "api",
     "queue": "api",
+    "consumer": "declared_consumers",
     "Delivery": "client.delivery",
     "Message": "client.message",
     "Capability": "core.types",

@@ -116,7 +116,7 @@ def declared_consumers(*, strict: bool = True) -> dict[tuple[str, str], Declared
 
 
 def _is_meant_for_concord(module: str, error: Exception) -> bool:
-    """Return whether the module uses `@consumer`, judging by its files and those that failed."""
+    """Return whether the module uses `@consumer`, according to its files and those that failed."""
     spec = find_spec(module)
     files = {frame.filename for frame in traceback.extract_tb(error.__traceback__)} - {__file__}
     paths = [Path(each) for each in (*files, spec and spec.origin) if each]

@@ -67,4 +67,5 @@ async def _await(function: Callable[[Delivery], Any], delivery: Delivery) -> Non
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None
     delivery._cancel = partial(loop.call_soon_threadsafe, task.cancel)
-    await function(delivery)
+    if not delivery._is_timed_out:
+        await function(delivery)

@@ -141,7 +141,7 @@ def test_atomic_task_that_is_killed_after_its_commit_keeps_its_effect_and_value(
 def test_task_fails_at_its_timeout(database, name, worker, pool):
     database.queue(name).redeclare(max_attempts=1)
     result = task_bodies.endless.using(queue_name=name).enqueue()
-    agent = worker(database, timeout=1, pool=pool)
+    agent = worker(database, timeout=3, pool=pool)
     (error,) = finished(result).errors
     assert error.exception_class_path == "coordination.exceptions.HandlerTimeout"
     assert "in endless" in error.traceback

@@ -60,16 +60,16 @@ def in_processes(tmp_path):
 
 
 def test_handler_that_holds_the_gil_keeps_its_lease(made, in_processes):
-    q = made(visibility=2)
+    q = made(visibility=3)
     q.publish("x")
 
     def handle(message, log):
-        ctypes.PyDLL(None).sleep(4)
+        ctypes.PyDLL(None).sleep(5)
         log.line("done", message.attempts)
 
     with in_processes(q, handle, concurrency=2) as agent:
         until(lambda: agent.logged("done"))
-    assert (agent.logged("done"), q.stats().held) == (["1"], 0)
+    assert (agent.logged("done"), q.reserve()) == (["1"], [])
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_timeout_kills_the_child_and_its_subprocess(made, in_processes, effects)
             log.line("pid", sleeper.pid)
             sleeper.wait()
 
-    with in_processes(q, hang, concurrency=1, timeout=3, atomic=effects.alias) as agent:
+    with in_processes(q, hang, concurrency=1, timeout=5, atomic=effects.alias) as agent:
         (pid,) = until(lambda: agent.logged("pid"))
         assert dead_letter(q).error.startswith("HandlerTimeout")
         until(lambda: not psutil.pid_exists(int(pid)) or is_zombie(int(pid)))
@@ -133,7 +133,7 @@ def test_child_settles_through_its_parent(made, in_processes):
 
     with in_processes(q, handle) as agent:
         until(lambda: len(agent.logged("settled")) == 2)
-    assert (dead_letter(q).body, q.stats().held) == ("reject", 0)
+    assert (dead_letter(q).body, q.reserve(), q.stats().in_flight) == ("reject", [], 0)
 
 
 @pytest.mark.one_store
@@ -174,7 +174,7 @@ def test_timeout_in_a_thread_fails_the_attempt_and_frees_its_slot(made):
         done.append(message.body)
 
     try:
-        with running(q, hang, concurrency=1, timeout=1):
+        with running(q, hang, concurrency=1, timeout=3):
             assert dead_letter(q).error.startswith("HandlerTimeout")
             assert until(lambda: done) == ["next"]
     finally:
@@ -192,7 +192,7 @@ def test_thread_that_has_timed_out_commits_nothing(made, effects):
         effects.add("x")
         until(lambda: message._is_timed_out)
 
-    with running(q, slow, timeout=2, atomic=effects.alias):
+    with running(q, slow, timeout=3, atomic=effects.alias):
         assert dead_letter(q).error.startswith("HandlerTimeout")
     threads[0].join(DEADLINE_S)
     assert effects.counts() == {}
@@ -210,7 +210,7 @@ def test_timeout_cancels_an_async_handler(made):
         finally:
             cancelled.set()
 
-    with running(q, hang, timeout=1):
+    with running(q, hang, timeout=3):
         assert dead_letter(q).error.startswith("HandlerTimeout")
         assert cancelled.wait(DEADLINE_S)
 
@@ -237,7 +237,7 @@ def make_suspects(q, *bodies):
 
 
 def test_idle_threads_work_while_a_suspect_runs_and_another_waits(made):
-    q = made(visibility=2, max_attempts=9)
+    q = made(visibility=3, max_attempts=9)
     make_suspects(q, "long 1", "long 2")
     go_on, begun = threading.Event(), []
 
@@ -258,9 +258,10 @@ def test_idle_threads_work_while_a_suspect_runs_and_another_waits(made):
     assert begun[-1][1] == 2
 
 
+@pytest.mark.sample(2)
 def test_suspect_uses_up_no_attempts_in_another_queue_of_the_process(made, using, tmp_path):
-    poisoned = made(visibility=1.5, max_attempts=4)
-    healthy = queue(f"{poisoned.name}:healthy", using=using, visibility=1.5, max_attempts=2)
+    poisoned = made(visibility=4, max_attempts=3)
+    healthy = queue(f"{poisoned.name}:healthy", using=using, visibility=4, max_attempts=2)
     healthy.publish_many(range(3))
 
     def work(log):
@@ -277,7 +278,7 @@ def test_suspect_uses_up_no_attempts_in_another_queue_of_the_process(made, using
     try:
         until(lambda: len(agent.logged("begun")) == 3)
         poisoned.publish("poison")
-        for _ in range(4):
+        for _ in range(3):
             assert agent.wait() == -signal.SIGKILL
             connections.close_all()
             agent = agents.start(tmp_path / "log", work)

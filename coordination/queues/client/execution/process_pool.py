@@ -33,8 +33,8 @@ from coordination.runtime import clock
 from coordination.runtime.fork_server import ForkServer, flush_output
 
 DUMP_SIGNAL: Final = signal.SIGUSR1
-DUMP_S: Final = 0.1
-"""The time that a child gets to write its stack before it is killed."""
+DUMP_POLL_S, DUMP_POLLS_MAX = 0.05, 40
+"""How long a child gets to write its stack before it is killed."""
 DUMP_BYTES_MAX: Final = 4_000
 EXIT_S: Final = 5.0
 
@@ -131,8 +131,7 @@ class _Child:
         """Kill the child. Return how it ended, and its last stack if that is known."""
         try:
             if dumps_stack:
-                os.kill(self._pid, DUMP_SIGNAL)
-                threading.Event().wait(DUMP_S)
+                self._dump_stack()
             code = self._server.kill(self._pid)
             ending = f"exited with status {code}"
             if code < 0:
@@ -145,6 +144,15 @@ class _Child:
         stack = os.pread(self._dump, DUMP_BYTES_MAX, 0).decode(errors="replace")
         os.close(self._dump)
         return ending, stack.strip()
+
+    def _dump_stack(self) -> None:
+        os.kill(self._pid, DUMP_SIGNAL)
+        size = 0
+        for _ in range(DUMP_POLLS_MAX):
+            threading.Event().wait(DUMP_POLL_S)
+            before, size = size, os.fstat(self._dump).st_size
+            if 0 < before == size:
+                return
 
     def stop(self) -> None:
         with suppress(OSError):
@@ -174,7 +182,7 @@ def _serve(queue: QueueHandle, handler: Handler, descriptor: int, dump: int) -> 
     # The parent notices a crash by the end of the channel, which no fork may therefore keep open.
     os.register_at_fork(after_in_child=channel.close)
     faulthandler.enable(dump, all_threads=False)
-    faulthandler.register(DUMP_SIGNAL, dump, all_threads=True)
+    faulthandler.register(DUMP_SIGNAL, dump, all_threads=False)
 
     def settle(outcome: Settlement) -> None:
         # On RabbitMQ, only the process that reserved a message can settle it.

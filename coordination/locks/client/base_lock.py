@@ -261,7 +261,7 @@ class BaseLock:
     def _reentry_error(self, state: str) -> InvalidArgument:
         return InvalidArgument(
             f"{self.resource} is already {state} by this object. Each thread needs its own lock "
-            "object, and only a lock with reentrant=True can be nested.",
+            "object, and locks are not reentrant unless you pass reentrant=True.",
             name=self.name,
         )
 

@@ -33,6 +33,7 @@ from coordination.queues.client import exactly_once, op_ids
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.process_pool import fork_server
+from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.suspect_gate import gate
 from coordination.queues.client.execution.workers import Workers
 from coordination.queues.client.handlers import Handler
@@ -40,7 +41,6 @@ from coordination.queues.client.lease_renewal import MessageLeaseRenewer, confir
 from coordination.queues.client.prefetch_buffer import STOP_CHECK_S, PrefetchBuffer
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.client.reservation import Reservation, ReservedBatch
-from coordination.queues.client.settler import MessageSettler
 from coordination.queues.core import prefetch_rules
 from coordination.queues.core.prefetch_rules import HOLD_S
 from coordination.queues.core.retry_rules import is_last_attempt

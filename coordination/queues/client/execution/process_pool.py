@@ -21,6 +21,7 @@ from typing import Any, Final
 from django.core.cache import caches
 from django.db import connections
 
+from coordination import runtime
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.exceptions import CoordinationError, HandlerCrashed, InvalidArgument
 from coordination.queues.client.delivery import Delivery
@@ -180,7 +181,7 @@ def _connection(descriptor: int) -> Connection[Any, Any]:
 def _serve(queue: QueueHandle, handler: Handler, descriptor: int, dump: int) -> None:
     channel, runner = _connection(descriptor), AttemptRunner(handler)
     # The parent notices a crash by the end of the channel, which no fork may therefore keep open.
-    os.register_at_fork(after_in_child=channel.close)
+    runtime.register(after_fork=channel.close)
     faulthandler.enable(dump, all_threads=False)
     faulthandler.register(DUMP_SIGNAL, dump, all_threads=False)
 

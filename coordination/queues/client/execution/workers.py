@@ -17,10 +17,10 @@ from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.attempts import AttemptRunner, abort
 from coordination.queues.client.execution.process_pool import ChildRunner, PoolBroken
+from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
-from coordination.queues.client.settler import MessageSettler
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.runtime import clock

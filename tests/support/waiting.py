@@ -1,6 +1,7 @@
 """The only ways in which a test waits: for a condition, or for time to pass."""
 
 import asyncio
+import ctypes
 import inspect
 import time
 
@@ -38,6 +39,11 @@ def until(condition, what="", *, within_s=DEADLINE_S, retry_on=()):
 def pass_time(seconds):
     """Sleep, for example until a lease expires. To wait for a condition, use `until`."""
     time.sleep(max(0, seconds))
+
+
+def hold_gil(seconds):
+    """Like `pass_time`, but stall every other thread, as a long call into a C extension does."""
+    ctypes.PyDLL(None).sleep(seconds)
 
 
 async def apass_time(seconds):

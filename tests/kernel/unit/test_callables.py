@@ -40,7 +40,6 @@ def test_async_function_or_generator_is_rejected(
     function: Callable[..., Any],
 ) -> None:
     for entry_point in (
-        queue("test:callables", using="redis").run,
         election("test:callables", using="redis").run,
         lambda fn: optimistic.run(fn, "test:callables", using="redis"),
         participant("test.callables"),
@@ -48,6 +47,12 @@ def test_async_function_or_generator_is_rejected(
     ):
         with pytest.raises(InvalidArgument, match=r"async function|generator"):
             entry_point(function)
+
+
+@pytest.mark.parametrize("function", [generator, partial(generator), async_generator])
+def test_generator_is_rejected_as_a_queue_handler(function: Callable[..., Any]) -> None:
+    with pytest.raises(InvalidArgument, match="generator"):
+        queue("test:callables", using="redis").run(function)
 
 
 class Steps:

@@ -22,7 +22,7 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import DEADLINE_S, one
 from tests.support.queues.effects import effects
 from tests.support.supervisor.projects import assert_all_exit
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import hold_gil, pass_time, until
 
 __all__ = ["effects"]
 
@@ -64,7 +64,7 @@ def test_handler_that_holds_the_gil_keeps_its_lease(made, in_processes):
     q.publish("x")
 
     def handle(message, log):
-        ctypes.PyDLL(None).sleep(5)
+        hold_gil(5)
         log.line("done", message.attempts)
 
     with in_processes(q, handle, concurrency=2) as agent:

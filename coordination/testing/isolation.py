@@ -14,7 +14,8 @@ from coordination.connections import per_test_namespace
 from coordination.connections.per_test_namespace import Namespace
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.connections.redis.store import RedisStore
-from coordination.kernel.settings.values import DATABASE, StoreSettings
+from coordination.exceptions import StoreUnavailable
+from coordination.kernel.settings.values import DATABASE, REDIS, StoreSettings
 from coordination.locks.stores.sqlite.sidecar import sidecar_of
 
 if TYPE_CHECKING:
@@ -128,8 +129,21 @@ def _delete_data(test: Namespace) -> None:
 
 
 def _delete_keys(store: RedisStore, test: Namespace) -> None:
-    for page in store.keys(f"*{test.name}*"):
-        store.pipeline([("UNLINK", key) for key in page], deadline_ms=DEADLINE_MS)
+    try:
+        for page in store.keys(f"*{test.name}*"):
+            store.pipeline([("UNLINK", key) for key in page], deadline_ms=DEADLINE_MS)
+    except StoreUnavailable:
+        # A background thread, such as the renewal of a lock that an earlier test left, can use a
+        # store of that test's settings. Its server may be gone, which is not this test's failure.
+        if _is_configured(store):
+            raise
+
+
+def _is_configured(store: RedisStore) -> bool:
+    current = conf.current().stores.get(store.alias)
+    if current is None or current.backend != REDIS:
+        return False
+    return registry.redis_store(store.alias).address == store.address
 
 
 def _delete_tree(store: "ZooKeeperStore", top: str) -> None:

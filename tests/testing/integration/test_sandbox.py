@@ -17,11 +17,15 @@ from coordination import (
     lock,
     optimistic,
     queue,
+    registry,
 )
-from coordination.exceptions import InvalidArgument, TransactionAborted
+from coordination.exceptions import InvalidArgument, StoreUnavailable, TransactionAborted
 from coordination.testing import ConcordTestMixin
 from coordination.testing.queue_sandbox import sandbox
+from tests.support.connections.own_redis import as_only_store, own_redis
 from tests.support.databases import ALIASES
+
+__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -131,6 +135,23 @@ def test_data_outside_the_sandbox_is_hidden_and_kept():
         with sandbox():
             assert state() == (0, None, None, None)
         assert state() == (1, 1, 1, 1)
+
+
+def test_only_a_server_of_the_current_settings_must_be_reachable_for_the_cleanup(
+    own_redis, settings
+):
+    def use(store):
+        with sandbox(), pytest.raises(StoreUnavailable):
+            store.call("GET", "anything")
+
+    usual = settings.COORDINATION
+    as_only_store(own_redis, settings).kill()
+    stopped = registry.redis_store("redis")
+    with pytest.raises(StoreUnavailable):
+        use(stopped)
+
+    settings.COORDINATION = usual
+    use(stopped)  # as the renewal of a lock that an earlier test did not release does
 
 
 def test_lazy_cache_prefix_still_separates_tenants(settings):

@@ -38,7 +38,7 @@ from coordination.kernel.json_values import json_value
 from coordination.queues.api import Delivery
 from coordination.queues.client.exactly_once import is_running_elsewhere, run_once
 from coordination.queues.client.handler_call import call_eagerly, call_handler
-from coordination.queues.client.handlers import Handler
+from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import POSTPONE_MS, SettleAction, Settlement
 from coordination.runtime.process_identity import identity
@@ -207,6 +207,7 @@ class TaskHandler(Handler):
             if not delivery._is_timed_out:
                 self._fail(row, error, is_final=row.is_last, task=task)
             raise
+        delivery._restart_timeout(BOOKKEEPING_S)
         if not delivery._is_timed_out:
             self._succeed(delivery, row, task)
 
@@ -215,6 +216,7 @@ class TaskHandler(Handler):
         result = results.to_task_result(row, task)
 
         def run() -> Any:
+            delivery._restart_timeout(0)
             task_started.send(sender=type(task.get_backend()), task_result=result)
             call = partial(_call_task, task, result, delivery.headers.get(TENANTS_HEADER))
             returned = call_eagerly(call, what=f"task {task.module_path}")

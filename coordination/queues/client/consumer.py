@@ -14,10 +14,12 @@ import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 
 from coordination import conf
 from coordination.connections.django_db.lifecycle import return_pooled_connections
@@ -70,6 +72,9 @@ def prepared_consumer(
     require_no_event_loop("run()", "a thread")
     if handler.atomic is not None:
         exactly_once.require_inbox(handler.atomic)
+        if connections[handler.atomic].vendor == "sqlite":
+            # More messages would only wait for the write lock, and might lose their leases.
+            options = replace(options, concurrency=1)
     return_pooled_connections()  # free this thread's connections for the handlers
     with ExitStack() as stack:
         is_forked = options.pool is Pool.PROCESSES

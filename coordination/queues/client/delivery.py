@@ -33,8 +33,10 @@ class Delivery:
     _settle_with: Callable[[Settlement], None] | None = None
     """In a child process, the function that asks the parent to settle the message."""
     _is_timed_out = False
-    _cancel: Callable[[], object] = staticmethod(lambda: None)
-    """Cancels an async handler, from any thread."""
+    _on_timeout: tuple[Callable[[], object], ...] = ()
+    """Functions that stop the attempt from another thread. They must not block."""
+    _restart_timeout: Callable[[float], object] = staticmethod(lambda _: None)
+    """Lets the attempt run for the consumer's `timeout` and this many more seconds, from now."""
 
     def __init__(
         self, queue: QueueHandle, message: ReservedMessage, *, trusted_until: float

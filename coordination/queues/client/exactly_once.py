@@ -14,6 +14,7 @@ from coordination import conf
 from coordination.connections.django_db import atomic_blocks
 from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
 from coordination.connections.django_db.introspection import has_table
+from coordination.connections.sqlite.revocable_transaction import RevocableTransaction
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.failpoints import hit
 from coordination.kernel.timestamps import to_us
@@ -136,13 +137,19 @@ def _claim(delivery: Delivery, using: str) -> Claim:
 
 
 def _work(delivery: Delivery, work: Callable[[], object], using: str) -> None:
+    connection, revocable = connections[using], None
+    if connection.vendor == "sqlite":
+        revocable = RevocableTransaction(connection.connection)
+        delivery._on_timeout += (revocable.revoke,)
     token = handler_database.set(using)
     try:
         work()
     finally:
         handler_database.reset(token)
+        if revocable is not None:
+            revocable.close()
     hit("queue.atomic.before")
-    if _is_withdrawn(delivery) or not atomic_blocks.can_commit(connections[using]):
+    if _is_withdrawn(delivery) or not atomic_blocks.can_commit(connection):
         transaction.set_rollback(True, using=using)
 
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from asgiref.sync import async_to_sync, iscoroutinefunction
 
@@ -15,6 +15,9 @@ from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_call import call_eagerly
 from coordination.queues.core.types import Settlement
 
+BOOKKEEPING_S: Final = 60.0
+"""What Concord's own queries get beyond `timeout`. They may wait for another message's handler."""
+
 
 class Handler:
     """Processes messages. Only `__call__` may run in a child process, and the rest is optional."""
@@ -23,7 +26,10 @@ class Handler:
     """The database on which `__call__` uses `exactly_once.run_once`."""
 
     def __call__(self, delivery: Delivery) -> None:
-        """Process a message. Returning acks it and raising nacks it, unless it is settled."""
+        """Process a message. Returning acks it and raising nacks it, unless it is settled.
+
+        Call `delivery._restart_timeout(0)` where the project's code starts.
+        """
 
     def before_dispatch(self, deliveries: Sequence[Delivery]) -> None:
         """Prepare a batch that is about to be processed. This must not raise."""
@@ -56,7 +62,10 @@ class FunctionHandler(Handler):
             require_sync_function(function, what="handler")
 
     def __call__(self, delivery: Delivery) -> None:
-        work = partial(call_eagerly, partial(self._function, delivery), what="handler")
+        def work() -> None:
+            delivery._restart_timeout(0)
+            call_eagerly(partial(self._function, delivery), what="handler")
+
         if self.atomic is None:
             work()
         else:
@@ -66,6 +75,6 @@ class FunctionHandler(Handler):
 async def _await(function: Callable[[Delivery], Any], delivery: Delivery) -> None:
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None
-    delivery._cancel = partial(loop.call_soon_threadsafe, task.cancel)
+    delivery._on_timeout += (partial(loop.call_soon_threadsafe, task.cancel),)
     if not delivery._is_timed_out:
         await function(delivery)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import psutil
 import pytest
-from django.db import connections
+from django.db import connections, transaction
 
 from coordination import queue
 from coordination.exceptions import HandlerTimeout
@@ -21,6 +21,7 @@ from tests.support.queues import agents
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import DEADLINE_S, one
 from tests.support.queues.effects import effects
+from tests.support.queues.stores import SQLITE
 from tests.support.supervisor.projects import assert_all_exit
 from tests.support.waiting import hold_gil, pass_time, until
 
@@ -109,8 +110,9 @@ def test_timeout_kills_the_child_and_its_subprocess(made, in_processes, effects)
 
     with in_processes(q, hang, concurrency=1, timeout=5, atomic=effects.alias) as agent:
         (pid,) = until(lambda: agent.logged("pid"))
+        # On SQLite, the handler blocks every call to the queue until it is killed.
+        until(lambda: is_zombie(int(pid)))
         assert dead_letter(q).error.startswith("HandlerTimeout")
-        until(lambda: not psutil.pid_exists(int(pid)) or is_zombie(int(pid)))
         assert until(effects.counts) == {"next": 1}
     assert "in hang" in traceback_of(q, slow)
 
@@ -182,20 +184,72 @@ def test_timeout_in_a_thread_fails_the_attempt_and_frees_its_slot(made):
     assert "in hang" in traceback_of(q, slow)
 
 
-def test_thread_that_has_timed_out_commits_nothing(made, effects):
+def test_thread_that_has_timed_out_commits_nothing_and_blocks_no_writer(made, effects):
+    q = made(max_attempts=1)
+    q.publish_many(["slow", "next"])
+    go_on, threads = threading.Event(), []
+
+    def handle(message):
+        effects.add(message.body)
+        threads.append(threading.current_thread())
+        if message.body == "slow":
+            go_on.wait(10 * DEADLINE_S)
+            effects.add("late")
+
+    with running(q, handle, concurrency=1, timeout=3, atomic=effects.alias):
+        try:
+            until(effects.counts)
+            assert dead_letter(q).error.startswith("HandlerTimeout")
+        finally:
+            go_on.set()
+    threads[0].join(DEADLINE_S)
+    assert effects.counts() == {"next": 1}
+
+
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+@pytest.mark.one_store
+def test_wait_for_the_database_does_not_count_toward_the_timeout(made, pool, tmp_path):
     q = made(max_attempts=1)
     q.publish("x")
-    threads = []
+
+    def work(log):
+        until((tmp_path / "locked").exists)
+        q.run(lambda message: log.line("done", message.attempts), atomic=True, timeout=2, pool=pool)
+
+    def is_waiting(cursor):
+        cursor.execute(
+            "SELECT FROM pg_locks WHERE relation = 'concord_inbox'::regclass AND NOT granted"
+        )
+        return cursor.rowcount
+
+    connections.close_all()
+    agent = agents.start(tmp_path / "log", work)
+    try:
+        with transaction.atomic(), connections["default"].cursor() as cursor:
+            cursor.execute("LOCK concord_inbox")
+            (tmp_path / "locked").touch()
+            until(lambda: is_waiting(cursor))
+            pass_time(3)
+        until(lambda: agent.logged("done") or q.stats().dead)
+        agent.send(signal.SIGTERM)
+        assert agent.wait() == 0
+    finally:
+        agent.kill()
+    assert (agent.logged("done"), q.stats().dead) == (["1"], 0)
+
+
+@pytest.mark.parametrize("using", [SQLITE], indirect=True)
+def test_atomic_handler_that_blocks_lease_renewal_costs_no_attempt(made, effects):
+    q = made(visibility=1, max_attempts=1)
+    q.publish_many(range(3))
 
     def slow(message):
-        threads.append(threading.current_thread())
-        effects.add("x")
-        until(lambda: message._is_timed_out)
+        effects.add(message.body)
+        pass_time(1.5)
 
-    with running(q, slow, timeout=3, atomic=effects.alias):
-        assert dead_letter(q).error.startswith("HandlerTimeout")
-    threads[0].join(DEADLINE_S)
-    assert effects.counts() == {}
+    with running(q, slow, atomic=effects.alias):
+        until(lambda: len(effects.counts()) == 3)
+    assert (q.stats().totals.acked, q.stats().dead) == (3, 0)
 
 
 @pytest.mark.one_store

@@ -27,7 +27,7 @@ from coordination.exceptions import CoordinationError, HandlerCrashed, InvalidAr
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.attempts import AttemptRunner, abort
 from coordination.queues.client.execution.watchdog import timeout_error
-from coordination.queues.client.handlers import Handler
+from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.types import Settlement
 from coordination.runtime import clock
@@ -118,14 +118,19 @@ class _Child:
 
     def run(self, delivery: Delivery, timeout_s: float | None) -> Settlement | None:
         """Raises TimeoutError, and EOFError or OSError if the child has died."""
-        due = None if timeout_s is None else clock.monotonic() + timeout_s
+        timed_from = clock.monotonic() + BOOKKEEPING_S
         self._channel.send((delivery._message, delivery.trusted_until, delivery._attachment))
-        while self._channel.poll(None if due is None else max(0, due - clock.monotonic())):
-            is_final, outcome, attachment = self._channel.recv()
-            if is_final:
-                delivery._attachment = attachment
-                return outcome  # type: ignore[no-any-return]
-            self._channel.send(_settle_for_child(delivery, outcome))
+        while self._channel.poll(
+            None if timeout_s is None else max(0, timed_from + timeout_s - clock.monotonic())
+        ):
+            match self._channel.recv():
+                case "restart timeout", extra_s:
+                    timed_from = clock.monotonic() + extra_s
+                case "settle", outcome:
+                    self._channel.send(_settle_for_child(delivery, outcome))
+                case "done", outcome, attachment:
+                    delivery._attachment = attachment
+                    return outcome  # type: ignore[no-any-return]
         raise TimeoutError
 
     def kill(self, *, dumps_stack: bool = False) -> tuple[str, str]:
@@ -187,7 +192,7 @@ def _serve(queue: QueueHandle, handler: Handler, descriptor: int, dump: int) -> 
 
     def settle(outcome: Settlement) -> None:
         # On RabbitMQ, only the process that reserved a message can settle it.
-        channel.send((False, outcome, None))
+        channel.send(("settle", outcome))
         if (error := channel.recv()) is not None:
             raise error
 
@@ -199,8 +204,9 @@ def _serve(queue: QueueHandle, handler: Handler, descriptor: int, dump: int) -> 
                 break
             delivery = Delivery(queue, request[0], trusted_until=request[1])
             delivery._attachment, delivery._settle_with = request[2], settle
+            delivery._restart_timeout = lambda extra_s: channel.send(("restart timeout", extra_s))
             runner.check_connections()
             outcome = runner.run(delivery)
             flush_output()
-            channel.send((True, outcome, delivery._attachment))
+            channel.send(("done", outcome, delivery._attachment))
     runner.close()

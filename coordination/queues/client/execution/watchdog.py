@@ -4,6 +4,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from traceback import walk_stack
 from types import TracebackType
 
@@ -11,6 +12,7 @@ from coordination import runtime
 from coordination.exceptions import HandlerTimeout
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.attempts import AttemptRunner
+from coordination.queues.client.handlers import BOOKKEEPING_S
 from coordination.runtime import clock
 
 OnTimeout = Callable[[threading.Thread, Delivery, HandlerTimeout], None]
@@ -27,12 +29,13 @@ class HandlerWatchdog:
 
     def begin(self, delivery: Delivery) -> None:
         """Start timing an attempt of the current thread."""
+        delivery._restart_timeout = partial(self._restart, delivery)
         with self._mutex:
-            due = clock.monotonic() + self._timeout_s
-            self._running[delivery] = due, threading.current_thread()
+            self._running[delivery] = self._due(BOOKKEEPING_S), threading.current_thread()
 
     def end(self, delivery: Delivery) -> bool:
         """Stop timing an attempt. Return False if it has timed out, and so belongs to another."""
+        del delivery._restart_timeout  # a reference cycle, which would keep the body in memory
         with self._mutex:
             return self._running.pop(delivery, None) is not None
 
@@ -41,21 +44,31 @@ class HandlerWatchdog:
         while not self.stop.wait(self._expire()):
             pass
 
+    def _restart(self, delivery: Delivery, extra_s: float) -> None:
+        with self._mutex:
+            if delivery in self._running:
+                self._running[delivery] = self._due(extra_s), threading.current_thread()
+
+    def _due(self, extra_s: float) -> float:
+        return clock.monotonic() + self._timeout_s + extra_s
+
     def _expire(self) -> float:
         """Report the overdue attempts, and return the seconds until another can be overdue."""
-        now = clock.monotonic()
+        now, pause_s = clock.monotonic(), self._timeout_s
         # Under the mutex, so that a thread cannot exit before its replacement exists.
         with self._mutex:
             for delivery, (due, thread) in list(self._running.items()):
                 if due > now:
-                    return due - now
+                    pause_s = min(pause_s, due - now)
+                    continue
                 del self._running[delivery]
                 delivery._is_timed_out = True
                 error = timeout_error(delivery, self._timeout_s).with_traceback(_stack_of(thread))
-                with suppress(RuntimeError):  # its event loop has just closed
-                    delivery._cancel()
+                for cancel in delivery._on_timeout:
+                    with suppress(RuntimeError):  # its event loop has just closed
+                        cancel()
                 self._on_timeout(thread, delivery, error)
-        return self._timeout_s
+        return pause_s
 
 
 def timeout_error(delivery: Delivery, timeout_s: float) -> HandlerTimeout:

@@ -22,4 +22,4 @@ def test_mysql_tables_and_unsupported_operations(project, mariadb, migrate):
 
     done = project.python("-m", "django", "test", "--noinput", "tests.support.user_suites.on_mysql")
 
-    assert "Ran 5 tests" in done.stderr
+    assert "Ran 6 tests" in done.stderr

@@ -55,7 +55,8 @@ class Claim(StrEnum):
 
 def key_of(queue: str, message: str) -> UUID:
     """Return the key of a message's record."""
-    return UUID(bytes=blake2b(f"{queue}\n{message}".encode(), digest_size=16).digest())
+    digest = blake2b(f"{queue}\n{message}".encode(), digest_size=16).digest()
+    return UUID(bytes=digest, version=4)  # MariaDB's UUID type rejects some other bit patterns
 
 
 def claim(key: UUID, *, published_us: int, replaces_us: int, using: str) -> Claim:

@@ -3,6 +3,7 @@
 # ruff: noqa: PT027  these run without pytest
 
 import io
+from datetime import timedelta
 
 from celery import signature
 from django.conf import settings
@@ -12,14 +13,20 @@ from django.core.cache import caches
 from django.core.checks import run_checks
 from django.core.management import call_command
 from django.db import transaction
+from django.db.models.functions import Now
 from django.test import RequestFactory, TransactionTestCase
 
 from coordination import distributed_transaction, queue
 from coordination.exceptions import InvalidArgument
-from coordination.models import CacheDeadLetter, OutboxMessage
+from coordination.models import CacheDeadLetter, InboxRecord, OutboxMessage
+from coordination.queues.client.exactly_once import run_once
+from coordination.queues.inbox.repository import prune
 from coordination.tasks import run_locked
 from coordination.testing import ConcordTestMixin
+from tests.support.queues.consumer_thread import running
+from tests.support.queues.consumption import one
 from tests.support.setups.project.shop.models import Entry
+from tests.support.waiting import until
 
 
 class OnMySQL(ConcordTestMixin, TransactionTestCase):
@@ -43,6 +50,26 @@ class OnMySQL(ConcordTestMixin, TransactionTestCase):
 
         assert [each.body for each in self.concord.drain(mail, lambda _: None)] == [1, 2]
         assert OutboxMessage.objects.count() == 0
+
+    def test_atomic_consumer_takes_effect_once(self):
+        orders = queue("orders")
+        orders.publish_many(range(20))
+
+        def handle(message):
+            Entry.objects.create(note=message.body)
+            if message.attempts == 1 and message.body % 2:
+                message.nack(delay=0)
+
+        unacked = one(orders)
+        assert run_once(unacked, lambda: handle(unacked), using="default")
+        unacked.nack(delay=0)
+        with running(orders, handle, atomic=True):
+            until(lambda: orders.stats().totals.acked == 20)
+
+        assert sorted(int(each.note) for each in Entry.objects.all()) == list(range(20))
+        assert InboxRecord.objects.filter(forget_at__lt=Now() + timedelta(days=2)).count() == 20
+        InboxRecord.objects.update(forget_at="2000-01-01T00:00Z")
+        assert prune("default") == 20
 
     def test_write_back_cache_writes_rows_and_keeps_refused_ones(self):
         cache = caches["entries"]

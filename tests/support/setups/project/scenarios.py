@@ -26,7 +26,7 @@ def only_migrate(workout):
 
 def plain(workout):
     migrate()
-    failures = workout.run()
+    failures = workout.run(workout.ALL)
     if connection.vendor == "postgresql":
         call_command("concord", "sweep", "--once", stdout=sys.stderr)
         call_command("concord", "observe", "--once", stdout=sys.stderr)
@@ -55,7 +55,7 @@ def rotating_password(workout):
             "AND pid <> pg_backend_pid()"
         )
     connections.close_all()
-    return failures | workout.run()
+    return failures | workout.run(workout.ALL)
 
 
 def tenants(workout):
@@ -75,7 +75,7 @@ def tenants(workout):
         with tenant_context(tenant):
             assert cache.get_or_set("name", tenant.schema_name) == tenant.schema_name
             assert not Entry.objects.exists()
-            failures |= workout.run()
+            failures |= workout.run(workout.ALL)
             entries.append(Entry.objects.count())
     assert failures or entries[0] == entries[1] > 0
     return failures
@@ -84,13 +84,13 @@ def tenants(workout):
 def frozen(workout):
     migrate()
     with freezegun.freeze_time("2021-03-04"):
-        return workout.run()
+        return workout.run(workout.ALL)
 
 
 def moved_to_the_future(workout):
     migrate()
     with time_machine.travel("2045-03-04", tick=False):
-        return workout.run()
+        return workout.run(workout.ALL)
 
 
 if __name__ == "__main__":

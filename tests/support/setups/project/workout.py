@@ -17,9 +17,10 @@ from django.utils import timezone
 import coordination as concord
 from coordination.exceptions import ConflictError, StaleToken, TransactionAborted
 from coordination.membership.api import Membership
+from tests.support.queues.consumption import drained
 from tests.support.setups.project.shop import tasks
 from tests.support.setups.project.shop.models import Account, Document, Entry
-from tests.support.waiting import pass_time
+from tests.support.waiting import pass_time, until
 
 WAIT_S = 30
 """A generous timeout in seconds, because the machine may be busy."""
@@ -104,6 +105,35 @@ def publishing_with_a_commit(name, store):
     queue.run(lambda message: (handled.append(message.body), stop.set()), stop=stop)
     assert handled == ["committed"]
     assert queue.reserve() == []
+
+
+def atomic_consumers(name, store, pool="threads"):
+    first, second = (concord.queue(f"{name}.{step}", using=store) for step in (1, 2))
+    bodies, stop = [f".{number:02}" for number in range(20)], threading.Event()
+    first.publish_many(bodies)
+
+    def handle(message):
+        Entry.objects.create(note=name + message.body)
+        second.publish(message.body)
+        if (message.body, message.attempts) == (bodies[0], 1):
+            message.nack(delay=0)
+
+    def receive():
+        try:
+            # A child would inherit the locks of a thread that is in a call during the fork.
+            until(lambda: any("concord-consumer" in each.name for each in threading.enumerate()))
+            return sorted(each.body for each in drained(second, at_least=len(bodies)))
+        finally:
+            stop.set()
+
+    with ThreadPoolExecutor(1) as threads:
+        received = threads.submit(receive)
+        first.run(handle, atomic=True, timeout=WAIT_S, pool=pool, stop=stop)
+    assert received.result() == notes(name) == bodies
+
+
+def consumers_in_processes(name, store):
+    atomic_consumers(name, store, "processes")
 
 
 def optimistic_values(name, store):
@@ -220,9 +250,12 @@ ONCE = [
     *(versioned_models, caching, caching_with_the_database, membership, django_tasks),
     transactions_with_await,
 ]
+CONSUMERS = [atomic_consumers, consumers_in_processes]
+"""Steps for each store that do not belong in a web server."""
+ALL = [*ON_EACH_STORE, *ONCE, *CONSUMERS]
 ONLY = {
     "zookeeper": [locks, semaphores_elections_and_barriers, counters],
-    "rabbitmq": [queues, publishing_with_a_commit],
+    "rabbitmq": [queues, publishing_with_a_commit, *CONSUMERS],
 }
 """The steps for stores that do not offer every primitive."""
 NEED_POSTGRESQL = {transactions, transactions_with_await}
@@ -236,7 +269,7 @@ def run(steps=(*ON_EACH_STORE, *ONCE), *, with_asyncio=True):
     stores = list(settings.COORDINATION["STORES"])
     failures = {}
     for step in (each for each in steps if each not in left_out):
-        for store in stores if step in ON_EACH_STORE else stores[:1]:
+        for store in stores if step in (*ON_EACH_STORE, *CONSUMERS) else stores[:1]:
             if step not in ONLY.get(store, steps):
                 continue
             try:

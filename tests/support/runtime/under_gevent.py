@@ -14,6 +14,7 @@ import json
 import os
 import threading
 from contextlib import suppress
+from unittest import TestCase
 from uuid import uuid4
 
 import django
@@ -24,7 +25,7 @@ django.setup()
 
 import coordination as concord  # noqa: E402
 from coordination import runtime  # noqa: E402
-from coordination.exceptions import Deadlock  # noqa: E402
+from coordination.exceptions import Deadlock, InvalidArgument  # noqa: E402
 from coordination.locks.client.lease_renewal import lease_renewer  # noqa: E402
 from coordination.membership.api import Membership  # noqa: E402
 from tests.support.runtime.steps import WAIT_S, failures_of, lock_stores  # noqa: E402
@@ -125,6 +126,29 @@ def the_parents_greenlets_end_in_a_child(store):
         grant.renew()
 
 
+def a_handler_times_out_and_the_next_commits(store):
+    jobs, stop = concord.queue(uuid4().hex, using=store, max_attempts=1), threading.Event()
+    jobs.publish_many(["slow", "next"])
+    entries = Entry.objects.filter(note__startswith=jobs.name)
+
+    def handle(message):
+        Entry.objects.create(note=f"{jobs.name} {message.body}")
+        if message.body == "slow":
+            stop.wait()
+
+    options = {"concurrency": 1, "atomic": True, "timeout": 3, "stop": stop}
+    assert workout.raises(InvalidArgument, jobs.run, handle, pool="processes", **options)
+    with TestCase().assertLogs("coordination", "WARNING") as logs:
+        consumer = spawn(lambda: jobs.run(handle, **options))
+        try:
+            until(entries.exists)
+        finally:
+            stop.set()
+        consumer.get(timeout=WAIT_S)
+    assert "in handle\n" in "".join(logs.output), logs.output
+    assert ([each.note for each in entries], jobs.stats().dead) == ([f"{jobs.name} next"], 1)
+
+
 def main():
     failures = {}
     if sys.argv[1] == "late":
@@ -153,6 +177,7 @@ def main():
         (waiting_for_the_database_lets_the_holder_commit, "database"),
         (leases_from_before_the_patch_are_renewed, "redis"),
         (every_primitive_works, "all stores"),
+        (a_handler_times_out_and_the_next_commits, "database"),
         *((the_parents_greenlets_end_in_a_child, each) for each in lock_stores()),
     ]
     if connection.vendor == "postgresql":

@@ -47,6 +47,11 @@ class PoolBroken(CoordinationError, RuntimeError):
 @contextmanager
 def fork_server(queue: QueueHandle, handler: Handler) -> Iterator[ForkServer]:
     """Run the process that forks the children. Enter this before starting any thread."""
+    if runtime.uses_greenlets():
+        raise InvalidArgument(
+            'pool="processes" cannot start under gevent, because each child would go on running '
+            'the greenlets of its parent. Use pool="threads", or do not patch this process.'
+        )
     if any(each.in_atomic_block for each in connections.all(initialized_only=True)):
         raise InvalidArgument(
             'pool="processes" cannot start inside atomic(), because the children would share its '

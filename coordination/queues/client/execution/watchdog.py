@@ -4,9 +4,11 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from traceback import walk_stack
 from types import TracebackType
+from typing import Any
 
 from coordination import runtime
 from coordination.exceptions import HandlerTimeout
@@ -18,6 +20,14 @@ from coordination.runtime import clock
 OnTimeout = Callable[[threading.Thread, Delivery, HandlerTimeout], None]
 
 
+@dataclass(slots=True)
+class _Attempt:
+    due: float
+    thread: threading.Thread
+    greenlet: Any
+    """Under gevent, the greenlet behind `thread`."""
+
+
 class HandlerWatchdog:
     """Takes an attempt away from its thread once the handler has run for `timeout_s`."""
 
@@ -25,13 +35,15 @@ class HandlerWatchdog:
         self.stop = threading.Event()
         self._timeout_s, self._on_timeout = timeout_s, on_timeout
         self._mutex = runtime.mutex()
-        self._running: dict[Delivery, tuple[float, threading.Thread]] = {}
+        self._running: dict[Delivery, _Attempt] = {}
 
     def begin(self, delivery: Delivery) -> None:
         """Start timing an attempt of the current thread."""
         delivery._restart_timeout = partial(self._restart, delivery)
+        greenlet = sys.modules["gevent"].getcurrent() if runtime.uses_greenlets() else None
+        attempt = _Attempt(self._due(BOOKKEEPING_S), threading.current_thread(), greenlet)
         with self._mutex:
-            self._running[delivery] = self._due(BOOKKEEPING_S), threading.current_thread()
+            self._running[delivery] = attempt
 
     def end(self, delivery: Delivery) -> bool:
         """Stop timing an attempt. Return False if it has timed out, and so belongs to another."""
@@ -47,7 +59,7 @@ class HandlerWatchdog:
     def _restart(self, delivery: Delivery, extra_s: float) -> None:
         with self._mutex:
             if delivery in self._running:
-                self._running[delivery] = self._due(extra_s), threading.current_thread()
+                self._running[delivery].due = self._due(extra_s)
 
     def _due(self, extra_s: float) -> float:
         return clock.monotonic() + self._timeout_s + extra_s
@@ -57,17 +69,17 @@ class HandlerWatchdog:
         now, pause_s = clock.monotonic(), self._timeout_s
         # Under the mutex, so that a thread cannot exit before its replacement exists.
         with self._mutex:
-            for delivery, (due, thread) in list(self._running.items()):
-                if due > now:
-                    pause_s = min(pause_s, due - now)
+            for delivery, attempt in list(self._running.items()):
+                if attempt.due > now:
+                    pause_s = min(pause_s, attempt.due - now)
                     continue
                 del self._running[delivery]
                 delivery._is_timed_out = True
-                error = timeout_error(delivery, self._timeout_s).with_traceback(_stack_of(thread))
+                error = timeout_error(delivery, self._timeout_s).with_traceback(_stack_of(attempt))
                 for cancel in delivery._on_timeout:
                     with suppress(RuntimeError):  # its event loop has just closed
                         cancel()
-                self._on_timeout(thread, delivery, error)
+                self._on_timeout(attempt.thread, delivery, error)
         return pause_s
 
 
@@ -79,9 +91,13 @@ def timeout_error(delivery: Delivery, timeout_s: float) -> HandlerTimeout:
     )
 
 
-def _stack_of(thread: threading.Thread) -> TracebackType | None:
-    """Return the frames in which a thread is now. For a greenlet, return this thread's."""
-    innermost, stack = sys._current_frames().get(thread.ident or 0) or sys._getframe(), None
+def _stack_of(attempt: _Attempt) -> TracebackType | None:
+    """Return the frames in which an attempt is now."""
+    if attempt.greenlet is None:
+        innermost = sys._current_frames().get(attempt.thread.ident or 0)
+    else:
+        innermost = attempt.greenlet.gr_frame
+    stack = None
     for frame, line in walk_stack(innermost):
         stack = TracebackType(stack, frame, frame.f_lasti, line or 0)
         if frame.f_code is AttemptRunner.run.__code__:

@@ -67,6 +67,7 @@ def measure_cpu_share(servers: Servers, *, seconds: float) -> Figures:
 def measure_demo(servers: Servers, *, seconds: float) -> Figures:
     """Return the same figures as `measure_cpu_share`, under the load that `make up` runs."""
     start_workers(servers)
+    wait_until("the last viewer to expire", lambda: not readings.has_viewer())
     checked = readings.checked_grants()
     demo = ("manage.py", "demo", "--clerks", "6", "--letters", "6")
     servers.run("demo", [sys.executable, *demo])

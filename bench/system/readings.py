@@ -57,6 +57,13 @@ def redis_bytes() -> int:
         return int(client.info("memory")["used_memory"])
 
 
+def has_viewer() -> bool:
+    """Return whether the observer still works at the pace of an open dashboard."""
+    from coordination.observing.idle.viewers import HAS_VIEWER
+
+    return bool(_query(f"SELECT {HAS_VIEWER}")[0][0])
+
+
 def checked_grants() -> int:
     """Return how many lock grants the auditor has checked."""
     rows = _query("SELECT checked FROM concord_verdict WHERE name = 'mutual_exclusion'")

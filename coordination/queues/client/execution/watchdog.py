@@ -21,7 +21,7 @@ OnTimeout = Callable[[threading.Thread, Delivery, HandlerTimeout], None]
 
 
 @dataclass(slots=True)
-class _Attempt:
+class _TimedAttempt:
     due: float
     thread: threading.Thread
     greenlet: Any
@@ -35,13 +35,13 @@ class HandlerWatchdog:
         self.stop = threading.Event()
         self._timeout_s, self._on_timeout = timeout_s, on_timeout
         self._mutex = runtime.mutex()
-        self._running: dict[Delivery, _Attempt] = {}
+        self._running: dict[Delivery, _TimedAttempt] = {}
 
     def begin(self, delivery: Delivery) -> None:
         """Start timing an attempt of the current thread."""
         delivery._restart_timeout = partial(self._restart, delivery)
         greenlet = sys.modules["gevent"].getcurrent() if runtime.uses_greenlets() else None
-        attempt = _Attempt(self._due(BOOKKEEPING_S), threading.current_thread(), greenlet)
+        attempt = _TimedAttempt(self._due(BOOKKEEPING_S), threading.current_thread(), greenlet)
         with self._mutex:
             self._running[delivery] = attempt
 
@@ -91,7 +91,7 @@ def timeout_error(delivery: Delivery, timeout_s: float) -> HandlerTimeout:
     )
 
 
-def _stack_of(attempt: _Attempt) -> TracebackType | None:
+def _stack_of(attempt: _TimedAttempt) -> TracebackType | None:
     """Return the frames in which an attempt is now."""
     if attempt.greenlet is None:
         innermost = sys._current_frames().get(attempt.thread.ident or 0)

@@ -2,7 +2,6 @@
 
 import logging
 import sqlite3
-import threading
 from typing import Final
 
 from coordination import runtime
@@ -22,7 +21,7 @@ class RevocableTransaction:
 
     def revoke(self) -> None:
         """Roll back and make the connection read-only, as soon as it is between two statements."""
-        threading.Thread(target=self._roll_back, name="concord-rollback", daemon=True).start()
+        runtime.start_thread(self._roll_back, "concord-rollback", joined=False)
 
     def close(self) -> None:
         """Wait for a rollback that has started, and prevent any other."""

@@ -16,7 +16,7 @@ from coordination.queues.client.handler_call import call_eagerly
 from coordination.queues.core.types import Settlement
 
 BOOKKEEPING_S: Final = 60.0
-"""What Concord's own queries get beyond `timeout`. They may wait for another message's handler."""
+"""Seconds added to `timeout` for Concord's own queries, which another handler may block."""
 
 
 class Handler:

@@ -6,11 +6,11 @@ import os
 import signal
 import subprocess
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import psutil
 import pytest
-from django.db import connections, transaction
+from django.db import Error, connections, transaction
 
 from coordination import queue
 from coordination.exceptions import HandlerTimeout
@@ -194,7 +194,8 @@ def test_thread_that_has_timed_out_commits_nothing_and_blocks_no_writer(made, ef
         threads.append(threading.current_thread())
         if message.body == "slow":
             go_on.wait(10 * DEADLINE_S)
-            effects.add("late")
+            with suppress(Error):  # so that the handler returns, and could commit
+                effects.add("late")
 
     with running(q, handle, concurrency=1, timeout=3, atomic=effects.alias):
         try:

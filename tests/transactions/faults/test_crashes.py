@@ -43,6 +43,10 @@ def run(
         connections.close_all()
 
 
+def concluded_verdict():
+    return Verdict.objects.filter(name="atomicity", state__in=["HOLDS", "VIOLATED"]).first()
+
+
 def check(run: CrashRun, kills: tuple[Kill, ...]) -> None:
     run.perform(kills)
     took_s = run.settle()
@@ -51,6 +55,8 @@ def check(run: CrashRun, kills: tuple[Kill, ...]) -> None:
     # Not a comparison with `ended`: a message that was still queued can begin another transaction.
     unaudited = Transaction.objects.filter(audited_at__isnull=True)
     until(lambda: not unaudited.exists(), "every transaction audited")
+    # A restart of the database starts a re-audit, which takes several steps after a long run.
+    verdict = until(concluded_verdict, "the re-audit ends")
 
     assert run.left_prepared() == []
     assert run.conserved()
@@ -61,7 +67,7 @@ def check(run: CrashRun, kills: tuple[Kill, ...]) -> None:
             for using in databases
         )
     assert list(Violation.objects.values_list("gid", "kind", "sentence")) == []
-    assert Verdict.objects.get(name="atomicity").state == "HOLDS"
+    assert (verdict.state, verdict.reason) == ("HOLDS", "")
     assert not Transaction.objects.exclude(heuristic="").exists()
 
 

@@ -207,7 +207,6 @@ class TaskHandler(Handler):
             if not delivery._is_timed_out:
                 self._fail(row, error, is_final=row.is_last, task=task)
             raise
-        delivery._restart_timeout(BOOKKEEPING_S)
         if not delivery._is_timed_out:
             self._succeed(delivery, row, task)
 
@@ -225,12 +224,16 @@ class TaskHandler(Handler):
             except (TypeError, ValueError) as error:
                 raise _UnstorableValue from error
 
-        if self.atomic is None:
+        def run_and_save() -> None:
+            results.save_value(row, run(), using=self._using)
+
+        try:
+            if self.atomic is not None:
+                return run_once(delivery, run_and_save, using=self.atomic)
             row.value = run()
             return True
-        return run_once(
-            delivery, lambda: results.save_value(row, run(), using=self._using), using=self.atomic
-        )
+        finally:
+            delivery._restart_timeout(BOOKKEEPING_S)
 
     def _succeed(self, delivery: Delivery, row: TaskRow, task: Task[..., Any]) -> None:
         state = delivery._attachment

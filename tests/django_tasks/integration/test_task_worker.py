@@ -20,7 +20,7 @@ from tests.support.django_tasks.task_queues import anywhere, backend, database, 
 from tests.support.queues import agents
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import postgresql_queues, redis_queues, sqlite_queues
-from tests.support.waiting import until
+from tests.support.waiting import pass_time, until
 
 __all__ = [
     "anywhere",
@@ -147,6 +147,23 @@ def test_task_fails_at_its_timeout(database, name, worker, pool):
     assert "in endless" in error.traceback
     agent.send(signal.SIGTERM)
     assert agent.wait() == 0
+
+
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_recording_a_failure_does_not_count_towards_the_timeout(database, name, worker, pool):
+    def report_slowly(**_):
+        pass_time(4)
+
+    database.queue(name).redeclare(max_attempts=1)
+    task_bodies.third_time.using(queue_name=name).enqueue("export")
+    task_finished.connect(report_slowly)
+    try:
+        worker(database, timeout=3, pool=pool)
+    finally:
+        task_finished.disconnect(report_slowly)
+
+    (letter,) = until(database.queue(f"{name}.dlq").peek)
+    assert "export: not yet" in letter.error
 
 
 def test_backend_checks_the_options_of_its_worker(database):

@@ -193,7 +193,7 @@ def summarize_workers(
     reports = [each for each in alive if each.kind is ProcessKind.WORKER]
     if not reports:
         return WorkersSummary(
-            icon="ended", hue="idle", text=_("No worker is running, and no task is waiting.")
+            icon="ended", hue="idle", text=_("No Celery worker is running, and no task is waiting.")
         )
     text = format_lazy(
         ngettext_lazy(

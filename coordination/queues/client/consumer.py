@@ -14,12 +14,10 @@ import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 
 from coordination import conf
 from coordination.connections.django_db.lifecycle import return_pooled_connections
@@ -72,9 +70,6 @@ def prepared_consumer(
     require_no_event_loop("run()", "a thread")
     if handler.atomic is not None:
         exactly_once.require_inbox(handler.atomic)
-        if connections[handler.atomic].vendor == "sqlite":
-            # More messages would only wait for the write lock, and might lose their leases.
-            options = replace(options, concurrency=1)
     return_pooled_connections()  # free this thread's connections for the handlers
     with ExitStack() as stack:
         is_forked = options.pool is Pool.PROCESSES
@@ -115,7 +110,7 @@ class QueueConsumer:
         self._renewer = MessageLeaseRenewer(queue)
         self._inbox = None if handler.atomic is None else InboxRetention(handler.atomic)
         self._settler = MessageSettler(queue, handler, self._renewer, self._inbox, stop)
-        self._buffer = PrefetchBuffer[Delivery](workers=options.concurrency, stop=stop)
+        self._buffer = PrefetchBuffer[Delivery](workers=options.workers, stop=stop)
         self._workers = Workers(handler, options, server, self._buffer, self._settler)
         self._prefetch = 0
         self._peak_prefetch = 0

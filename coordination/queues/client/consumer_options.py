@@ -35,6 +35,13 @@ class ConsumerOptions:
     pool: Pool = Pool.THREADS
 
     @property
+    def workers(self) -> int:
+        """How many handlers run at once."""
+        # On SQLite, more messages would only wait for the write lock, and might lose their leases.
+        is_serial = self.atomic is not None and connections[self.atomic].vendor == "sqlite"
+        return 1 if is_serial else self.concurrency
+
+    @property
     def timeout_ms(self) -> int | None:
         """The timeout in milliseconds."""
         return None if self.timeout is None else round(self.timeout * 1000)
@@ -49,7 +56,7 @@ class ConsumerOptions:
     def describe(self) -> str:
         """Return the concurrency, and the other options unless they have their defaults."""
         parts = [
-            f"concurrency {self.concurrency}",
+            f"concurrency {self.workers}",
             "in processes" if self.pool is Pool.PROCESSES else "",
             f"atomic on {self.atomic!r}" if self.atomic else "",
             f"timeout {self.timeout:g} s" if self.timeout else "",

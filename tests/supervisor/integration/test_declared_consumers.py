@@ -19,7 +19,7 @@ from coordination import consumer, queue
 async def accept(message):
     await queue("emails").apublish(message.body)
 
-@consumer("emails", pool="processes")
+@consumer("emails", concurrency=3, pool="processes")
 def send(message):
     pathlib.Path(message.body).touch()
 """
@@ -30,8 +30,9 @@ def test_concord_run_runs_each_declared_consumer(tmp_path):
     project = UserProject(tmp_path, files={"orders/consumers.py": CONSUMERS})
     assert project.manage("migrate").returncode == 0
     with project.run("--concurrency=9") as supervisor:
-        supervisor.wait_for("consuming 'orders' on 'database', concurrency 2, atomic on 'default'")
-        supervisor.wait_for("consuming 'emails' on 'database', concurrency 4, in processes")
+        # SQLite has one writer.
+        supervisor.wait_for("consuming 'orders' on 'database', concurrency 1, atomic on 'default'")
+        supervisor.wait_for("consuming 'emails' on 'database', concurrency 3, in processes")
         assert project.shell(PUBLISH).returncode == 0
         until((tmp_path / "sent").exists)
         descendants = supervisor.descendants()

@@ -77,7 +77,7 @@ class Workers:
                 )
             stack.callback(self._join)
             stack.callback(self._buffer.close)  # in case a thread cannot be started
-            for _ in range(self._options.concurrency):
+            for _ in range(self._options.workers):
                 self._start()
             yield
 
@@ -105,7 +105,7 @@ class Workers:
         self._start((delivery, partial(abort, self._handler, delivery, error)))
         self._threads.discard(thread)
         self._stuck = [each for each in (*self._stuck, thread) if each.is_alive()]
-        if len(self._stuck) > self._options.concurrency + STUCK_THREADS_MAX:
+        if len(self._stuck) > self._options.workers + STUCK_THREADS_MAX:
             self.failure = HandlerTimeout(
                 f"{delivery.queue}: {len(self._stuck)} handlers have timed out and still run, and "
                 "only a restart frees their threads. Give their calls a time limit, or use "

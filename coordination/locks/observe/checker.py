@@ -171,7 +171,7 @@ def check_event(state: LockAuditState, event: StoreEvent, counts: LockAuditCount
         state.known = False
         state.drop(effective=True)
         state.suspected = []
-    if is_first and (era or event.version > 1):
+    if is_first and (era or event.version > 1 or event.kind == "lock.resynced"):
         state.known = False  # Earlier events were pruned, or the shard lost them.
     state.version, state.era, state.at_us = event.version, era, max(state.at_us, event.at_us)
     try:
@@ -368,11 +368,24 @@ def _resynced(
     state: LockAuditState, event: StoreEvent, _counts: LockAuditCounts
 ) -> list[_Violation]:
     holds = [_hold_from_snapshot(each) for each in event.data["holders"]]
+    if state.known:
+        holds = [hold for each in holds if (hold := _as_recorded(state, each))]
     state.holds = {each.id: each for each in holds}
     tokens = [each.token for each in holds if each.id not in state.disputed_ids]
     state.token = max([state.token, int(event.data.get("token") or 0), *tokens])
     state.known, state.floor = True, max(state.floor, state.token)
     return []
+
+
+def _as_recorded(state: LockAuditState, stored: AuditedHold) -> AuditedHold | None:
+    """Return what a history without gaps says about a holder in a snapshot.
+
+    Trusting the snapshot would hide an added or changed holder from the next comparison.
+    """
+    if not stored.effective or stored.id in state.disputed_ids:
+        return stored
+    recorded = state.holds.get(stored.id)
+    return recorded if recorded is None or recorded.effective else stored
 
 
 def _hold_from_snapshot(data: Mapping[str, Any]) -> AuditedHold:

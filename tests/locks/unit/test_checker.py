@@ -17,6 +17,8 @@ from coordination.locks.observe.checker import (
     LockViolationKind,
     check_event,
 )
+from coordination.locks.observe.holder_differences import find_difference, report_difference
+from coordination.locks.stores.event_source import StoredHolder, StoredLock
 from tests.support.locks.lock_histories import BEGIN_US, KEY, SECOND, History, histories, renumbered
 
 
@@ -289,6 +291,23 @@ def test_all_rules_are_checked_again_after_a_snapshot() -> None:
     history.add("resynced", 1, "", holders=[told], waiters=[]).granted(2, "c", 7)
 
     assert broken(history) == [LockViolationKind.OVERLAP]
+
+
+@pytest.mark.parametrize("has_history", [True, False])
+@pytest.mark.parametrize("id_", ["twin", "a"], ids=["added", "changed"])
+def test_snapshot_does_not_excuse_a_holder_that_contradicts_the_history(id_, has_history):
+    history = History().granted(0, "a", 5) if has_history else History()
+    holder = {"id": id_, "token": 9, "mode": "exclusive", "limit": 1, "owner": "owner-a"}
+    until_us = BEGIN_US + 30 * SECOND
+    times = {"since": from_us(BEGIN_US).isoformat(), "until": from_us(until_us).isoformat()}
+    history.add("resynced", 1, "", holders=[holder | times | {"state": "held"}], waiters=[])
+    state = LockAuditState(KEY)
+    judged(history.events, state)
+
+    stored = StoredLock([StoredHolder(**holder, until_us=until_us)])
+    findings = report_difference(find_difference(state, stored, now_us=BEGIN_US), state)
+
+    assert [each.kind for each in findings] == ([LockViolationKind.STRAYED] if has_history else [])
 
 
 def test_unreadable_event_is_counted_and_skipped() -> None:

@@ -23,6 +23,7 @@ from tests.support.security.signed_calls import ENCRYPTION, SIGNING, sign
 from tests.support.stack import WORKER, Stack
 from tests.support.transactions import broker
 from tests.support.waiting import until
+from tests.support.workers.apps import temporary_app
 
 __all__ = ["own_redis"]
 
@@ -66,7 +67,7 @@ def worker(stack):
 def app(settings):
     """Return the Celery app of a calling service."""
     url = settings.CELERY_BROKER_URL
-    with Celery("billing", broker=url, backend=url, set_as_current=False, fixups=[]) as app:
+    with temporary_app("billing", broker=url, backend=url, fixups=[]) as app:
         yield app
 
 

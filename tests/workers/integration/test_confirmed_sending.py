@@ -16,6 +16,7 @@ from tests.support.deadlines import SHORT_S
 from tests.support.partitions.network import Network
 from tests.support.queues.rabbitmq_store import node
 from tests.support.waiting import until
+from tests.support.workers.apps import temporary_app
 
 __all__ = ["node", "own_redis"]
 on_rabbitmq = pytest.mark.parametrize("url", ["rabbitmq"], indirect=True)
@@ -40,7 +41,7 @@ def app(url, network, monkeypatch) -> Iterator[Celery]:
     port = urlsplit(url).port
     linked = url.replace(f":{port}/", f":{network.link('app', 'broker', port)}/")
     backend = linked if url.startswith("redis") else "cache+memory://"
-    with Celery("shop", broker=linked, backend=backend, set_as_current=False) as app:
+    with temporary_app("shop", broker=linked, backend=backend) as app:
         app.conf.task_default_queue = f"test.{secrets.token_hex(4)}"
         monkeypatch.setattr(routing, "current_app", app)
         yield app

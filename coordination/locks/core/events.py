@@ -9,7 +9,7 @@ from coordination.kernel.timestamps import checked_us
 from coordination.locks.core.types import Resource, ResourceKind
 
 SESSION_BOUND = "session_bound"
-"""The key in a grant's data that is true if the store's holders vanish when their session ends."""
+"""The key in a grant or snapshot that is true if holders vanish when their session ends."""
 SESSION_ENDED = "session ended"
 """The `reason` of the event that is recorded afterwards for such a holder."""
 NODE_DELETED = "node deleted"

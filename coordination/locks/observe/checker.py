@@ -11,7 +11,7 @@ rule that fencing tokens must increase is always checked.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any
@@ -25,6 +25,8 @@ from coordination.locks.observe.suspected_overlaps import SuspectedOverlap, conf
 
 ENDINGS = {"lock.released": "released", "lock.expired": "expired", "lock.forced": "forced"}
 IDS_REMEMBERED = 20
+EXPIRED_STAYS_US = 600_000_000
+"""How long an expired holder must stay in its store. Redis drops it silently after half an hour."""
 
 
 class LockViolationKind(StrEnum):
@@ -125,6 +127,17 @@ class LockAuditState:
         """
         values = {id_: each for id_, each in self.holds.items() if each.effective is not effective}
         self.holds = values
+
+    def missing_from(self, stored_ids: Container[str], *, now_us: int) -> list[str]:
+        """Return the ids of the holders that the store should still have, but does not."""
+        return [
+            id_
+            for id_, hold in self.holds.items()
+            if hold.effective
+            and hold.until_us > now_us - EXPIRED_STAYS_US
+            and id_ not in stored_ids
+            and id_ not in self.disputed_ids
+        ]
 
     def as_json(self) -> dict[str, Any]:
         """Return this lock's audit state as JSON values, without `key` and `version`."""
@@ -370,6 +383,11 @@ def _resynced(
     holds = [_hold_from_snapshot(each) for each in event.data["holders"]]
     if state.known:
         holds = [hold for each in holds if (hold := _as_recorded(state, each))]
+        missing = state.missing_from({each.id for each in holds}, now_us=event.at_us)
+        if event.data.get(SESSION_BOUND):
+            state.vanished_ids = [*state.vanished_ids, *missing][-IDS_REMEMBERED:]
+        else:
+            holds += [state.holds[id_] for id_ in missing]  # The next comparison reports them.
     state.holds = {each.id: each for each in holds}
     tokens = [each.token for each in holds if each.id not in state.disputed_ids]
     state.token = max([state.token, int(event.data.get("token") or 0), *tokens])

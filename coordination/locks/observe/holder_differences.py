@@ -15,8 +15,6 @@ from coordination.locks.observe.checker import IDS_REMEMBERED, LockAuditState, L
 from coordination.locks.observe.projection import RESYNCED
 from coordination.locks.stores.event_source import StoredHolder, StoredLock
 
-EXPIRED_STAYS_US: Final = 600_000_000
-"""How long an expired holder must stay in its store. Redis drops it silently after half an hour."""
 ROUNDING_US: Final = 1_000
 
 
@@ -40,11 +38,8 @@ class LockDifference:
 def find_difference(state: LockAuditState, stored: StoredLock, *, now_us: int) -> LockDifference:
     """Compare a lock's state with a later reading from its store."""
     recorded = {id_ for id_, hold in state.holds.items() if hold.effective}
-    absent = {
-        id_
-        for id_ in recorded.difference((each.id for each in stored.holders), state.disputed_ids)
-        if not stored.is_session_bound and state.holds[id_].until_us > now_us - EXPIRED_STAYS_US
-    }
+    missing = state.missing_from({each.id for each in stored.holders}, now_us=now_us)
+    absent = set() if stored.is_session_bound else set(missing)
     unexpected = [each for each in stored.holders if not _is_expected(state, each)]
     fallen = state.token if stored.token is not None and stored.token < state.token else 0
     return LockDifference(stored, unexpected, absent, fallen, state.era, state.known, recorded)

@@ -14,7 +14,7 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import to_us
-from coordination.locks.core.events import LockEvent
+from coordination.locks.core.events import SESSION_BOUND, LockEvent
 from coordination.locks.core.types import Claimant, Resource, ResourceKind
 from coordination.locks.observe.projection import OBJECT, RESYNCED, key_of
 from coordination.locks.observe.record_state import RecordedHolder, RecordedWaiter
@@ -130,6 +130,7 @@ def _resynced(alias: str, snapshot: LockSnapshot, generation: int) -> StoreEvent
             "waiters": [_waiter(each).as_json() for each in info.waiters],
             "position": snapshot.position,
             **({"era": generation} if generation else {}),
+            **({SESSION_BOUND: True} if snapshot.is_session_bound else {}),
         },
     )
 

@@ -27,6 +27,8 @@ class LockSnapshot:
     """The resource's holders and waiters, including expired holders that the store has not removed
     yet.
     """
+    is_session_bound: bool = False
+    """Whether a holder vanishes without an event when its session ends."""
 
 
 class StoredHolder(NamedTuple):

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import from_us
 from coordination.kernel.violations import Finding
+from coordination.locks.core.events import NODE_DELETED
 from coordination.locks.observe.checker import (
     LockAuditCounts,
     LockAuditState,
@@ -308,6 +309,34 @@ def test_snapshot_does_not_excuse_a_holder_that_contradicts_the_history(id_, has
     findings = report_difference(find_difference(state, stored, now_us=BEGIN_US), state)
 
     assert [each.kind for each in findings] == ([LockViolationKind.STRAYED] if has_history else [])
+
+
+@pytest.mark.parametrize(
+    ("at_s", "era", "is_lost"),
+    [(1, 0, True), (60, 0, True), (3600, 0, False), (1, 1, False)],
+    ids=["held", "just expired", "long expired", "after a gap"],
+)
+def test_snapshot_does_not_excuse_a_missing_holder(at_s, era, is_lost):
+    history = History().granted(0, "a", 5, ttl=30)
+    history.era = era
+    state = LockAuditState(KEY)
+    judged(history.add("resynced", at_s, "", holders=[], waiters=[]).events, state)
+
+    difference = find_difference(state, StoredLock([]), now_us=BEGIN_US + at_s * SECOND)
+    report_difference(difference, state)
+
+    assert (bool(state.lost), state.holds) == (is_lost, {})
+
+
+def test_deleted_node_is_a_loss_also_after_a_snapshot():
+    history = History().granted(0, "a", 5)
+    history.add("resynced", 1, "", holders=[], waiters=[], session_bound=True)
+    state = LockAuditState(KEY)
+    judged(history.events, state)
+    assert (state.lost, state.holds) == ({}, {})
+
+    judged(history.add("expired", 2, "a", 5, reason=NODE_DELETED).events, state)
+    assert state.lost == {"locks": 1}
 
 
 def test_unreadable_event_is_counted_and_skipped() -> None:

@@ -168,7 +168,7 @@ def after_last_gap(entries: Sequence[RawEvent]) -> Sequence[RawEvent]:
 
 
 def _snapshot(position: int, info: LockInfo) -> LockSnapshot:
-    return LockSnapshot(position=position + 1, info=info)
+    return LockSnapshot(position=position + 1, info=info, is_session_bound=True)
 
 
 def _stream_entry(position: int, data: bytes, stat: Stat) -> LockStreamEntry:

@@ -72,12 +72,13 @@ def test_task_that_a_killed_worker_held_on_redis_starts_the_worker(on_standby, q
     with app, app.connection() as connection:
         tasks = connection.SimpleQueue(queue)
         tasks.put("task")
-        tasks.get_nowait()
+        held = tasks.get_nowait()
 
         with on_standby(app) as results:
             until(lambda: results == [True], "the worker starts")
 
         assert tasks.clear() == 1
+        held.ack()  # Otherwise kombu reconnects while it closes, and leaves that socket open.
 
 
 @pytest.mark.parametrize("url", ["redis://127.0.0.1:{port}", "memory://"])

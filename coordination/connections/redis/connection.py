@@ -10,7 +10,7 @@ import socket
 import ssl
 import struct
 from itertools import chain
-from typing import Any
+from typing import Any, ClassVar
 
 import hiredis
 
@@ -35,6 +35,9 @@ class RedisConnectionLost(Exception):
 class RedisConnection:
     """A connection that serves one call at a time."""
 
+    _sockets: ClassVar[set[socket.socket]] = set()
+    """Keeps the garbage collector from finalizing a socket, with a warning, before `__del__`."""
+
     def __init__(
         self, options: ConnectionOptions, address: tuple[str, int], *, timeout_s: float
     ) -> None:
@@ -43,6 +46,7 @@ class RedisConnection:
         """The host and port that this TCP connection was opened to."""
         self._pid = os.getpid()
         self._socket = sock = _open_socket(options, address, timeout_s=timeout_s)
+        self._sockets.add(sock)
         # Python's socket timeouts cost three more system calls in each direction. A kernel timeout
         # also saves a poll, but works only on plain sockets, not on those of TLS or gevent.
         self._is_blocking = type(sock).__module__ == "socket"
@@ -63,6 +67,7 @@ class RedisConnection:
     def __del__(self) -> None:
         # This uses no global name, because those are gone while the interpreter exits.
         if (sock := self.__dict__.get("_socket")) is not None:
+            self._sockets.discard(sock)
             sock.close()
 
     def usable(self) -> bool:

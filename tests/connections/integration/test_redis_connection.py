@@ -15,7 +15,9 @@ from pathlib import Path
 import pytest
 
 from coordination.connections.redis.aio import AsyncRedisConnection
+from coordination.connections.redis.connection import RedisConnection
 from coordination.connections.redis.errors import RedisReplyError
+from coordination.connections.redis.options import parse_options
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import (
     InvalidArgument,
@@ -288,6 +290,23 @@ def test_wrong_password_raises_store_unavailable(own_redis: OwnRedis) -> None:
     right.call("SET", "n", 1)
 
     assert right.call("CLIENT", "LIST").split(b" db=")[1].split()[0] == b"3"
+
+
+def test_collected_connection_closes_its_socket_without_a_warning(recwarn):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        options = parse_options(f"redis://127.0.0.1:{server.getsockname()[1]}")
+        gc.collect()
+        connection = RedisConnection.__new__(RedisConnection)
+        gc.collect(0)  # A collection while it connects makes the socket the first to be finalized.
+        connection.__init__(options, options.address, timeout_s=GENEROUS_S)
+        connection.cycle = connection
+        del connection
+        gc.collect()
+
+        with server.accept()[0] as peer:
+            peer.settimeout(GENEROUS_S)
+            assert peer.recv(1) == b""
+    assert not recwarn.list
 
 
 def test_unix_sockets_are_reached(tmp_path: Path) -> None:

@@ -67,7 +67,10 @@ FROM next, concord_incident i WHERE d.id = next.id AND i.id = d.incident_id
 RETURNING d.id::text, d.event, d.attempts, i.id, i.cause, i.subject, i.status,
     (i.params || coalesce((SELECT jsonb_build_object('count', dead, 'waiting', dead)
         FROM concord_queue_record
-        WHERE i.cause = 'dead_letters' AND d.event = 'closed' AND key = i.subject), '{}'))::text,
+        WHERE i.cause = 'dead_letters' AND d.event = 'closed' AND key = i.subject
+        UNION ALL SELECT jsonb_build_object('count', journal->'dead', 'waiting', journal->'dead')
+        FROM concord_cache_record WHERE i.cause = 'cache_dead_letters' AND d.event = 'closed'
+            AND key = i.subject AND journal->'dead' IS NOT NULL), '{}'))::text,
     extract(epoch FROM i.started_at)::float8, extract(epoch FROM i.ended_at)::float8"""
 _PENDING = """
 SELECT 1 FROM concord_alert_delivery

@@ -17,6 +17,7 @@ _FROM_RECORDS: Final = QUEUE_CAUSES | {
     Cause.LOCK_STUCK,
     Cause.VERDICT_OVERDUE,
     Cause.CACHE_UNFLUSHED,
+    Cause.CACHE_DEAD_LETTERS,
 }
 
 

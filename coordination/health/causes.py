@@ -86,6 +86,8 @@ class Cause(StrEnum):
 
     The problem's subject is the cache's alias in `CACHES`.
     """
+    CACHE_DEAD_LETTERS = "cache_dead_letters"
+    """A write-back cache's source has rejected changes. The subject is the cache's alias."""
     OUTBOX_STALLED = "outbox_stalled"
     """The problem's subject is the database's alias in `DATABASES`."""
     BACKLOG = "backlog"
@@ -120,6 +122,7 @@ SERVER_CAUSES: Final = frozenset(
     }
 )
 QUEUE_CAUSES: Final = frozenset({Cause.CONSUMER_MISSING, Cause.BACKLOG, Cause.DEAD_LETTERS})
+WRITE_BACK_CAUSES: Final = frozenset({Cause.CACHE_UNFLUSHED, Cause.CACHE_DEAD_LETTERS})
 ABORT_CAUSES: Final = frozenset(
     {Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING, Cause.PARTICIPANT_FAILING}
 )

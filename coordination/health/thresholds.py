@@ -80,7 +80,7 @@ SPIKE_ABORTS: Final = 10
 SPIKE_SHARE, SPIKE_SHARE_TO_CLEAR = 0.5, 0.3
 
 NEW_DEAD_LETTERS, NEW_DEAD_LETTERS_TO_CLEAR = 5, 2
-"""The thresholds for a queue's new dead letters in five minutes.
+"""The thresholds for the new dead letters of a queue or cache in five minutes.
 
 A problem is reported at the first number, and clears below the second.
 """

@@ -71,7 +71,7 @@ def problem_link(problem: Problem) -> ProblemLink | None:
             return ProblemLink(_("Review dead letters"), "dead-letters", key=problem.subject)
         case Cause.CONSUMER_MISSING | Cause.BACKLOG:
             return ProblemLink(_("View queue"), "queue", key=problem.subject)
-        case Cause.CACHE_UNFLUSHED:
+        case Cause.CACHE_UNFLUSHED | Cause.CACHE_DEAD_LETTERS:
             return ProblemLink(_("View cache"), "cache", key=problem.subject)
         case Cause.VERDICT_VIOLATED:
             return ProblemLink(_("Review violations"), "verdicts", f"{problem.subject}/")
@@ -139,6 +139,7 @@ _ATTENTION_KINDS: Final = {
     Cause.DEAD_LETTERS: "dead",
     Cause.BACKLOG: "backing_up",
     Cause.CACHE_UNFLUSHED: "unflushed",
+    Cause.CACHE_DEAD_LETTERS: "unflushed",
 }
 
 

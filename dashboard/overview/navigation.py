@@ -7,8 +7,7 @@ from typing import Any, Final
 from coordination.caches.observe.records import CacheRecord
 from coordination.counters.observe.records import CounterRecord
 from coordination.health.api import read_health
-from coordination.health.causes import QUEUE_CAUSES
-from coordination.health.types import Cause
+from coordination.health.causes import QUEUE_CAUSES, WRITE_BACK_CAUSES
 from coordination.locks.observe.records import LockRecord
 from coordination.queues.observe.records import QueueRecord
 from coordination.transactions.observe.records import TransactionRecord
@@ -38,7 +37,7 @@ def navigation_counts(as_of_ms: int) -> dict[str, int]:
     """
     problems = {problem.key for problem in with_symptoms(read_health())}
     queues = {subject for cause, subject in problems if cause in QUEUE_CAUSES}
-    caches = {subject for cause, subject in problems if cause is Cause.CACHE_UNFLUSHED}
+    caches = {subject for cause, subject in problems if cause in WRITE_BACK_CAUSES}
     records = count_records(as_of_ms)
     return {key: records[key] for key in NAVIGATION_COUNT_KEYS if key in records} | {
         "queues": len(queues.union(records["disputed_queues"] or ())),

@@ -83,7 +83,8 @@ def check_balance(
     if journal["missing"] < 0:
         problem = "more changes are stored than Redis has counted"
     summary = f"{abs(journal['missing']):,} {problem}: {describe_balance(journal)}"
-    evidence = {name: value for name, value in journal.items() if name not in ("location", "state")}
+    internal = ("location", "state", "new_dead")
+    evidence = {name: value for name, value in journal.items() if name not in internal}
     return [CacheFinding(kind=MISSING, summary=summary, evidence=evidence)]
 
 

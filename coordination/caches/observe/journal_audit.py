@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import asdict
+from datetime import timedelta
 from typing import Any
 
+from django.db.models.functions import Now
+
 from coordination.caches.backends.write_back import WriteBackCache
-from coordination.caches.balance import add_up, read_journal, read_watermarks
+from coordination.caches.balance import add_up, dead_letters, read_journal, read_watermarks
 from coordination.caches.client.write_back.database_reads import database_reads
 from coordination.caches.core import journal_check
 from coordination.caches.core.journal_check import JournalState
@@ -34,8 +37,9 @@ def audit_journal(
         # Only its id tells a journal from one that was emptied and filled again.
         journal.acquire_shards("", lease_ms=0, shards=(), guest=True)
         state, dead = read_journal(cache)
+    details = {"location": location, "new_dead": _count_new_dead_letters(cache) if dead else 0}
     if previous.get("location") != location:
-        return asdict(add_up(state, dead)) | {"location": location, "state": state}, []
+        return asdict(add_up(state, dead)) | details | {"state": state}, []
 
     old = JournalState.from_json(previous["state"])
     subject, kind, forgotten = cache_subject(alias), None, old.forgotten
@@ -49,7 +53,7 @@ def audit_journal(
         journal.save_forgotten(forgotten)
         state = state._replace(forgotten=forgotten)
     balance = add_up(state, dead)
-    counts = asdict(balance) | {"location": location, "state": state}
+    counts = asdict(balance) | details | {"state": state}
     lost = max(forgotten - old.forgotten, balance.missing - max(0, previous["missing"]))
     if kind is None and not lost:
         return counts, []
@@ -63,3 +67,9 @@ def audit_journal(
         key=f"{OBJECT} {alias} {old.shards[0].counts.at_us}",
     )
     return counts, [loss]
+
+
+def _count_new_dead_letters(cache: WriteBackCache) -> int:
+    new = dead_letters(cache).filter(refused_at__gt=Now() - timedelta(minutes=5))
+    with database_reads(new.db):
+        return new.count()

@@ -167,6 +167,29 @@ def _unflushed(alias: str, params: Params) -> ProblemDescription:
     )
 
 
+def _cache_dead_letters(alias: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    title = _("The cache {name} has dead letters")
+    if params.get("grows"):
+        title = _("Dead letters of the cache {name} are growing")
+    if "waiting" in params:  # in the alert about the incident's end
+        title = ngettext_lazy(
+            "Dead letters of the cache {name} have stopped growing; {count:,} still waits",
+            "Dead letters of the cache {name} have stopped growing; {count:,} still wait",
+            count,
+        )
+    effect = ngettext_lazy(
+        "{count:,} acknowledged change was rejected, and is not in the database.",
+        "{count:,} acknowledged changes were rejected, and are not in the database.",
+        count,
+    )
+    return ProblemDescription(
+        format_lazy(title, name=alias, count=count),
+        format_lazy(effect, count=count),
+        _("Read the errors on the cache's page. Fix the cause, then write those keys again."),
+    )
+
+
 def _queue_label(key: str) -> str:
     """Return the queue's name, with its store unless that is the default store."""
     store, _space, name = key.partition(" ")
@@ -255,6 +278,7 @@ DESCRIBERS: Final = {
     Cause.HEURISTIC: _heuristic,
     Cause.DEADLOCK: _deadlock,
     Cause.CACHE_UNFLUSHED: _unflushed,
+    Cause.CACHE_DEAD_LETTERS: _cache_dead_letters,
     Cause.BACKLOG: _backlog,
     Cause.DEAD_LETTERS: _dead_letters,
 }

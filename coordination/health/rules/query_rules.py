@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from coordination.health.facts import CoordinatorFacts
 from coordination.health.rules import (
+    cache_problems,
     lock_problems,
     loss_problems,
     orphan_problems,
@@ -31,4 +32,5 @@ QUERY_RULES: Final = {
     Cause.LOCK_STUCK: QueryRule(lock_problems.SQL, lock_problems.find),
     Cause.VERDICT_OVERDUE: QueryRule(verdict_problems.SQL, verdict_problems.find),
     Cause.PARTICIPANT_FAILING: QueryRule(participant_problems.SQL, participant_problems.find),
+    Cause.CACHE_DEAD_LETTERS: QueryRule(cache_problems.SQL, cache_problems.find),
 }

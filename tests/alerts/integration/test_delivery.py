@@ -22,7 +22,7 @@ from coordination.observing.polling_loop import PollIntervals
 from coordination.runtime.wakeup import Wakeup
 from tests.support.alerts.mail_settings import use_mail_backend
 from tests.support.alerts.receivers import SmtpHandler, WebhookHandler, receiving
-from tests.support.dashboard import queues
+from tests.support.dashboard import caches, queues
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -322,13 +322,18 @@ def test_without_a_channel_senders_end_at_once():
     assert (send_pending(), AlertDelivery.objects.count()) == (0, 0)
 
 
-def test_the_end_of_growing_dead_letters_says_how_many_wait_now():
+@pytest.mark.parametrize(
+    ("cause", "subject", "label"),
+    [("dead_letters", "other emails", "emails (other)"), ("cache_dead_letters", "rates", "rates")],
+)
+def test_the_end_of_growing_dead_letters_says_how_many_wait_now(cause, subject, label):
+    caches.record("rates", journal={"dead": 21_000})
     queues.record("emails", store="other", dead=21_000)
-    incident("other emails", cause="dead_letters", ended_s_ago=1)
+    incident(subject, cause=cause, ended_s_ago=1)
     Incident.objects.update(params={"count": 30_000, "grows": True})
     repository.create_missing("webhook")
     AlertDelivery.objects.filter(event="opened").update(state="sent")
 
     summary = repository.claim_next("webhook", lease_ms=1).alert.summary
 
-    assert summary.endswith("emails (other) have stopped growing; 21,000 still wait")
+    assert summary.endswith(f"{label} have stopped growing; 21,000 still wait")

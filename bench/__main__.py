@@ -1,4 +1,4 @@
-"""Run benchmarks and print the results. A slow result never makes the command fail."""
+"""Run benchmarks and print the results. A broken case fails the command; a slow one does not."""
 
 import argparse
 import json
@@ -31,7 +31,10 @@ def main() -> int:
     try:
         parts = arguments.parts or list(PARTS)
         if len(parts) > 1:
-            return max(_run_in_subprocess(name, arguments) for name in parts)
+            failed = [name for name in parts if _run_in_subprocess(name, arguments) != 0]
+            if failed:
+                print(f"error: these parts failed: {', '.join(failed)}", file=sys.stderr)
+            return 1 if failed else 0
         seconds = arguments.seconds or (SECURITY_SECONDS if parts == ["security"] else SECONDS)
         report = PARTS[parts[0]](seconds=seconds, broker=arguments.broker)
         print(json.dumps(report.as_json(), indent=2) if arguments.json else report.as_text())
@@ -40,7 +43,7 @@ def main() -> int:
     except ServerError as error:
         print(f"error: {error}", file=sys.stderr)
         return 1
-    return 0
+    return 1 if report.broken else 0
 
 
 def _run_in_subprocess(name: str, arguments: argparse.Namespace) -> int:

@@ -3,6 +3,8 @@
 import os
 from urllib.parse import urlsplit
 
+from bench.harness.failures import NOT_AVAILABLE
+
 
 class ServerMissing(Exception):
     """A server that the case needs is not available on this machine."""
@@ -28,8 +30,16 @@ def zookeeper_hosts() -> str:
     return _from_environment("ZOOKEEPER_HOSTS", "ZooKeeper")
 
 
+def require_store(alias: str) -> None:
+    """Raise ServerMissing if a store of Concord needs an optional server that does not run."""
+    if alias == "rabbitmq":
+        rabbitmq_url()
+    elif alias == "zookeeper":
+        zookeeper_hosts()
+
+
 def _from_environment(variable: str, server: str) -> str:
     try:
         return os.environ[variable]
     except KeyError:
-        raise ServerMissing(f"{server} is not available") from None
+        raise ServerMissing(f"{server} {NOT_AVAILABLE}") from None

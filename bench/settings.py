@@ -12,6 +12,11 @@ INSTALLED_APPS = [*INSTALLED_APPS, "bench"]
 COORDINATION = COORDINATION | {"PARTICIPANTS": [("bench.worker.*", NODE)]}
 # The hand-written baseline and the signed task's caller need a result backend.
 CELERY_RESULT_BACKEND = redis_database(REDIS_URL, 3)
+CELERY_IMPORTS = ["bench.transactions.naive_tasks"]
+# Use Django's defaults, without the project's persistent connections and prepared statements.
+for database in DATABASES.values():
+    database.update(CONN_MAX_AGE=0, CONN_HEALTH_CHECKS=False)
+    database["OPTIONS"].pop("prepare_threshold", None)
 # The SQLite store.
 if BENCH_FOLDER := os.environ.get("BENCH_FOLDER"):
     DATABASES["bench_sqlite"] = {

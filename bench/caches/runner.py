@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 
 from bench.caches import case_names
-from bench.caches.goals import goals
 from bench.caches.groups import groups
 from bench.caches.tables import CostTable, StampedeTable
 from bench.harness.agents import Agent
@@ -47,7 +46,6 @@ def measure(*, seconds: float, broker: str) -> Report:
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=(reads, writes, invalidation, flushed, stampedes),
-            goals=goals(reads, writes, invalidation, flushed),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )

@@ -4,12 +4,14 @@ import secrets
 from collections.abc import Callable
 from functools import partial
 
+from bench.addresses import require_store
 from bench.counters import case_names
 from bench.counters.implementation import BATCH_SIZE, CounterImplementation
 from coordination import counter
 
 
 def _add(name: str, *, using: str, shards: int = 1) -> Callable[[], None]:
+    require_store(using)
     tally = counter(name, using=using, shards=shards)
 
     def operation() -> None:

@@ -7,10 +7,10 @@ from django.db import connections
 
 from bench.counters import case_names
 from bench.counters.contended import CounterChunk
-from bench.counters.goals import goals
 from bench.counters.groups import groups
 from bench.counters.op_id_memory import bytes_per_op_id
 from bench.counters.tables import ContendedTable, UncontendedTable
+from bench.dashboard.tables import FigureTable
 from bench.harness.agents import Agent
 from bench.harness.machine_info import describe_machine
 from bench.harness.measurement import measure_agents
@@ -42,8 +42,7 @@ def measure(*, seconds: float, broker: str) -> Report:
         return Report(
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
-            tables=(free, contended),
-            goals=goals(free, contended, bytes_per_op_id()),
+            tables=(free, contended, _memory()),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )
@@ -64,6 +63,12 @@ def _contended(seconds: float, failures: list[str]) -> ContendedTable:
     return ContendedTable(
         title="contended, 8 processes", base=case_names.INCR, series=result.series
     )
+
+
+def _memory() -> FigureTable:
+    table = FigureTable(title="Redis memory", columns={"bytes": ("bytes", ",.0f")})
+    table.cases["one op id"] = {"bytes": bytes_per_op_id()}
+    return table
 
 
 def _create_rows() -> None:

@@ -12,6 +12,7 @@ from django.db import connections
 from bench.dashboard.figures import Figures, Totals, paint_delays, percentile
 from bench.dashboard.system import observer_lag_ms, sequenced_events
 from bench.harness.chunks import CaseFailed
+from bench.harness.failures import NOT_AVAILABLE
 
 PROBE = "a-probe"
 """The counter that is timed. Its name puts it at the top of the list."""
@@ -57,11 +58,11 @@ def measure_latency(
     """
     executable = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     if executable is None:
-        raise CaseFailed("Chromium is not installed; install the package chromium")
+        raise CaseFailed(f"the package chromium {NOT_AVAILABLE}")
     try:
         from playwright.sync_api import Error, TimeoutError, sync_playwright  # noqa: A004
     except ImportError:
-        raise CaseFailed("Playwright is not installed; run `make setup`") from None
+        raise CaseFailed(f"Playwright, which `make setup` installs, {NOT_AVAILABLE}") from None
     # Playwright runs an event loop in this thread, so Django's queries need another.
     try:
         with sync_playwright() as playwright, ThreadPoolExecutor(1) as pool:

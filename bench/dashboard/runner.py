@@ -20,7 +20,7 @@ from bench.dashboard.tables import COST_COLUMNS, LATENCY_COLUMNS, FigureTable
 from bench.dashboard.viewer_cost import MeteredWeb, measure_cost, measure_polling_cost, metered_web
 from bench.harness.chunks import CaseFailed
 from bench.harness.machine_info import describe_machine
-from bench.harness.report import Goal, Report
+from bench.harness.report import Report
 from bench.servers import bench_servers, migrate_sqlite
 from config.servers import Servers
 
@@ -70,7 +70,6 @@ def measure(*, seconds: float, broker: str) -> Report:
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=(latency, idle, loaded),
-            goals=_limits(latency, idle) + _goals({"idle": idle, "load": loaded}),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )
@@ -114,42 +113,3 @@ def _add_case(
         table.cases[case] = run()
     except CaseFailed as error:
         failures.append(f"{table.title}, {case}: {error}")
-
-
-def _change(table: FigureTable, name: str) -> float | None:
-    """Return the change in percent, up or down, because an overloaded process polls less often."""
-    ratio = table.figure(RATIO, name)
-    return None if ratio is None else 100 * abs(ratio - 1)
-
-
-def _limits(latency: FigureTable, idle: FigureTable) -> list[Goal]:
-    """Return the goals for the latency, and for the cost of an idle Overview."""
-    goals = [
-        Goal(f"{case}: p95 in ms", limit, latency.figure(case, "p95_ms"), at_most=True)
-        for case, limit in ((LOADED_DETAIL, 150), (LOADED_LIST, 300))
-    ]
-    return goals + [
-        Goal(
-            f"idle, {case}: {what} a second",
-            limit,
-            idle.figure(case, f"{what}_per_second"),
-            at_most=True,
-        )
-        for case in (ONE, POLLING)
-        for what, limit in (("queries", 5), ("connections", 0))
-    ]
-
-
-def _goals(costs: dict[str, FigureTable]) -> list[Goal]:
-    """Return the goals: more viewers must not cause more queries."""
-    counted = {"queries_per_second": "database queries", "commands_per_second": "Redis commands"}
-    return [
-        Goal(
-            f"{condition}: % change in {what}, {ONE} to {MANY}",
-            10,
-            _change(table, name),
-            at_most=True,
-        )
-        for condition, table in costs.items()
-        for name, what in counted.items()
-    ]

@@ -84,13 +84,3 @@ def format_table(
         ]
         lines.append(line(row["case"], cells))
     return "\n".join(lines)
-
-
-def violations(*tables: ColumnTable) -> float:
-    """Return the total violations of Concord's cases in the tables."""
-    return sum(
-        series.violations
-        for table in tables
-        for name, series in table.series.items()
-        if name.startswith("Concord")
-    )

@@ -15,7 +15,7 @@ def measure_agents(
     *,
     warm_up: int = WARM_UP_CYCLES,
 ) -> Measurement:
-    """Interleave the agents' cases. The reason for each omitted case is added to `failures`."""
+    """Interleave the agents' cases. Add omitted cases and Concord's violations to `failures`."""
     sys.stderr.write(f"measuring {title}\n")
     sys.stderr.flush()
     cases: list[AgentCase] = []
@@ -28,6 +28,9 @@ def measure_agents(
             cases += _working(title, agent_cases, failures)
     result = interleave(cases, seconds=seconds, warm_up=warm_up)
     failures += [f"{title}, {line}" for line in result.failures]
+    for name, series in result.series.items():
+        if name.startswith("Concord") and series.violations:
+            failures.append(f"{title}, {name}: violated its guarantee {series.violations} times")
     return result
 
 

@@ -1,4 +1,4 @@
-"""The benchmark report: tables and goals, as text or JSON."""
+"""The benchmark report: tables and failures, as text or JSON."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -7,50 +7,10 @@ from textwrap import fill
 from typing import Any, Protocol
 
 from bench.harness.chunks import Series
-from bench.harness.column_table import ColumnTable
+from bench.harness.failures import is_missing_software
 from bench.harness.server_costs import Cost
 
 WIDTH = 117
-
-
-@dataclass(frozen=True, slots=True)
-class Goal:
-    """A target figure and the measured one, which is None if it could not be measured."""
-
-    what: str
-    reach: float
-    got: float | None
-    at_most: bool = False
-    """Whether less is better."""
-    spread: tuple[float, float] | None = None
-    """The quartiles of the measured figure, if it is a median."""
-
-    @property
-    def reached(self) -> bool:
-        if self.got is None:
-            return False
-        return self.got <= self.reach if self.at_most else self.got >= self.reach
-
-    @property
-    def _width(self) -> int:
-        return 6 if self.spread is None else 18
-
-    @property
-    def line(self) -> str:
-        got = "-" if self.got is None else f"{self.got:.2f}"
-        if self.got is not None and self.spread is not None:
-            got += f" ({self.spread[0]:.2f}-{self.spread[1]:.2f})"
-        direction = "below" if self.at_most else "reach"
-        reached = "yes" if self.reached else "no"
-        return f"  {direction} {self.reach:<5g} got {got:<{self._width}} {reached:<4} {self.what}"
-
-
-def against(table: "ColumnTable | Table", what: str, reach: float, name: str, other: str) -> Goal:
-    """Return the goal that case `name` is `reach` times faster than case `other`."""
-    if name not in table.series or other not in table.series:
-        return Goal(what, reach, None)
-    own, base = table.series[name], table.series[other]
-    return Goal(what, reach, own.speed_against(base), spread=own.spread_against(base))
 
 
 @dataclass(slots=True, kw_only=True)
@@ -115,9 +75,18 @@ class Report:
     surroundings: str = ""
     """Machine and versions."""
     tables: Sequence[Rows]
-    goals: Sequence[Goal]
     failures: Sequence[str] = ()
     load: tuple[float, float] = field(default=(0.0, 0.0))
+
+    @property
+    def skipped(self) -> list[str]:
+        """Return the failures of the cases that need software which is not installed."""
+        return [failure for failure in self.failures if is_missing_software(failure)]
+
+    @property
+    def broken(self) -> list[str]:
+        """Return the failures that make the command fail."""
+        return [failure for failure in self.failures if not is_missing_software(failure)]
 
     def as_text(self) -> str:
         load = (
@@ -126,24 +95,20 @@ class Report:
         )
         head = [fill(self.notes, WIDTH), *map(_filled, self.surroundings.splitlines()), load]
         blocks = ["\n".join(head), *(table.as_text() for table in self.tables)]
-        blocks.append("\n".join(["goals", *(goal.line for goal in self.goals)]))
-        if self.failures:
-            blocks.append("\n".join(["not measured", *(f"  {line}" for line in self.failures)]))
+        for heading, lines in (("skipped", self.skipped), ("BROKEN", self.broken)):
+            if lines:
+                blocks.append("\n".join([heading, *(f"  {line}" for line in lines)]))
         return "\n\n".join(blocks)
 
     def as_json(self) -> dict[str, Any]:
-        goals = [
-            {"what": goal.what, "reach": goal.reach, "got": goal.got, "reached": goal.reached}
-            for goal in self.goals
-        ]
         tables = [{"title": table.title, "cases": table.rows()} for table in self.tables]
         return {
             "notes": self.notes,
             "surroundings": self.surroundings,
             "load": list(self.load),
             "tables": tables,
-            "goals": goals,
-            "failures": list(self.failures),
+            "skipped": self.skipped,
+            "broken": self.broken,
         }
 
 

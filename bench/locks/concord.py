@@ -3,6 +3,7 @@
 from functools import partial
 from types import TracebackType
 
+from bench.addresses import require_store
 from bench.locks.case_names import (
     CONCORD,
     CONCORD_PAIR,
@@ -34,6 +35,7 @@ class _AcquireRelease:
 
 
 def _on(alias: str) -> Hold:
+    require_store(alias)
     return partial(lock, ttl=LEASE_S, wait=WAIT_S, using=alias)
 
 

@@ -76,12 +76,6 @@ def median(series: Series, figure: Callable[[Contest], float]) -> float:
     return statistics.median(figure(each) for each in contests(series))
 
 
-def ratio(series: Series, other: Series, figure: Callable[[Contest], float]) -> float:
-    """Return the median ratio of a figure to that of `other` over the cycles."""
-    pairs = zip(contests(series), contests(other), strict=True)
-    return statistics.median(figure(own) / figure(base) for own, base in pairs)
-
-
 def _percentile(values: Iterable[float], percent: int) -> float:
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, len(ordered) * percent // 100)] if ordered else 0.0

@@ -10,7 +10,6 @@ from bench.harness.measurement import measure_agents
 from bench.harness.report import Report
 from bench.locks import case_names
 from bench.locks.contention_stats import Contest
-from bench.locks.goals import goals
 from bench.locks.groups import groups
 from bench.locks.tables import ContendedTable, IdleTable, UncontendedTable, WaitersTable
 from bench.servers import bench_servers
@@ -47,7 +46,6 @@ def measure(*, seconds: float, broker: str) -> Report:
         return Report(
             notes=" ".join(NOTES.split()),
             tables=(free, contended, waiters, idle),
-            goals=goals(free, contended, waiters, idle),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )

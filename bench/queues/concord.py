@@ -4,6 +4,7 @@ import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from bench.addresses import require_store
 from bench.queues import case_names
 from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 from coordination import queue
@@ -71,6 +72,7 @@ def _running(using: str, name: str, progress: Progress) -> None:
 
 
 def _make(name: str, *, using: str) -> None:
+    require_store(using)
     queue(name, using=using, visibility=30).stats()
 
 

@@ -8,7 +8,6 @@ from bench.harness.machine_info import describe_machine
 from bench.harness.measurement import measure_agents
 from bench.harness.report import Report
 from bench.queues import case_names
-from bench.queues.goals import goals
 from bench.queues.producer_consumer import QueueChunk
 from bench.queues.tables import Latency, Throughput
 from bench.servers import bench_servers, migrate_sqlite
@@ -56,7 +55,6 @@ def measure(*, seconds: float, broker: str) -> Report:
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=(*both.values(), publishing, latency),
-            goals=goals(both, publishing, latency),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )

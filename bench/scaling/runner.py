@@ -4,10 +4,11 @@ import os
 from contextlib import ExitStack
 
 from bench.harness.agents import Agent
+from bench.harness.failures import NOT_AVAILABLE
 from bench.harness.machine_info import describe_machine
 from bench.harness.measurement import measure_agents
 from bench.harness.report import Report
-from bench.scaling.tables import WORKER_COUNTS, aim_of, case_name, table_of
+from bench.scaling.tables import WORKER_COUNTS, case_name, table_of
 from bench.servers import bench_servers, start_worker
 from config.servers import Servers
 
@@ -32,19 +33,17 @@ def measure(*, seconds: float, broker: str) -> Report:
     with bench_servers("redis", optional=["rabbitmq"]) as servers, ExitStack() as stack:
         load = os.getloadavg()[0]
         brokers = [name for name in BROKERS if f"{name.upper()}_URL" in servers.environment]
-        failures = [f"{name} is not available" for name in BROKERS if name not in brokers]
+        failures = [f"{name} {NOT_AVAILABLE}" for name in BROKERS if name not in brokers]
         agents = [
             stack.enter_context(_start_group(servers, name, workers))
             for name in brokers
             for workers in WORKER_COUNTS
         ]
         series = measure_agents("workers", agents, seconds, failures, warm_up=1).series
-        tables = {name: table_of(name, series) for name in BROKERS}
         return Report(
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(["celery", "kombu"]),
-            tables=[tables[name] for name in brokers],
-            goals=[aim_of(name, table) for name, table in tables.items()],
+            tables=[table_of(name, series) for name in brokers],
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )

@@ -1,14 +1,12 @@
-"""The result tables of the scaling benchmark, one for each broker, and their aims."""
+"""The result tables of the scaling benchmark, one for each broker."""
 
 from collections.abc import Mapping
 from typing import ClassVar
 
 from bench.harness.chunks import Series
 from bench.harness.column_table import ColumnTable
-from bench.harness.report import Goal, against
 
 WORKER_COUNTS = (1, 2, 4)
-AIM = 3.4
 
 
 class ScalingTable(ColumnTable):
@@ -38,8 +36,3 @@ def table_of(broker: str, series: Mapping[str, Series]) -> ScalingTable:
         base=case_name(broker, 1),
         series={name: series[name] for name in names if name in series},
     )
-
-
-def aim_of(broker: str, table: ScalingTable) -> Goal:
-    """Return the aim for a broker. It is printed, never asserted."""
-    return against(table, f"4 workers x 1 worker, {broker}", AIM, case_name(broker, 4), table.base)

@@ -1,4 +1,4 @@
-"""The table of what a feature costs, and its goals. They are printed, never asserted."""
+"""The table of what a feature costs."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -6,9 +6,7 @@ from typing import Any
 
 from bench.harness.chunks import Series
 from bench.harness.column_table import format_table
-from bench.harness.report import Goal
 
-AIM_PERCENT = 15
 COLUMNS = {
     "off_us": ("off us", ",.1f"),
     "on_us": ("on us", ",.1f"),
@@ -43,13 +41,6 @@ class CostTable:
             "high": 100 * (high - 1),
             "cycles": len(on.chunks),
         }
-
-    def goals(self) -> list[Goal]:
-        """Return the goal of each operation."""
-        return [
-            Goal(f"% cost of {self.title}: {row['case']}", AIM_PERCENT, row["cost"], at_most=True)
-            for row in self.rows()
-        ]
 
     def as_text(self) -> str:
         return format_table(self.title, COLUMNS, self.rows(), case_width=36, cell_width=10)

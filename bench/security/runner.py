@@ -34,7 +34,6 @@ def measure(*, seconds: float, broker: str) -> Report:
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=tables,
-            goals=[goal for table in tables for goal in table.goals()],
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )

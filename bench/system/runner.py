@@ -8,7 +8,7 @@ from bench.dashboard.system import create_sessions, running_web
 from bench.dashboard.tables import FigureTable
 from bench.harness.chunks import CaseFailed
 from bench.harness.machine_info import describe_machine
-from bench.harness.report import Goal, Report
+from bench.harness.report import Report
 from bench.servers import bench_servers
 from bench.system import readings
 from bench.system.mixed import PROCESSES, MixedResult, measure_mixed
@@ -56,7 +56,6 @@ def measure(*, seconds: float, broker: str) -> Report:
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=(*_mixed_tables(mixed), lock_events, share),
-            goals=_goals(lock_events, share),
             load=(load, os.getloadavg()[0]),
         )
 
@@ -101,15 +100,3 @@ def _mixed_tables(results: Mapping[str, MixedResult]) -> list[FigureTable]:
         lag.cases[case], cpu.cases[case] = result.lag(), result.cpu_us()
         stored.cases[case] = result.bytes()
     return [speed, lag, cpu, stored]
-
-
-def _goals(lock_events: FigureTable, share: FigureTable) -> list[Goal]:
-    goals = []
-    for case in STORES:
-        ratio, stored = lock_events.figure(case, "ratio"), lock_events.figure(case, "bytes")
-        goals += [
-            Goal(f"{case}: lock events per CPU-second, observer with its DB / client", 3, ratio),
-            Goal(f"{case}: bytes of history per lock cycle", 150, stored, at_most=True),
-        ]
-    percent = share.figure(DEMO, "observer")
-    return [*goals, Goal(f"observer's percent of a core under {DEMO}", 8, percent, at_most=True)]

@@ -18,9 +18,9 @@ from bench.dashboard.figures import Figures
 from bench.dashboard.tables import FigureTable
 from bench.harness.chunks import CaseFailed
 from bench.harness.machine_info import describe_machine
-from bench.harness.report import Goal, Report
+from bench.harness.report import Report
 from bench.servers import bench_servers
-from bench.tasks.products import ATOMIC, CONCORD, OWN_ATOMIC, PGQUEUER, PROCRASTINATE, PRODUCTS
+from bench.tasks.products import PRODUCTS
 
 NOTES = """
 Each product has its own database, one producer process and one worker process, with Django's
@@ -140,22 +140,6 @@ def measure(*, seconds: float, broker: str) -> Report:
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=(table,),
-            goals=_goals(table),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )
-
-
-def _goals(table: FigureTable) -> list[Goal]:
-    def goal(figure: str, case: str, other: str, reach: float) -> Goal:
-        own, base = table.figure(case, figure), table.figure(other, figure)
-        ratio = None if own is None or base is None else own / base
-        return Goal(f"{COLUMNS[figure][0]}: {case} / {other}", reach, ratio)
-
-    return [
-        goal("enqueue", CONCORD, PROCRASTINATE, 1),
-        goal("drain", CONCORD, PROCRASTINATE, 3),
-        goal("drain", CONCORD, PGQUEUER, 0.7),
-        goal("latency", PROCRASTINATE, CONCORD, 1),
-        goal("drain", ATOMIC, OWN_ATOMIC, 0.7),
-    ]

@@ -12,10 +12,10 @@ from functools import partial
 from celery import chord
 from celery.result import AsyncResult
 
-from bench import tasks
 from bench.harness.chunks import Case
 from bench.harness.threaded_case import ThreadedCase
 from bench.rows import row_ids
+from bench.transactions import naive_tasks as tasks
 from bench.transactions.case_names import CHORDS, GETS, UNAWAITED
 from bench.transactions.completion import prepared, wait_for_none
 from config.celery import app

@@ -11,7 +11,6 @@ from bench.harness.report import Report, Table
 from bench.harness.server_costs import Cost, cost
 from bench.servers import bench_servers, start_workers
 from bench.transactions.case_names import CHORDS, RAW
-from bench.transactions.goals import goals
 
 SHORT_CHUNK_S, LONG_CHUNK_S = 0.05, 0.2
 AGENTS = ("through_celery", "naive", "dbos_workflow")
@@ -52,7 +51,6 @@ def measure(*, seconds: float, broker: str) -> Report:
         return Report(
             notes=" ".join(NOTES.split()),
             tables=(inline_table, worker_table),
-            goals=goals(inline_table, worker_table),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )

@@ -1,8 +1,5 @@
 """The benchmark's statistics for contended locks."""
 
-import pytest
-
-from bench.harness.report import Goal
 from bench.locks.contention_stats import Record, summarize
 
 
@@ -24,8 +21,3 @@ def test_late_grant_counts_as_a_wait_but_not_as_a_grant() -> None:
     contest = summarize([[(0, 1, 2)], [(0, 9, 10)]], due=5, seconds=5, cpu=0, met=0)
     assert contest.latencies == (1, 9)
     assert contest.grants == (1, 0)
-
-
-@pytest.mark.parametrize(("got", "reached"), [(0.2, True), (0.3, False), (None, False)])
-def test_upper_bound_goal_is_met_by_a_lower_figure(got: float | None, reached: bool) -> None:
-    assert Goal("wait", 0.25, got, at_most=True).reached is reached

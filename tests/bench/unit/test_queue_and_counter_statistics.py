@@ -9,7 +9,6 @@ import pytest
 from bench.counters.contended import summarize as judged_rush
 from bench.harness.chunks import Chunk, Series
 from bench.harness.column_table import ColumnTable
-from bench.harness.report import against
 from bench.queues.producer_consumer import summarize as judged_haul
 
 PRODUCED: dict[str, Any] = {"sent_at": [1.0, 1.1, 1.2], "started": 1.0, "ended": 1.5, "cpu": 0.1}
@@ -60,16 +59,15 @@ def test_a_counter_that_is_off_is_a_violation() -> None:
     assert judged_rush(told, 6 * 64, 64).operations == 4 * 64
 
 
-def test_a_goal_is_the_median_of_ratios_within_a_cycle_and_has_their_quartiles() -> None:
+def test_speed_is_the_median_of_ratios_within_a_cycle_and_has_their_quartiles() -> None:
     def series(name: str, *elapsed: float) -> Series:
         chunks = [Chunk(latencies=(each,), elapsed=each, cpu=0) for each in elapsed]
         return Series(name, chunks)
 
     own, base = series("own", 1, 2, 4, 8, 16), series("base", 2, 6, 4, 16, 64)
     table = ColumnTable(title="", base="base", series={"own": own, "base": base})
-    goal = against(table, "speed", 2, "own", "base")
-    assert (goal.got, goal.spread) == (2, (2, 3))
-    assert against(table, "speed", 2, "own", "nobody").got is None
+    assert (table.speed("own"), table.spread("own")) == (2, (2, 3))
+    assert table.speed("absent") is None
 
 
 CROWD = """

@@ -1,7 +1,7 @@
 """The scaling benchmark compares each broker's cases with that broker's single worker."""
 
 from bench.harness.chunks import Chunk, Series
-from bench.scaling.tables import aim_of, case_name, table_of
+from bench.scaling.tables import case_name, table_of
 
 
 def measured(operations_by_case):
@@ -12,16 +12,14 @@ def measured(operations_by_case):
     return series
 
 
-def test_aim_is_four_workers_against_one_of_the_same_broker():
+def test_four_workers_are_compared_with_one_of_the_same_broker():
     series = measured({("redis", 1): 16, ("redis", 4): 64, ("rabbitmq", 1): 8, ("rabbitmq", 4): 16})
 
-    aims = [aim_of(broker, table_of(broker, series)) for broker in ("redis", "rabbitmq")]
+    assert table_of("redis", series).speed(case_name("redis", 4)) == 4
+    assert table_of("rabbitmq", series).speed(case_name("rabbitmq", 4)) == 2
 
-    assert [(aim.got, aim.reached) for aim in aims] == [(4, True), (2, False)]
 
-
-def test_broker_that_was_not_measured_misses_its_aim():
+def test_broker_that_was_not_measured_has_no_rows():
     table = table_of("rabbitmq", measured({("redis", 1): 16}))
 
     assert table.rows() == []
-    assert aim_of("rabbitmq", table).got is None

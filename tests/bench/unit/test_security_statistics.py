@@ -19,7 +19,6 @@ def test_cost_is_the_median_extra_time_within_a_cycle() -> None:
     measured = table(get_off=(1, 10, 100), get_on=(1.2, 10.5, 110), set_off=(1, 1), set_on=(2, 2))
 
     assert [row["cost"] for row in measured.rows()] == pytest.approx([10, 100])
-    assert [(goal.reach, goal.reached) for goal in measured.goals()] == [(15, True), (15, False)]
     assert "cost %" in measured.as_text()
 
 

@@ -1,7 +1,7 @@
 """Data stored by each release opens with the working tree, in every store.
 
 The project in `tests/released/project` runs on the release and on the working tree. `scenarios.py`,
-`security.py` and `monitoring.py` there describe the data.
+`security.py`, `monitoring.py` and `failures.py` there describe the data.
 """
 
 import json
@@ -18,10 +18,11 @@ import pytest
 import redis
 from kazoo.client import KazooClient
 
-from tests.released import RELEASES, ROOT, extract
+from tests.released import RELEASES, ROOT, extract, is_in_history
 from tests.support.adoption.matrix import RELEASED_PYTHON
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.consensus.fixtures import DURABLE
+from tests.support.environment import missing
 from tests.support.scratch_databases import scratch_database
 from tests.support.waiting import until
 
@@ -47,6 +48,7 @@ KINDS = (
     ("0.2.0", "ReplayedCall", ("redis",)),
     ("0.2.0", "EncryptedResponse", ("reserve",)),
     ("0.2.0", "RejectedWrite", ("back",)),
+    ("0.3.0", "Loss", ("emptied",)),
     ("0.1.0", "Counter", LOCKS),
     ("0.1.0", "ShardedCounter", ("postgresql",)),
     ("0.1.0", "ReadyMessages", (*QUEUES, "rabbitmq")),
@@ -57,6 +59,12 @@ KINDS = (
     ("0.1.0", "Receipt", QUEUES),
     ("0.1.0", "MessageOrder", QUEUES),
     ("0.1.0", "HeldLock", LOCKS),
+    ("0.3.0", "Counter", ("prefixed_redis", "prefixed_zookeeper")),
+    ("0.3.0", "HeldLock", ("prefixed_redis", "prefixed_zookeeper")),
+    ("0.3.0", "ReadyMessages", ("prefixed_redis", "prefixed_rabbitmq")),
+    ("0.3.0", "DeadLetter", ("prefixed_redis", "prefixed_rabbitmq")),
+    ("0.3.0", "InboxRecord", (*QUEUES, "rabbitmq")),
+    ("0.3.0", "Traceback", ("redis",)),
     ("0.1.0", "Continuation", ("postgresql", "redis")),
     ("0.1.0", "TimedOutContinuation", ("redis",)),
     ("0.1.0", "Register", ("paxos", "postgresql", "zookeeper")),
@@ -71,6 +79,7 @@ KINDS = (
     ("0.2.0", "Ciphertext", CIPHERTEXTS),
     ("0.2.0", "AuditLog", ("all",)),
     ("0.1.0", "History", ("all",)),
+    ("0.3.0", "StoreMarks", ("all",)),
     ("0.2.0", "HistoryRollUps", ("locks",)),
     ("0.2.0", "EventBatches", ("lock", "counter", "queue", "optimistic")),
     ("0.2.0", "Decryption", ("all",)),
@@ -180,15 +189,30 @@ def upgrade(version, folder, rabbitmq_url, zookeeper_hosts):
 def upgrades(request, tmp_path_factory, rabbitmq_url, zookeeper_hosts):
     """Upgrade once from each selected release, two at a time, and return the futures."""
     tests = [each for each in request.session.items if each.path == request.path]
-    for commit in RELEASES.values():
-        if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT, check=False).returncode:
-            pytest.skip(f"this clone lacks the released commit {commit}: run git fetch --unshallow")
+    versions = {test.callspec.params["version"] for test in tests}
     servers = (rabbitmq_url, zookeeper_hosts)
     with ThreadPoolExecutor(2) as pool:
         return {
             version: pool.submit(upgrade, version, tmp_path_factory.mktemp("release"), *servers)
-            for version in {each.callspec.params["version"] for each in tests}
+            for version in RELEASES
+            if version in versions and is_in_history(version)
         }
+
+
+@pytest.fixture
+def reports(upgrades, version):
+    """Return the report of each phase of the upgrade from `version`."""
+    if not shutil.which("git"):
+        missing("git, which extracts the releases to upgrade from,")
+    if version not in upgrades:
+        missing(f"release {version} (commit {RELEASES[version]} of a full git clone)")
+    return upgrades[version].result()
+
+
+def case(version, *arguments):
+    """Return a test's parameters. `make test` upgrades from the last release only."""
+    marks = [pytest.mark.core] if version == list(RELEASES)[-1] else []
+    return pytest.param(version, *arguments, marks=marks)
 
 
 def errors_of(scenario, reports):
@@ -200,19 +224,19 @@ def errors_of(scenario, reports):
 
 
 @pytest.mark.parametrize(
-    ("version", "scenario"), [(version, it) for version in RELEASES for it in SCENARIOS[version]]
+    ("version", "scenario"),
+    [case(version, it) for version in RELEASES for it in SCENARIOS[version]],
 )
-def test_released_data_survives_the_upgrade(upgrades, version, scenario):
-    reports = upgrades[version].result()
+def test_released_data_survives_the_upgrade(reports, scenario):
     errors = errors_of(scenario, reports)
 
     assert not errors, "\n".join(errors)
     assert any(scenario in reports[phase]["results"] for phase in ("read", "consume", "recover"))
 
 
-@pytest.mark.parametrize("version", RELEASES)
-def test_lost_data_is_reported(upgrades, version):
-    error = errors_of(LOST, upgrades[version].result())[0]
+@pytest.mark.parametrize("version", [case(version) for version in RELEASES])
+def test_lost_data_is_reported(reports):
+    error = errors_of(LOST, reports)[0]
 
     assert error.startswith("read: ")
     assert f"found (100, 0), expected ({98 + 2**40}, " in error

@@ -1,11 +1,20 @@
 """Checks that the working tree stays compatible with every release."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = {"0.1.0": "f86c745", "0.2.0": "dd8430b3"}
+RELEASES = {"0.1.0": "f86c745", "0.2.0": "dd8430b3", "0.3.0": "5b93d6b7"}
 """The commit of each version, oldest first."""
+
+
+def is_in_history(version):
+    """Return whether git can read a release, which a shallow clone or a source archive lacks."""
+    if not shutil.which("git"):
+        return False
+    command = ["git", "cat-file", "-e", RELEASES[version]]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode == 0
 
 
 def extract(version, folder, *paths):

@@ -171,7 +171,7 @@ def options():
     protocols = [("protocol", name) for name in ("2pc", "3pc", "saga")]
     on_busy = [("on_busy", name) for name in ("wait", "raise", "skip", "retry")]
     calls = {
-        "lock": (lambda **it: c.lock("a", **it), exclusive),
+        "lock": (lambda **it: c.lock("a", **it), [*exclusive, ("reentrant", True)]),
         "multilock": (lambda **it: c.multilock("a", "b", **it), exclusive),
         "locked": (lambda **it: c.locked("a", **it), exclusive + on_busy),
         "semaphore": (lambda **it: c.semaphore("a", permits=2, **it), lease.items()),

@@ -14,8 +14,8 @@ import django
 
 import coordination
 
-# A module is imported only if it is needed, because 0.1.0 cannot import the later ones.
-MODULES = ("scenarios", "security", "monitoring")
+# A module is imported only if it is needed, because a release cannot import the later ones.
+MODULES = ("scenarios", "security", "monitoring", "failures")
 FENCE_TRIGGER = """
 from django.db import migrations
 

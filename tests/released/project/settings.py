@@ -29,6 +29,11 @@ STORES = {
     "zookeeper": {"BACKEND": "zookeeper", "LOCATION": SERVERS["zookeeper"]},
     "rabbitmq": {"BACKEND": "rabbitmq", "LOCATION": SERVERS["rabbitmq"]},
 }
+if SERVERS["version"] not in {"0.1.0", "0.2.0"}:
+    STORES["emptied"] = {"BACKEND": "redis", "LOCATION": f"{SERVERS['redis']}/4"}
+    # Scenarios use the same names with and without the prefix, on the same servers.
+    for alias in ("redis", "zookeeper", "rabbitmq"):
+        STORES[f"prefixed_{alias}"] = STORES[alias] | {"PREFIX": "staging"}
 COORDINATION = {
     "NODE": SERVERS["node"],
     "STORES": {alias: store | {"OPTIONS": TIMEOUTS} for alias, store in STORES.items()},

@@ -23,7 +23,7 @@ from coordination.observing.idle import change_poller, rest, viewers
 from coordination.observing.losses.tables import LossReport
 from coordination.observing.pipeline import LoopRole
 from coordination.observing.records import Verdict
-from coordination.observing.work_share import WorkShare
+from coordination.observing.work_share import LIVE_OBSERVERS, TAKEOVER_S, WorkShare
 from coordination.queues.observe import auditor as queue_auditor
 from coordination.queues.observe import poll_schedule
 from tests.support.connections.own_redis import as_only_store, own_redis
@@ -35,6 +35,12 @@ __all__ = ["own_redis"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 VERDICTS = {"mutual_exclusion", "counter_history", "queue_balance"}
+
+
+@pytest.fixture(autouse=True)
+def _private_cache(own_redis, settings):
+    """Avoid the shared cache, where a report that arrives or expires wakes the cache auditor."""
+    settings.CACHES = {"default": settings.CACHES["default"] | {"LOCATION": own_redis.url}}
 
 
 @pytest.fixture(autouse=True)
@@ -55,6 +61,10 @@ def _no_timers(monkeypatch, own_redis, settings):
     monkeypatch.setattr(TimeBudget, "allows", lambda *_: True)
     monkeypatch.setattr(change_poller, "LATE_S", 600)
     monkeypatch.setattr(change_poller, "DEADLINE_MS", 60_000)
+    # A stalled test would let the observer's own heartbeat expire, which wakes every loop.
+    without_expiry = LIVE_OBSERVERS.replace(f"'{TAKEOVER_S} s'", "'1 hour'")
+    poll = change_poller._POLL.replace(LIVE_OBSERVERS, without_expiry)
+    monkeypatch.setattr(change_poller, "_POLL", poll)
     monkeypatch.setattr(rest.Rest, "length_s", lambda _, quiet_s: math.inf if quiet_s else 0)
 
 

@@ -12,7 +12,7 @@ from tests.support.databases import ALIASES
 from tests.support.locks.postgresql_locks import events, store
 from tests.support.locks.store_requests import expect_granted, lock_info, make_request
 from tests.support.transactions.ledger import execute
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import pass_time
 
 __all__ = ["store"]
 
@@ -77,7 +77,8 @@ def test_busy_store_cleans_up_old_rows(store: PostgresLocks) -> None:
         store.release(request)
         return execute("default", "SELECT count(*) FROM concord_lock WHERE name <> 'a'") == [(0,)]
 
-    until(worked)
+    # The SQL function cleans up in 2% of the releases, and `until()` would try too few of them.
+    assert any(worked() for _ in range(2_000))
 
 
 def test_raised_token_floor_survives_cleanup(

@@ -9,14 +9,16 @@ from coordination.locks.stores.sqlite.store import SqliteLocks
 from tests.support.locks.lock_stores import sqlite_locks
 from tests.support.locks.sqlite_locks import look, sidecar, store
 from tests.support.locks.store_requests import expect_granted, make_request
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import pass_time
 
 __all__ = ["sqlite_locks", "store"]
 
 pytestmark = pytest.mark.usefixtures("store")
 
 
-def test_unused_locks_leave_only_events(store: SqliteLocks) -> None:
+def test_unused_locks_leave_only_events(
+    store: SqliteLocks, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for number in range(10):
         request = replace(make_request(f"n{number}", ttl_ms=20), result_ttl_ms=1)
         expect_granted(store.acquire(request, waiter_ttl_ms=0))
@@ -27,11 +29,10 @@ def test_unused_locks_leave_only_events(store: SqliteLocks) -> None:
         connection.execute("UPDATE claim SET until_us = 1")
     connection.close()
 
-    def worked() -> bool:
-        request = replace(make_request("a"), result_ttl_ms=1)
-        store.acquire(request, waiter_ttl_ms=0)
-        store.release(request)
-        return look("SELECT count(*) FROM claim") == [(0,)]
+    monkeypatch.setattr("coordination.locks.stores.sqlite.store.CLEANUP_SHARE", 1.0)
+    request = make_request("a")
+    store.acquire(request, waiter_ttl_ms=0)
+    store.release(request)
 
-    until(worked)
+    assert look("SELECT count(*) FROM claim") == [(0,)]
     assert store.contended() == []

@@ -1,12 +1,10 @@
 """The Python blocks of the guides run, in the order of each page, against real servers."""
 
-import os
-
 import pytest
 
 from tests.support.docs.blocks import parse_page
 from tests.support.docs.launching import ROOT, run_in_copies, run_page
-from tests.support.setups.launching import new_database
+from tests.support.setups.launching import migrated_database
 
 GUIDES = sorted(path for path in (ROOT / "docs/guides").glob("*.md") if "```py" in path.read_text())
 SLOW_SERVERS = {"rabbitmq": "rabbitmq_url", "zookeeper": "zookeeper_hosts"}
@@ -26,7 +24,7 @@ def template(tmp_path_factory):
     """Migrate one database and yield its name. Copying it is faster than migrating again."""
     folder = tmp_path_factory.mktemp("template")
     (folder / "migrate.md").write_text(MIGRATE)
-    with new_database(os.environ["DATABASE_URL"]) as database:
+    with migrated_database() as database:
         done = run_page(folder / "migrate.md", folder, {"default": database})
         assert done.returncode == 0, done.stdout
         yield database["NAME"]

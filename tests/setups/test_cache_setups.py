@@ -36,12 +36,14 @@ def test_write_back_to_tenant_tables_needs_tenant_keys(project):
         project.python("-m", "django", "check")
 
 
+@pytest.mark.usefixtures("migrated")
 def test_write_back_reads_while_transactions_hold_the_whole_pool(project):
     project.database["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 2, "timeout": 20}}
 
     project.python("-m", SCENARIOS, "full_pool")
 
 
+@pytest.mark.usefixtures("migrated")
 def test_delete_on_commit_writes_nothing_to_a_replica(project):
     options = {"options": "-c default_transaction_read_only=on"}
     project.settings["DATABASES"]["replica"] = project.database | {"OPTIONS": options}
@@ -50,6 +52,7 @@ def test_delete_on_commit_writes_nothing_to_a_replica(project):
     project.python("-m", SCENARIOS, "atomic_requests_on_a_replica")
 
 
+@pytest.mark.usefixtures("migrated")
 def test_flush_runs_at_read_committed_whatever_the_default(project):
     project.database["OPTIONS"] = {"options": "-c default_transaction_isolation=serializable"}
 

@@ -21,6 +21,7 @@ def with_tenants(project):
     "scenario",
     ["requests_that_hold_every_pooled_connection", "commands_with_more_threads_than_connections"],
 )
+@pytest.mark.usefixtures("migrated")
 def test_pool_of_two_connections(project, scenario):
     pool = {"min_size": 2, "max_size": 2, "timeout": 20}
     project.database["OPTIONS"] = {"pool": pool, "prepare_threshold": 5}

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 
-from tests.support.setups.launching import new_database
+from tests.support.setups.launching import migrated_database, new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -59,8 +59,8 @@ def sqlite(file):
     return {"ENGINE": "django.db.backends.sqlite3", "NAME": str(file)}
 
 
+@pytest.mark.usefixtures("migrated")
 def test_database_without_migrations_equals_a_migrated_one(project):
-    run(project, MIGRATE)
     migrated = schema_of(project.database)
 
     with new_database(os.environ["DATABASE_URL"]) as database:
@@ -72,8 +72,8 @@ def test_database_without_migrations_equals_a_migrated_one(project):
     assert any("FUNCTION public.concord_queue_publish" in line for line in migrated)
 
 
+@pytest.mark.usefixtures("migrated")
 def test_schema_can_be_rebuilt_after_all_tables_were_dropped(project):
-    run(project, MIGRATE)
     before = schema_of(project.database)
     drop_tables = """
 for table in connection.introspection.table_names():
@@ -99,10 +99,11 @@ def test_sqlite_without_migrations_counts_its_messages(project, tmp_path):
     run(project, MIGRATE, DUMP, MIGRATE, LOAD)
 
 
+@pytest.mark.usefixtures("migrated")
 def test_messages_keep_their_order_when_a_dump_is_loaded_into_a_new_database(project, tmp_path):
     run(project, MIGRATE, DUMP)
 
-    with new_database(os.environ["DATABASE_URL"]) as other:
+    with migrated_database() as other:
         for database in (other, sqlite(tmp_path / "db")):
             project.settings["DATABASES"]["default"] = database
             run(project, MIGRATE, LOAD)

@@ -76,7 +76,7 @@ def test_schema_per_tenant(project):
         pytest.param(UWSGI, id="uwsgi"),
     ],
 )
-@pytest.mark.usefixtures("all_stores")
+@pytest.mark.usefixtures("all_stores", "migrated")
 def test_web_server(project, command):
     project.passes("only_migrate")
 
@@ -119,11 +119,12 @@ def test_users_own_tests(project, tmp_path, engine):
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("scenario", ["frozen", "moved_to_the_future"])
-@pytest.mark.usefixtures("all_stores")
+@pytest.mark.usefixtures("all_stores", "migrated")
 def test_clock_that_a_test_controls(project, scenario):
     project.passes(scenario)
 
 
+@pytest.mark.usefixtures("migrated")
 def test_store_and_cache_with_the_settings_of_django_redis(project):
     caches, stores = project.settings["CACHES"], project.settings["COORDINATION"]["STORES"]
     options = {"CLIENT_CLASS": "django_redis.client.DefaultClient", "SOCKET_TIMEOUT": 20}

@@ -1,7 +1,14 @@
 """PostgreSQL databases that a test creates for itself and drops afterwards."""
 
+import json
+import os
+import subprocess
+import sys
 from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
 from urllib.parse import unquote, urlsplit
+from uuid import uuid4
 
 import psycopg
 
@@ -12,6 +19,22 @@ SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity
 WHERE datname = %s AND backend_type = 'client backend'
 """
 _PREPARED = "SELECT gid FROM pg_prepared_xacts WHERE database = %s"
+_ROOT = Path(__file__).resolve().parents[2]
+_MIGRATE = """
+import json, sys
+import django
+from django.conf import settings
+from django.core.management import call_command
+
+settings.configure(
+    SECRET_KEY="only-for-tests",
+    INSTALLED_APPS=["coordination"],
+    DATABASES={"default": json.load(sys.stdin)},
+    COORDINATION={"NODE": "template"},
+)
+django.setup()
+call_command("migrate", verbosity=0)
+"""
 
 
 @contextmanager
@@ -32,6 +55,31 @@ def scratch_database(url, name, template="template1"):
             }
         finally:
             drop_database(admin, url, name)
+
+
+@cache
+def migrated_template():
+    """Return the name of a template with all of Concord's tables, on the server at DATABASE_URL.
+
+    The first call in a process migrates it. A copy then takes a fraction of that time.
+    """
+    url = os.environ["DATABASE_URL"]
+    name = f"template_{uuid4().hex[:12]}"
+    with scratch_database(url, f"{name}_draft") as draft:
+        migrate = [sys.executable, "-c", _MIGRATE]
+        subprocess.run(migrate, input=json.dumps(draft), text=True, cwd=_ROOT, check=True)
+        with psycopg.connect(url, autocommit=True) as admin:
+            admin.execute(f"ALTER DATABASE {draft['NAME']} RENAME TO {name}")
+    return name
+
+
+def drop_template():
+    """Drop the database of `migrated_template()`, if this process has created it."""
+    if migrated_template.cache_info().currsize:
+        url = os.environ["DATABASE_URL"]
+        with psycopg.connect(url, autocommit=True) as admin:
+            drop_database(admin, url, migrated_template())
+        migrated_template.cache_clear()
 
 
 def drop_database(admin, url, name):

@@ -9,9 +9,9 @@ from coordination.audit.verification import verify
 from coordination.models import Intervention
 from tests.support.audit_log import WHO, outcomes, pausing
 from tests.support.observing.observer_steps import observer_of
-from tests.support.setups.fixtures import project
+from tests.support.setups.fixtures import migrated, project
 
-__all__ = ["project"]
+__all__ = ["migrated", "project"]
 
 SETUP = """
 import django
@@ -64,7 +64,6 @@ assert verify() == before
 """
 IN_TESTS = """
 from django.test.utils import setup_test_environment
-call_command("migrate", verbosity=0)
 setup_test_environment()
 force_release()
 assert not AuditEntry.objects.exists()
@@ -81,6 +80,7 @@ assert (AuditEntry.objects.count(), verify().problems) == (2, ())
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("migrated")
 def test_run_without_a_test_database_leaves_the_development_log_alone(project):
     project.python("-c", SETUP + IN_TESTS)
 

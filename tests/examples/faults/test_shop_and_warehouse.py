@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.connections.own_redis import own_redis
 from tests.support.examples.projects import ROOT, ExampleProject, kill_tree, new_database_url
+from tests.support.scratch_databases import migrated_template
 from tests.support.waiting import until
 
 __all__ = ["own_redis"]
@@ -27,7 +28,11 @@ for order in {orders!r}:
 @pytest.fixture
 def site(own_redis):
     """Set both projects up, and yield them with the URLs of their databases."""
-    with new_database_url() as orders, new_database_url() as stock, new_database_url() as billing:
+    with (
+        new_database_url() as orders,
+        new_database_url(migrated_template()) as stock,
+        new_database_url() as billing,
+    ):
         redis = own_redis.url.removesuffix("/0")
         # Only the warehouse can import Concord.
         shop = ExampleProject("shop", REDIS_SERVER=redis, SHOP_DATABASE_URL=orders)

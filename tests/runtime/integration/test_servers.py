@@ -6,10 +6,10 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.support.setups.fixtures import all_stores, project
+from tests.support.setups.fixtures import all_stores, migrated, project
 from tests.support.setups.launching import TIMEOUT_S, assert_no_failures
 
-__all__ = ["all_stores", "project"]
+__all__ = ["all_stores", "migrated", "project"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
 
@@ -39,6 +39,7 @@ def database(request, project, tmp_path):
         project.settings["SILENCED_SYSTEM_CHECKS"] = ["concord.E003", "concord.E007"]
     else:
         request.getfixturevalue("all_stores")
+        request.getfixturevalue("migrated")
     project.passes("only_migrate")
 
 
@@ -69,6 +70,7 @@ def test_greenlets_are_independent_callers(project, database, patched):
     passes(project, "under_gevent", patched)
 
 
+@pytest.mark.usefixtures("migrated")
 def test_celery_worker_with_the_gevent_pool(project):
     project.settings["COORDINATION"]["PARTICIPANTS"] = [("shop.*", "setup")]
     project.passes("only_migrate")

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 from coordination.observing.guarantee_checks.comparisons import saved_comparisons
 from tests.support.damage import stores
-from tests.support.scratch_databases import scratch_database
+from tests.support.scratch_databases import migrated_template, scratch_database
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
@@ -58,7 +58,7 @@ def _project(folder, **settings):
 @contextmanager
 def migrated_templates(folder):
     """Migrate a PostgreSQL database and a SQLite file in `folder`, which each site copies."""
-    with scratch_database(os.environ["DATABASE_URL"], TEMPLATE) as postgresql:
+    with scratch_database(os.environ["DATABASE_URL"], TEMPLATE, migrated_template()) as postgresql:
         for database in (postgresql, SQLITE):
             project = _project(folder, DATABASES={"default": database})
             done = project.manage("migrate", "--run-syncdb", "--skip-checks")

@@ -17,10 +17,10 @@ TIMEOUT_S = 120
 
 
 @contextmanager
-def new_database_url():
+def new_database_url(template="template1"):
     """Create a PostgreSQL database and yield its URL."""
     server = os.environ["DATABASE_URL"]
-    with new_database(server) as database:
+    with new_database(server, template) as database:
         yield urlsplit(server)._replace(path=f"/{database['NAME']}").geturl()
 
 

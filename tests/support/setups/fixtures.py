@@ -5,7 +5,7 @@ import os
 import pytest
 
 from tests.support.connections.own_redis import OwnRedis
-from tests.support.setups.launching import Project, new_database
+from tests.support.setups.launching import Project, migrated_database, new_database
 
 
 @pytest.fixture
@@ -16,6 +16,14 @@ def project(tmp_path):
             yield Project(tmp_path, redis.url.removesuffix("/0"), database)
     finally:
         redis.kill()
+
+
+@pytest.fixture
+def migrated(project):
+    """Start with Concord's tables, in a test whose settings cannot affect the migrations."""
+    with migrated_database() as database:
+        project.database.update(database)
+        yield
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from uuid import uuid4
 
 import django
 
-from tests.support.scratch_databases import scratch_database
+from tests.support.scratch_databases import migrated_template, scratch_database
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = "tests.support.setups.project"
@@ -22,6 +22,11 @@ TASKS_APPS = ["django_tasks"] if django.VERSION < (6, 0) else []
 def new_database(url, template="template1"):
     """Return a context manager that creates a database with a unique name."""
     return scratch_database(url, f"setup_{uuid4().hex[:12]}", template)
+
+
+def migrated_database():
+    """Return a context manager that creates a database with Concord's migrations applied."""
+    return new_database(os.environ["DATABASE_URL"], migrated_template())
 
 
 class Project:

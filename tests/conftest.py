@@ -5,7 +5,6 @@ import os
 import shutil
 from collections.abc import Iterator
 
-import hypothesis
 import pytest
 from django.conf import settings
 from django.contrib.auth.hashers import PBKDF2PasswordHasher
@@ -18,23 +17,27 @@ from coordination import conf, registry
 from coordination.health.api import reset_health
 from coordination.health.probes import key_inspection
 from coordination.transactions.participants import breakers
+from tests.support.background_work import close_caches, scoped_leases
 from tests.support.connections.redis_cluster import clustered, redis_cluster
-from tests.support.databases import _django_db_helper
+from tests.support.databases import _django_db_helper, private_database
 from tests.support.deadlines import _allow_time_limits_if_alone
 from tests.support.environment import database_urls, missing
+from tests.support.scratch_databases import drop_template
 from tests.support.servers import servers as run_servers
 
-__all__ = ["_allow_time_limits_if_alone", "_django_db_helper", "clustered", "redis_cluster"]
+__all__ = [
+    "_allow_time_limits_if_alone",
+    "_django_db_helper",
+    "clustered",
+    "private_database",
+    "redis_cluster",
+]
 
+STORE_DATABASE = 1
+CACHE_DATABASE = 2
 
 # Test users do not need a slow password hash.
 PBKDF2PasswordHasher.iterations = 1
-
-# Hypothesis's time limits would measure how busy the machine is.
-hypothesis.settings.register_profile(
-    "concord", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
-)
-hypothesis.settings.load_profile("concord")
 
 
 def pytest_collection_finish() -> None:
@@ -44,12 +47,32 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _report_unclosed_resources() -> Iterator[None]:
-    """Report a module's unclosed resources at its end, instead of in an unrelated later test."""
+def _close_connections() -> Iterator[None]:
+    """Close Django's connections after a module, which may have killed their server."""
     yield
-    # The module may have killed the server behind a connection.
     connections.close_all()
-    gc.collect()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _remove_staleness_reports() -> Iterator[None]:
+    """Keep a module's use of the shared caches from the cache auditors of later modules."""
+    yield
+    close_caches()
+    for client in _private_redis_databases(CACHE_DATABASE):
+        for key in client.keys("*:reports"):
+            client.delete(key)
+
+
+@pytest.fixture(autouse=True)
+def _stop_renewing_leases() -> Iterator[None]:
+    with scoped_leases():
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _drop_template_database() -> Iterator[None]:
+    yield
+    drop_template()
 
 
 @pytest.fixture(autouse=True)
@@ -84,11 +107,18 @@ def _remove_encrypted_values(request: pytest.FixtureRequest) -> Iterator[None]:
     setting_changed.connect(note)
     yield
     setting_changed.disconnect(note)
-    if had_keys and "redis" in run_servers.pids():  # never a server that the environment names
-        url = run_servers.environment["REDIS_URL"]
-        for number in (1, 2):
-            with Redis.from_url(f"{url.rsplit('/', 1)[0]}/{number}") as client:
-                client.flushdb()
+    if had_keys:
+        for client in _private_redis_databases(STORE_DATABASE, CACHE_DATABASE):
+            client.flushdb()
+
+
+def _private_redis_databases(*numbers: int) -> Iterator[Redis]:
+    """Yield a client for each database of the run's Redis, unless the environment named it."""
+    if "redis" in run_servers.pids():
+        server = run_servers.environment["REDIS_URL"].rsplit("/", 1)[0]
+        for number in numbers:
+            with Redis.from_url(f"{server}/{number}") as client:
+                yield client
 
 
 @pytest.fixture(scope="session")

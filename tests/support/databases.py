@@ -5,14 +5,19 @@ original truncates every table after each test, which takes a hundred times as l
 aliases that a test adds itself.
 """
 
+import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
+from uuid import uuid4
 
 import pytest
 from django.db import connections
 from pytest_django import DjangoDbBlocker
 
+from coordination.connections.postgresql import listener, pool
 from coordination.connections.shared_connections import close_idle
+from tests.support.scratch_databases import migrated_template, scratch_database
 
 ALIASES = ["default", "bank_a", "bank_b"]
 WITH_LEDGERS = [
@@ -55,6 +60,34 @@ def _django_db_helper(django_db_setup: None, django_db_blocker: DjangoDbBlocker)
         close_idle()
         for using in ALIASES:
             empty(using)
+
+
+@pytest.fixture
+def private_database(_django_db_helper: None) -> Iterator[None]:
+    """Give a test that changes the schema its own default database, with Concord's tables."""
+    with replaced_database("default", template=migrated_template()):
+        yield
+
+
+@contextmanager
+def replaced_database(using: str, template: str = "template1") -> Iterator[None]:
+    """Point an alias at a scratch database, which is empty unless `template` is given."""
+    shared = connections[using].settings_dict["NAME"]
+    name = f"private_{uuid4().hex[:12]}"
+    with scratch_database(os.environ["DATABASE_URL"], name, template):
+        _switch_database(using, name)
+        try:
+            yield
+        finally:
+            _switch_database(using, shared)
+
+
+def _switch_database(using: str, name: str) -> None:
+    connections[using].settings_dict["NAME"] = name
+    connections[using].close()
+    close_idle(using)
+    listener.stop_all()
+    pool.drop_all()
 
 
 def empty(using: str) -> None:

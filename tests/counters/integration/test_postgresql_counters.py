@@ -26,6 +26,7 @@ from coordination.exceptions import BoundExceeded, InvalidArgument, OutcomeUnkno
 from tests.support.connections.postgresql_proxy import PostgresProxy, proxied
 from tests.support.counters.counter_operations import VERBS
 from tests.support.counters.counter_stores import _django_db_helper
+from tests.support.databases import replaced_database
 from tests.support.deadlines import SHORT_S, short_deadline, within
 from tests.support.locks.postgresql_locks import frozen
 from tests.support.table_statistics import rows_read
@@ -313,12 +314,11 @@ def test_batches_over_several_shards_do_not_deadlock() -> None:
 
 
 def test_missing_tables_error_suggests_migrate() -> None:
-    call_command("migrate", "coordination", "0007", verbosity=0)
-    try:
+    with replaced_database("default"):
         with pytest.raises(StoreUnavailable, match="migrate"):
             counter("a").add(1)
         with pytest.raises(StoreUnavailable, match="migrate"), transaction.atomic():
             counter("a").add(1)
-    finally:
+
         call_command("migrate", "coordination", verbosity=0)
-    assert counter("a").add(1) == 1
+        assert counter("a").add(1) == 1

@@ -23,7 +23,7 @@ from coordination.locks.core.types import Granted
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.postgresql.store import PostgresLocks
 from tests.support.connections.postgresql_proxy import PostgresProxy
-from tests.support.databases import ALIASES
+from tests.support.databases import ALIASES, replaced_database
 from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.contenders import all_served, child, holding, kill, waiting
 from tests.support.locks.notifications import LONG_WAIT_S, acquire_when_woken, without_polling
@@ -181,20 +181,16 @@ def test_missing_tables_error_suggests_migrate(settings: Settings) -> None:
 
 
 def test_store_configured_after_the_first_migrations_gets_its_tables(settings: Settings) -> None:
-    before = settings.COORDINATION
-    elsewhere = configured(settings, using="bank_a")
     quiet = {"database": "bank_a", "verbosity": 0}
-    call_command("migrate", "coordination", "0002", fake=True, **quiet)
-    call_command("migrate", "coordination", **quiet)
-    try:
+    with replaced_database("bank_a"):
+        call_command("migrate", "coordination", **quiet)
+        elsewhere = configured(settings, using="bank_a")
+        call_command("migrate", "coordination", "0002", fake=True, **quiet)
+        call_command("migrate", "coordination", **quiet)
+
         held(lock("a").acquire()).release()
         assert elsewhere.highest_token() > 0
         assert checks.check_servers(None, databases=["bank_a"]) == []
-    finally:
-        call_command("migrate", "coordination", "0002", **quiet)
-        execute("bank_a", "DROP TABLE concord_event")
-        settings.COORDINATION = before
-        call_command("migrate", "coordination", **quiet)
 
 
 def test_an_unknown_database_is_refused_before_anything_is_sent(settings: Settings) -> None:

@@ -82,6 +82,7 @@ def test_counts_follow_every_change(q: Queue) -> None:
         check_stats(q)
 
 
+@pytest.mark.usefixtures("private_database")
 def test_migration_counts_existing_messages_and_can_be_repeated(q: Queue) -> None:
     def migrate(*steps: Callable[..., None]) -> None:
         for each in steps:
@@ -89,12 +90,10 @@ def test_migration_counts_existing_messages_and_can_be_repeated(q: Queue) -> Non
                 each(apps, editor)
 
     migrate(MIGRATION.drop)
-    try:
-        q.publish_many(OF_ALL_KINDS)
-        one(q).reject()
-        taken = q.reserve(batch=2)
-    finally:
-        migrate(MIGRATION.create)
+    q.publish_many(OF_ALL_KINDS)
+    one(q).reject()
+    taken = q.reserve(batch=2)
+    migrate(MIGRATION.create)
     taken[0].ack()
     for _ in range(2):
         migrate(MIGRATION.create, MIGRATION.count_existing)

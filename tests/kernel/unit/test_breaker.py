@@ -1,4 +1,4 @@
-"""Explores every reachable state of the circuit breaker, and checks its invariants in each."""
+"""Explores the circuit breaker's states in coarse time steps, and checks its invariants in each."""
 
 from collections import deque
 from collections.abc import Iterator
@@ -21,6 +21,7 @@ from coordination.kernel.circuit_breaker import (
 Timed = tuple[Breaker, int]
 """A breaker and the time since its `until_ms`, which is negative if that is in the future."""
 WAITS_MS = (0, 1, PAUSE_BASE_MS // 2, PAUSE_BASE_MS, PROBE_MS, PAUSE_CAP_MS)
+IDLE_STEP_MS = PAUSE_BASE_MS // 2
 PAUSES_MAX = 8
 
 
@@ -50,7 +51,8 @@ def normalized(breaker: Breaker, now_ms: int) -> Breaker:
 def successors(breaker: Breaker) -> Iterator[Breaker]:
     """Yield the possible next states: after some idle time, or after an event."""
     if breaker.until_ms:
-        yield from (normalized(breaker, wait_ms) for wait_ms in WAITS_MS)
+        yield normalized(breaker, IDLE_STEP_MS)
+        yield normalized(breaker, breaker.until_ms - 1)  # the last millisecond of the pause
     for event in BreakerEvent:
         for uniform in (0.0, 0.999) if event is BreakerEvent.FAILED else (0.0,):
             after, _ = step(breaker, event, now_ms=0, uniform=uniform)

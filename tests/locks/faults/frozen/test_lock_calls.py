@@ -11,7 +11,7 @@ from coordination.locks.client.grant import Grant
 from coordination.locks.stores.backends import lock_store
 from tests.support.databases import ALIASES
 from tests.support.deadlines import within
-from tests.support.locks.frozen_stores import DEADLINE_S, Freeze
+from tests.support.locks.frozen_stores import DEADLINE_S, Freeze, soak_except
 from tests.support.locks.store_requests import held
 from tests.support.waiting import until
 
@@ -37,9 +37,9 @@ CALLS: dict[str, Callable[[Grant], object]] = {
 }
 
 
+# The table of interruptions covers the other public calls, with a looser time limit.
 @pytest.mark.alone
-@pytest.mark.sample(16)
-@pytest.mark.parametrize("verb", CALLS)
+@pytest.mark.parametrize("verb", soak_except("acquire", CALLS))
 def test_frozen_store_raises_within_the_deadline(freeze: Freeze, verb: str) -> None:
     grant = held(lock("held", renew=False).acquire())
     with freeze(), within(DEADLINE_S):

@@ -1,4 +1,7 @@
-"""Fenced rows, versioned rows and optimistic values while the database server is paused."""
+"""Fenced rows, versioned rows and optimistic values while the database server is paused.
+
+The table of interruptions covers the cases marked `soak`, with a looser time limit.
+"""
 
 import os
 import signal
@@ -24,6 +27,7 @@ from tests.support.guarded.installing import (
     sqlite,
 )
 from tests.support.guarded.models import Account, Document, Savings
+from tests.support.locks.frozen_stores import soak_except
 from tests.support.runtime.forked_child import fork
 from tests.support.transactions.branch_modes import LITE
 
@@ -103,7 +107,7 @@ VERSIONED = ("save", "insert", "delete", "update", "bulk_update", "bulk_create")
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("verb", FENCED)
+@pytest.mark.parametrize("verb", soak_except("save", FENCED))
 def test_a_frozen_server_is_an_error_within_the_deadline_of_fenced_rows(
     frozen: Callable[[], None], verb: str
 ) -> None:
@@ -115,7 +119,7 @@ def test_a_frozen_server_is_an_error_within_the_deadline_of_fenced_rows(
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("verb", VERSIONED)
+@pytest.mark.parametrize("verb", soak_except("save", VERSIONED))
 def test_a_frozen_server_is_an_error_within_the_deadline_of_versioned_rows(
     frozen: Callable[[], None], verb: str
 ) -> None:
@@ -163,7 +167,7 @@ def test_ordinary_queries_have_no_deadline(on_postgresql: None, hurry: Callable[
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("moment", ["read", "write", "verify", "commit"])
+@pytest.mark.parametrize("moment", soak_except("commit", ["read", "write", "verify", "commit"]))
 def test_a_frozen_server_is_an_error_within_the_deadline_of_an_attempt(
     frozen: Callable[[], None],
     moment: str,

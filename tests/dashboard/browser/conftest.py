@@ -9,6 +9,7 @@ from django.db import connections
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from tests.support.dashboard import freshness, users
+from tests.support.dashboard.browser import looks
 from tests.support.dashboard.browser.pages import OpenTab
 from tests.support.dashboard.users import Web, session_of
 
@@ -43,6 +44,11 @@ def browser(chromium: str) -> Iterator[Browser]:
         yield running
         running.close()
         connections.close_all()
+
+
+@pytest.fixture(autouse=True)
+def _axe_in_every_look_if_soaking(pytestconfig, monkeypatch) -> None:
+    monkeypatch.setattr(looks, "AXE_IN_EVERY_LOOK", pytestconfig.option.soak)
 
 
 class ConsoleMonitor:

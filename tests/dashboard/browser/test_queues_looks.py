@@ -32,6 +32,8 @@ def test_the_list_of_queues(web: Web, open_tab: OpenTab, emails: QueueRecord) ->
         for address in ("/", "/queues/?q=state:dead%20-name:x.*", "/queues/database/invoices"):
             live(page, address)
             examine(page, address)
+        live(page, "/find?q=e")
+        examine(page, "search results")
         page.goto("/queues/?q=sate:idle")
         expect(page.locator("main")).to_contain_text("Did you mean")
 

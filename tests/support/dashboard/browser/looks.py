@@ -43,6 +43,8 @@ SIZES: dict[str, ViewportSize] = {
 EVERY_LOOK = [(theme, size) for theme in ("light", "dark") for size in SIZES]
 # Without screenshots, two combinations that differ in theme and size are enough.
 LOOKS = EVERY_LOOK if SAVE_SCREENSHOTS else [("light", "1440"), ("dark", "390")]
+#: `--soak` sets this. Otherwise axe runs once for each view, because it is the slowest check.
+AXE_IN_EVERY_LOOK = False
 
 
 def turned(page: Page) -> Iterator[str]:
@@ -64,11 +66,26 @@ def take(page: Page, name: str) -> None:
 
 
 def examine(page: Page, name: str) -> None:
-    """Fail if the page or its open dialog is inaccessible or too wide in any theme or size."""
+    """Fail if the page or its open dialog is inaccessible, or too wide in any theme or size.
+
+    axe checks the first look. Each call ends in another look, so the views of a tab take turns.
+    """
+    for number, look in enumerate(turned(page)):
+        if number == 0 or AXE_IN_EVERY_LOOK:
+            assert not (found := broken_rules(page)), f"{name}, {look}:\n" + "\n".join(found)
+        _assert_fits(page, f"{name}, {look}")
+
+
+def check_width(page: Page, name: str) -> None:
+    """Fail if the page is too wide in any size, and save its screenshots if they are enabled."""
     for look in turned(page):
-        assert not (found := broken_rules(page)), f"{name}, {look}:\n" + "\n".join(found)
-        wide = page.evaluate("document.documentElement.scrollWidth - innerWidth")
-        assert wide <= 0, f"{name}, {look}: {wide} px too wide"
+        _assert_fits(page, f"{name}, {look}")
+    picture(page, name)
+
+
+def _assert_fits(page: Page, name: str) -> None:
+    excess = page.evaluate("document.documentElement.scrollWidth - innerWidth")
+    assert excess <= 0, f"{name}: {excess} px too wide"
 
 
 def picture(page: Page, name: str) -> None:

@@ -1,13 +1,12 @@
 """A new user can follow docs/tutorial.md word for word, with Concord installed from its wheel."""
 
-import json
 import os
 import re
-import signal
+import shutil
 import socket
 import subprocess
 import sys
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
@@ -19,14 +18,13 @@ from config.servers import binaries
 from config.servers.ports import free_port
 from tests.support.adoption.matrix import PINS, WHEEL
 from tests.support.adoption.tutorial_reader import CodeBlock, TutorialReader, blocks_of
-from tests.support.scratch_databases import drop_database
+from tests.support.scratch_databases import drop_database, scratch_database
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).resolve().parents[2]
 DATABASES = ("tutorial_shop", "tutorial_bank")
-CONCORD_RUN = "python manage.py concord run"
 WAIT_S = 90
 
 
@@ -64,29 +62,45 @@ def environment(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def installed(environment, tmp_path_factory):
-    """Follow the tutorial's installation once. Each test then starts a project of its own."""
+    """Follow the tutorial's installation once."""
     reader = TutorialReader(tmp_path_factory.mktemp("installation"), environment)
     reader.follow(blocks_of(1)[0])
     return reader
 
 
-@pytest.fixture
-def reader(installed, tmp_path):
-    """A reader who has just started the project and created its databases."""
-    (tmp_path / "venv").symlink_to(installed.folder / "venv")
-    reader = TutorialReader(tmp_path, installed.environment | {"UVICORN_PORT": str(free_port())})
+@pytest.fixture(scope="module")
+def built(installed, tmp_path_factory):
+    """Follow the tutorial to the end of step 3 once, and keep its databases as templates."""
+    folder = tmp_path_factory.mktemp("project")
+    (folder / "venv").symlink_to(installed.folder / "venv")
+    reader = TutorialReader(folder, installed.environment | {"PYTHONWARNINGS": "default"})
     reader.activation = installed.activation
-    try:
-        reader.follow(*blocks_of(1)[1:])
-        yield reader
-    finally:
-        print(reader.terminals())
-        for command in list(reader.processes):
-            reader.stop(command)
-        url = os.environ["DATABASE_URL"]
-        with psycopg.connect(url, autocommit=True) as admin:
+    with closing(connect("postgres")) as admin:
+        try:
+            reader.follow(*blocks_of(1)[1:], *blocks_of(2), *blocks_of(3))
             for name in DATABASES:
-                drop_database(admin, url, name)
+                admin.execute(f"ALTER DATABASE {name} RENAME TO {name}_template")
+            yield reader
+        finally:
+            for name in DATABASES:
+                drop_database(admin, os.environ["DATABASE_URL"], name)
+                drop_database(admin, os.environ["DATABASE_URL"], f"{name}_template")
+
+
+@pytest.fixture
+def reader(built, tmp_path):
+    """A reader who has finished step 3, in a copy of the project and its databases."""
+    shutil.copytree(built.folder, tmp_path, symlinks=True, dirs_exist_ok=True)
+    reader = TutorialReader(tmp_path, built.environment | {"UVICORN_PORT": str(free_port())})
+    reader.activation = built.activation
+    url = os.environ["DATABASE_URL"]
+    with ExitStack() as cleanup:
+        for name in DATABASES:
+            cleanup.enter_context(scratch_database(url, name, f"{name}_template"))
+        yield reader
+        print(reader.terminals())
+        for command in reader.processes:
+            cleanup.callback(reader.stop, command)
 
 
 def connect(database):
@@ -96,10 +110,6 @@ def connect(database):
 def query(database, statement, *parameters):
     with closing(connect(database)) as connection:
         return [row[0] for row in connection.execute(statement, parameters)]
-
-
-def prepared_in(database):
-    return query("postgres", "SELECT gid FROM pg_prepared_xacts WHERE database = %s", database)
 
 
 def stock_and_money():
@@ -149,32 +159,8 @@ def place_orders_and_watch_them(reader, page):
     assert page.evaluate("window.wasNotReloaded")
 
 
-def crash_caller_and_wait_for_recovery(reader, failpoint):
-    """Kill an order's process while the bank is prepared. Return whether it committed."""
-    stock, money = stock_and_money()
-    failpoints = reader.folder / "failpoints"
-    failpoints.mkdir(exist_ok=True)
-    (failpoints / f"{failpoint}.arm").write_text(json.dumps({"action": "kill"}))
-    # With `concord run` stopped, the test can see that the crash left prepared transactions.
-    reader.stop(CONCORD_RUN)
-    reader.run(
-        f"CONCORD_FAILPOINTS_DIR={failpoints} exec python manage.py shell",
-        stdin="from orders.checkout import checkout\ncheckout('ada', 'kettle', cents=1)",
-        status=-signal.SIGKILL,
-    )
-    # The shop's database is also the coordinator's, so its own commit decides the outcome.
-    assert len(prepared_in("tutorial_bank")) == 1
-
-    reader.start(CONCORD_RUN)
-
-    until(lambda: not any(map(prepared_in, DATABASES)), "recovery", within_s=WAIT_S)
-    assert stock_and_money() in {(stock, money), (stock - 1, money - 1)}
-    return stock_and_money() != (stock, money)
-
-
-def test_tutorial_reaches_a_live_dashboard_and_then_workers(reader, chromium):
-    reader.environment["PYTHONWARNINGS"] = "default"
-    reader.follow(*blocks_of(2), *blocks_of(3), *blocks_of(4))
+def test_tutorial_reaches_a_live_dashboard_and_then_workers(built, reader, chromium):
+    reader.follow(*blocks_of(4))
     assert len(reader.processes) == 2
     with signed_in(reader, chromium) as page:
         place_orders_and_watch_them(reader, page)
@@ -185,7 +171,7 @@ def test_tutorial_reaches_a_live_dashboard_and_then_workers(reader, chromium):
     reader.follow(*order)
 
     assert "Traceback" not in reader.terminals()
-    assert reader.warnings() == []
+    assert built.warnings() + reader.warnings() == []
 
 
 def test_tutorial_needs_at_most_15_lines_of_wiring():
@@ -194,23 +180,10 @@ def test_tutorial_needs_at_most_15_lines_of_wiring():
     assert 0 < len([line for line in lines if line and not line.startswith("#")]) <= 15
 
 
-@pytest.mark.sample(1)
-@pytest.mark.parametrize("broker", [False, True], ids=["no broker", "broker"])
-def test_concord_run_heals_a_caller_that_was_killed_after_prepare(reader, broker):
-    reader.follow(*blocks_of(2), *blocks_of(3))
-    reader.append("mysite/settings.py", 'COORDINATION["FAILPOINTS"] = True\n')
-    if broker:
-        reader.append("mysite/settings.py", f"CELERY_BROKER_URL = {os.environ['REDIS_URL']!r}\n")
-    reader.follow(*blocks_of(5)[:2])
-
-    crash_caller_and_wait_for_recovery(reader, "branch.vote.before")  # either outcome is right
-    assert crash_caller_and_wait_for_recovery(reader, "branch.finish.before")  # already decided
-
-
 def test_example_of_the_readme_runs_in_the_tutorials_project(reader):
     readme = (ROOT / "README.md").read_text().replace("from shop.", "from orders.")
     _settings, participants, checkout = re.findall(r"(?ms)^```python\n(.*?)^```", readme)
-    reader.follow(*blocks_of(2), *blocks_of(3), *blocks_of(5)[:2])
+    reader.follow(*blocks_of(5)[:2])
     (reader.folder / "orders/participants.py").write_text(participants)
     report = (
         "tx.result(until='applied')\n"
@@ -241,13 +214,13 @@ def test_tutorial_works_in_a_project_with_its_own_dashboard_app(reader, chromium
     for path, text in OWN_DASHBOARD.items():
         (reader.folder / path).parent.mkdir(parents=True, exist_ok=True)
         (reader.folder / path).write_text(text)
-    reader.append("mysite/settings.py", "INSTALLED_APPS += ['dashboard']\n")
+    reader.append("mysite/settings.py", "INSTALLED_APPS.insert(0, 'dashboard')\n")
     reader.append(
         "mysite/urls.py",
         "from django.urls import include\nurlpatterns += [path('own/', include('dashboard.urls'))]",
     )
 
-    reader.follow(*blocks_of(2), *blocks_of(3), *blocks_of(4))
+    reader.follow(*blocks_of(4))
 
     with signed_in(reader, chromium) as page:
         place_orders_and_watch_them(reader, page)

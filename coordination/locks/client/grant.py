@@ -330,6 +330,16 @@ class Grant:
         """Whether the lock is still held and `max_hold` has not passed."""
         return self.lost is None and clock.monotonic() < self._hold_until
 
+    @property
+    def _needs_release(self) -> bool:
+        """Whether the store may still have this grant, and its lease has not run out.
+
+        That includes a lock that was lost with its ZooKeeper connection: the session can survive.
+        """
+        if self.lost is None:
+            return True
+        return not self._loss_confirmed and clock.monotonic() < self.trusted_until
+
     # Aliases for the names in 0.1.0
 
     given_back = released

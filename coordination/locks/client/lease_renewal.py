@@ -216,7 +216,7 @@ class LeaseRenewer:
         try:
             grant._release(deadline_ms=RELEASE_DEADLINE_MS)
         except (StoreUnavailable, OutcomeUnknown) as error:
-            if grant.lost is None:
+            if grant._needs_release:
                 self._retry_release_soon(grant)
             else:
                 logger.warning("Could not release %r: %s", grant, error)

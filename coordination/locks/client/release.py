@@ -113,9 +113,8 @@ def release_grant(grant: Grant) -> None:
     except NotOwner as error:
         reason = reason or str(error)
     except (StoreUnavailable, OutcomeUnknown) as error:
-        if reason is None:
+        if reason is None or grant._needs_release:
             _release_in_background(grant, error)
-            return
     if reason is not None:
         raise LockLost(
             f"{grant.resource} was lost before the end of the `with` block: {reason}.",

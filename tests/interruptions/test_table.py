@@ -12,14 +12,46 @@ from tests.support.interruptions.ways import WAYS
 from tests.support.interruptions.world import Worlds
 
 STORES = ("postgresql", "redis", "sqlite", "zookeeper", "paxos", "rabbitmq")
+#: Cheap cells that together cover each store and each way.
+CORE_CELLS = {
+    "postgresql-Counter.add-half_open",
+    "postgresql-Lock.release-cut_short",
+    "postgresql-queue.publish-reset_after",
+    "redis-Counter.add-denied_command",
+    "redis-Counter.add-stall",
+    "redis-Lock.aacquire-cancellation",
+    "redis-Lock.acquire-signal",
+    "redis-Lock.acquire-silence",
+    "redis-queue.publish-down_after",
+    "sqlite-Counter.add-error_reply",
+    "zookeeper-MultiLock.acquire-down_after",
+    "paxos-WriteOnce.read-reset_before",
+    "rabbitmq-queue.ack-reset_after",
+}
+
+
+def cell(store, row, way):
+    name = f"{store}-{row.id}-{way.name}"
+    marks = [pytest.mark.core] if name in CORE_CELLS else []
+    return pytest.param(store, row, way, id=name, marks=marks)
+
+
 # In the order of the stores, because neighbours with one store share its world.
 CELLS = [
-    pytest.param(store, row, way, id=f"{store}-{row.id}-{way.name}")
+    cell(store, row, way)
     for store in STORES
     for row in ROWS
     for way in WAYS
     if store in row.stores and way.applies_to(row, store)
 ]
+
+
+@pytest.mark.core
+def test_core_cells_cover_each_store_and_each_way():
+    core = [each.values for each in CELLS if each.id in CORE_CELLS]
+    assert len(core) == len(CORE_CELLS)
+    assert {store for store, _, _ in core} == set(STORES)
+    assert {way for _, _, way in core} == set(WAYS)
 
 
 @pytest.fixture(scope="module")

@@ -26,14 +26,13 @@ class Network:
         self._mutex = threading.Lock()
         self._fault_ended = threading.Event()
         self._fault_ended.set()
-        self._listeners = []
+        self._proxies = []
 
     def proxy(self, port, protocol):
         """Return a new port that leads to the server on `port`."""
-        listener = socket.create_server(("127.0.0.1", 0))
-        self._listeners.append(listener)
-        threading.Thread(target=self._accept, args=(listener, port, protocol), daemon=True).start()
-        return listener.getsockname()[1]
+        proxy = Proxy(self, port, protocol)
+        self._proxies.append(proxy)
+        return proxy.port
 
     def arm(self, number, fault):
         """Count the requests from 1, and call `fault(request)` for the one with this number."""
@@ -74,13 +73,15 @@ class Network:
         )
 
     def heal(self):
-        """Deliver the delayed requests. Lost connections stay open at the server."""
+        """Reopen the ports and deliver delayed requests. Servers keep their lost connections."""
         self.flowing.set()
         # After a request that needs no reply, the call can end before its fault has.
         while not self._fault_ended.wait(0.01):
             self.flowing.set()
         with self._mutex:
             self.is_cut = False
+            for proxy in self._proxies:
+                proxy.listen()
         for link in self.links.copy():
             if link.is_lost and link.protocol.has_heartbeats:
                 link.close()
@@ -98,24 +99,59 @@ class Network:
     def close(self):
         self.heal()
         self.hang_up()
-        for listener in self._listeners:
-            _shut(listener)  # only this wakes a thread in accept()
-            listener.close()
+        for proxy in self._proxies:
+            proxy.close()
 
-    def _accept(self, listener, port, protocol):
+
+class Proxy:
+    """The port at which the caller reaches one server."""
+
+    def __init__(self, network, server_port, protocol):
+        self.network = network
+        self.protocol = protocol
+        self._server_address = ("127.0.0.1", server_port)
+        # A bound socket keeps other processes from getting the port while the server is down.
+        self._reservation = socket.socket()
+        self._reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self._reservation.bind(("127.0.0.1", 0))
+        self.port = self._reservation.getsockname()[1]
+        self._listener = None
+        self.listen()
+
+    def listen(self):
+        if self._listener is None:
+            self._listener = socket.create_server(("127.0.0.1", self.port))
+            self._acceptor = threading.Thread(target=self._accept, daemon=True)
+            self._acceptor.start()
+
+    def refuse_connections(self):
+        _shut(self._listener)  # only this wakes a thread in accept()
+        self._acceptor.join()
+        self._listener.close()
+        self._listener = None
+
+    def close(self):
+        self.refuse_connections()
+        self._reservation.close()
+
+    def _accept(self):
         with suppress(OSError):
             while True:
-                client, _ = listener.accept()
-                link = Link(self, client, socket.create_connection(("127.0.0.1", port)), protocol)
-                self.links.add(link)
+                client, _ = self._listener.accept()
+                link = Link(self, client, socket.create_connection(self._server_address))
+                self.network.links.add(link)
                 threading.Thread(target=link.serve, daemon=True).start()
 
 
 class Link:
     """One connection. A fault runs in its thread, so no reply passes until the fault lets it."""
 
-    def __init__(self, network, client, server, protocol):
-        self.network, self.client, self.server, self.protocol = network, client, server, protocol
+    def __init__(self, proxy, client, server):
+        self.proxy = proxy
+        self.network = proxy.network
+        self.protocol = proxy.protocol
+        self.client = client
+        self.server = server
         self.request = b""
         self.is_lost = False
         self.delivered = threading.Event()
@@ -188,6 +224,13 @@ class Link:
     def lose(self):
         """Lose the caller's machine: no server hears from it, not even a close."""
         self.is_lost = self.network.is_cut = True
+
+    def take_server_down(self):
+        """Close this server's other connections, and refuse new ones until the network heals."""
+        self.proxy.refuse_connections()
+        for link in self.network.links.copy():
+            if link.proxy is self.proxy and link is not self:
+                link.close()
 
     def reset(self):
         self.client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))

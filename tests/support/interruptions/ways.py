@@ -30,6 +30,13 @@ def reset_after(request, caller):
     request.reset()
 
 
+def down_after(request, caller):
+    """Like `reset_after`, but this server then refuses connections, while the others work."""
+    request.deliver()
+    request.take_server_down()
+    request.reset()
+
+
 def silence(request, caller):
     """Freeze all servers. They run the request after the call has ended."""
     request.freeze()
@@ -77,6 +84,7 @@ def _has_connection(row, store):
 WAYS = (
     Way(reset_before, RETRY_S, _has_connection),
     Way(reset_after, RETRY_S, _has_connection),
+    Way(down_after, RETRY_S, _has_connection),
     Way(silence, SHORT_S, lambda row, store: True),
     Way(half_open, SHORT_S, _has_connection),
     Way(cut_short, SHORT_S, lambda row, store: store == "postgresql"),

@@ -1,4 +1,4 @@
-"""Every wait for PostgreSQL ends at the deadline of the current call."""
+"""Every wait for a store ends at the deadline of the current call."""
 
 import signal
 import socket
@@ -7,6 +7,7 @@ from contextlib import contextmanager
 import pytest
 from django.db import OperationalError, connections, transaction
 
+from coordination import counter, registry
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.deadlines import custom_deadline, translate_timeouts
@@ -67,6 +68,39 @@ def configured(**settings):
 def test_a_statement_ends_at_the_deadline(run):
     with within(SHORT_S), pytest.raises(OutcomeUnknown):
         by(SHORT_S, run, "SELECT pg_sleep(2)")
+
+
+@pytest.mark.core
+@every_way
+def test_the_calls_deadline_overrides_a_statements_longer_one(run):
+    slow = "SELECT pg_sleep(8)"  # succeeds within the statement's own ten seconds
+    run("SELECT 1")
+    try:
+        with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+            by(SHORT_S, run, slow)
+    finally:
+        in_orm(
+            "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity "
+            f"WHERE datname = current_database() AND query = '{slow}'"
+        )
+
+
+@pytest.mark.core
+def test_the_calls_deadline_overrides_a_redis_commands_longer_one():
+    def pop(key):
+        return registry.redis_store("redis").call("BLPOP", key, 8, deadline_ms=10_000)
+
+    with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+        by(SHORT_S, pop, "test:empty")
+
+
+@pytest.mark.core
+def test_the_calls_deadline_applies_to_zookeeper(zookeeper_store):
+    def read(name):
+        return counter(name, using=zookeeper_store).get()
+
+    with pytest.raises(StoreUnavailable):
+        by(0, read, "test:unwritten")
 
 
 @pytest.mark.alone

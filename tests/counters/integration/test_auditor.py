@@ -265,6 +265,7 @@ def test_violation_summary_names_both_values(own: OwnRedis) -> None:
         ("rubbish", "the store has -1 changes, but 3 were recorded"),
     ],
 )
+@pytest.mark.core
 def test_external_write_to_an_idle_counter_is_detected(
     own: OwnRedis, stored: str | None, told: str
 ) -> None:

@@ -29,6 +29,10 @@ __all__ = ["effects"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
+on_redis = pytest.mark.parametrize("using", ["redis"], indirect=True)
+# The inbox is in PostgreSQL, except for a queue in SQLite. Each ends a transaction in its own way.
+on_each_inbox = pytest.mark.parametrize("using", ["redis", SQLITE], indirect=True)
+
 
 def dead_letter(q):
     return one(queue(f"{q.name}.dlq", using=q.store.alias))
@@ -60,6 +64,8 @@ def in_processes(tmp_path):
     return start
 
 
+@pytest.mark.slow
+@pytest.mark.one_store
 def test_handler_that_holds_the_gil_keeps_its_lease(made, in_processes):
     q = made(visibility=3)
     q.publish("x")
@@ -75,10 +81,14 @@ def test_handler_that_holds_the_gil_keeps_its_lease(made, in_processes):
 
 @pytest.mark.parametrize(
     ("crash", "words"),
-    [(lambda: ctypes.string_at(0), "killed by signal 11"), (lambda: os._exit(3), "status 3")],
+    [
+        (lambda: ctypes.string_at(0), "killed by signal 11"),
+        pytest.param(lambda: os._exit(3), "status 3", marks=pytest.mark.core),
+    ],
     ids=["segfault", "exit"],
 )
-@pytest.mark.sample(4)
+@pytest.mark.slow
+@on_redis
 def test_crash_costs_no_other_message_an_attempt(made, in_processes, crash, words):
     q = made(max_attempts=2)
     q.publish_many(range(40))
@@ -96,6 +106,8 @@ def test_crash_costs_no_other_message_an_attempt(made, in_processes, crash, word
     assert words in dead.error
 
 
+@pytest.mark.slow
+@on_each_inbox
 def test_timeout_kills_the_child_and_its_subprocess(made, in_processes, effects):
     q = made(max_attempts=1)
     slow = q.publish("slow")
@@ -124,6 +136,8 @@ def is_zombie(pid):
         return True
 
 
+@pytest.mark.core
+@on_redis
 def test_child_settles_through_its_parent(made, in_processes):
     q = made()
     q.publish_many(["ack", "reject"])
@@ -165,6 +179,24 @@ def test_children_end_with_their_parent_and_are_replaced_while_idle(q, tmp_path)
     assert_all_exit(descendants)
 
 
+@pytest.mark.core
+@on_redis
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_hanging_handler_times_out_and_the_next_message_starts(made, in_processes, pool):
+    q = made(max_attempts=1)
+    q.publish_many(["a", "b"])
+    go_on = threading.Event()
+    start = running if pool == "threads" else in_processes
+    try:
+        with start(q, lambda *_: go_on.wait(10 * DEADLINE_S), concurrency=1, timeout=0.1):
+            assert dead_letter(q).error.startswith("HandlerTimeout")
+            assert dead_letter(q).error.startswith("HandlerTimeout")
+    finally:
+        go_on.set()
+
+
+@pytest.mark.slow
+@pytest.mark.one_store
 def test_timeout_in_a_thread_fails_the_attempt_and_frees_its_slot(made):
     q = made(max_attempts=1)
     slow, _ = q.publish_many(["slow", "next"])
@@ -184,6 +216,8 @@ def test_timeout_in_a_thread_fails_the_attempt_and_frees_its_slot(made):
     assert "in hang" in traceback_of(q, slow)
 
 
+@pytest.mark.slow
+@on_each_inbox
 def test_thread_that_has_timed_out_commits_nothing_and_blocks_no_writer(made, effects):
     q = made(max_attempts=1)
     q.publish_many(["slow", "next"])
@@ -209,6 +243,7 @@ def test_thread_that_has_timed_out_commits_nothing_and_blocks_no_writer(made, ef
 
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 @pytest.mark.one_store
+@pytest.mark.slow
 def test_wait_for_the_database_does_not_count_toward_the_timeout(made, pool, tmp_path):
     q = made(max_attempts=1)
     q.publish("x")
@@ -240,6 +275,7 @@ def test_wait_for_the_database_does_not_count_toward_the_timeout(made, pool, tmp
 
 
 @pytest.mark.parametrize("using", [SQLITE], indirect=True)
+@pytest.mark.slow
 def test_atomic_handler_that_blocks_lease_renewal_costs_no_attempt(made, effects):
     q = made(visibility=1, max_attempts=1)
     q.publish_many(range(3))
@@ -254,6 +290,7 @@ def test_atomic_handler_that_blocks_lease_renewal_costs_no_attempt(made, effects
 
 
 @pytest.mark.one_store
+@pytest.mark.slow
 def test_timeout_cancels_an_async_handler(made):
     q = made(max_attempts=1)
     q.publish("x")
@@ -291,6 +328,7 @@ def make_suspects(q, *bodies):
     pass_time(q.declared.visibility_ms / 1000 + 0.1)
 
 
+@pytest.mark.slow
 def test_idle_threads_work_while_a_suspect_runs_and_another_waits(made):
     q = made(visibility=3, max_attempts=9)
     make_suspects(q, "long 1", "long 2")
@@ -313,7 +351,8 @@ def test_idle_threads_work_while_a_suspect_runs_and_another_waits(made):
     assert begun[-1][1] == 2
 
 
-@pytest.mark.sample(2)
+@pytest.mark.slow
+@pytest.mark.one_store
 def test_suspect_uses_up_no_attempts_in_another_queue_of_the_process(made, using, tmp_path):
     poisoned = made(visibility=4, max_attempts=3)
     healthy = queue(f"{poisoned.name}:healthy", using=using, visibility=4, max_attempts=2)

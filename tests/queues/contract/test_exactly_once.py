@@ -21,17 +21,85 @@ from tests.support.queues import agents
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import DEADLINE_S, drained, one
 from tests.support.queues.effects import effects
+from tests.support.queues.stores import SQLITE
 from tests.support.waiting import pass_time, until
 
 __all__ = ["effects"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
+# The inbox is in PostgreSQL, except for a queue in SQLite.
+on_each_inbox = pytest.mark.parametrize("using", ["redis", SQLITE], indirect=True)
+# A handler publishes to Redis through the outbox, and to a database in its own transaction.
+on_each_publish_path = pytest.mark.parametrize(
+    "using", ["redis", "postgresql", SQLITE], indirect=True
+)
+
 
 def is_empty(q):
     return q.stats().held == 0
 
 
+@pytest.mark.core
+def test_redelivered_message_takes_effect_once(q, effects):
+    q.publish("x")
+    first = one(q)
+    assert exactly_once.run_once(first, lambda: effects.add("x"), using=effects.alias)
+    first.nack(delay=0)
+    second = one(q)
+    assert exactly_once.run_once(second, lambda: effects.add("x"), using=effects.alias)
+    second.ack()
+    assert effects.counts() == {"x": 1}
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("using", ["redis"], indirect=True)
+def test_message_is_not_acked_while_another_attempt_can_roll_back(q, effects, threads, monkeypatch):
+    monkeypatch.setattr(exactly_once, "POSTPONE_MS", 0)
+    q.publish("x")
+    first = one(q)
+    first.nack(delay=0)  # as if its lease had expired
+
+    def attempt_again():
+        try:
+            return exactly_once.run_once(one(q), lambda: effects.add("again"), using=effects.alias)
+        finally:
+            connections.close_all()
+
+    def fail_after_another_attempt():
+        effects.add("first")
+        may_be_acked = threads.submit(attempt_again).result()
+        assert not may_be_acked
+        raise ValueError("roll back")
+
+    with pytest.raises(ValueError, match="roll back"):
+        exactly_once.run_once(first, fail_after_another_attempt, using=effects.alias)
+    assert attempt_again()
+    assert effects.counts() == {"again": 1}
+
+
+@pytest.mark.core
+@on_each_inbox
+def test_record_lasts_over_a_year_until_the_ack_and_then_for_op_id_ttl(made, effects, settings):
+    settings.COORDINATION = settings.COORDINATION | {"OP_ID_TTL": timedelta(days=3)}
+    q = made()
+    q.publish("x")
+    message = one(q)
+
+    def days_left():
+        record = InboxRecord.objects.using(effects.alias).get()
+        return (record.forget_at - timezone.now()) / timedelta(days=1)
+
+    assert exactly_once.run_once(message, lambda: effects.add("x"), using=effects.alias)
+    assert days_left() == pytest.approx(400, abs=0.1)
+    message.nack(delay=0)
+    with running(q, lambda message: effects.add("x"), atomic=effects.alias):
+        until(lambda: q.stats().totals.acked)
+    assert days_left() == pytest.approx(3, abs=0.01)
+    assert effects.counts() == {"x": 1}
+
+
+@pytest.mark.slow
 def test_message_that_returns_after_its_commit_is_acked_without_running(made, effects, tmp_path):
     q = made(visibility=1)
     q.publish("x")
@@ -51,9 +119,20 @@ def test_message_that_returns_after_its_commit_is_acked_without_running(made, ef
 
 
 @pytest.mark.parametrize(
-    "failure", ["raise", "reject", "nack", "ack, then raise", "caught error", "lazy result"]
+    ("using", "failure"),
+    [
+        # Each store redelivers once. The kind of failure matters only to the client.
+        pytest.param("redis", "raise", marks=pytest.mark.core),
+        ("rabbitmq", "reject"),
+        pytest.param("postgresql", "nack", marks=pytest.mark.core),
+        (SQLITE, "caught error"),
+        ("redis", "caught error"),
+        ("redis", "ack, then raise"),
+        ("redis", "lazy result"),
+    ],
+    indirect=["using"],
 )
-@pytest.mark.sample(10)
+@pytest.mark.slow
 def test_failed_attempt_leaves_nothing_and_can_be_redriven(made, using, effects, failure):
     q, later = made(max_attempts=1), queue(f"{made(max_attempts=1).name}:next", using=using)
     q.publish("x")
@@ -98,6 +177,7 @@ def test_error_that_postgresql_remembers_is_not_taken_for_a_commit(made):
     assert "was rolled back" in one(queue(f"{q.name}.dlq", using=q.store.alias)).error
 
 
+@pytest.mark.one_store
 def test_failing_commit_hook_does_not_dead_letter_a_message_that_took_effect(made, effects):
     q = made(max_attempts=1)
     q.publish("x")
@@ -111,6 +191,7 @@ def test_failing_commit_hook_does_not_dead_letter_a_message_that_took_effect(mad
     assert (q.stats().held, q.stats().dead) == (0, 0)
 
 
+@on_each_publish_path
 def test_async_handler_writes_and_publishes_in_the_transaction(made, using, effects):
     q = made()
     later = queue(f"{q.name}:next", using=using)
@@ -131,6 +212,8 @@ def test_async_handler_writes_and_publishes_in_the_transaction(made, using, effe
     assert (effects.counts(), len(errors)) == ({"2": 1}, 1)
 
 
+@pytest.mark.slow
+@on_each_inbox
 def test_two_attempts_at_once_commit_one(made, effects):
     q = made(visibility=2)
     q.publish("x")
@@ -156,6 +239,7 @@ def test_two_attempts_at_once_commit_one(made, effects):
 
 
 @pytest.mark.one_store
+@pytest.mark.slow
 def test_transaction_of_a_frozen_consumer_is_ended(made, using, tmp_path):
     q = made(visibility=2, max_attempts=2)
     q.publish("x")
@@ -194,6 +278,7 @@ def test_op_id_that_is_used_again_after_its_time_is_a_new_message(q, effects, se
     assert (run(), run()) == (2, 2)
 
 
+@on_each_inbox
 def test_consumer_deletes_only_expired_records(q, effects):
     q.publish_many(range(3))
     with running(q, lambda message: effects.add(message.body), atomic=effects.alias):
@@ -206,6 +291,7 @@ def test_consumer_deletes_only_expired_records(q, effects):
 
 
 @pytest.mark.one_store
+@pytest.mark.slow
 def test_database_outage_uses_no_attempt(made, caplog):
     q = made(max_attempts=1)
     q.publish("x")

@@ -8,13 +8,15 @@ DEBIAN_PACKAGES := python3-venv postgresql redis-server rabbitmq-server pgbounce
 	libzookeeper-java default-jre-headless chromium-headless-shell fonts-wqy-microhei
 UNIT_TESTS := $(wildcard tests/*/unit) tests/architecture
 PARALLEL := -n auto --dist loadfile --no-loadscope-reorder -m "not alone"
-SERIAL := -m alone $$(grep -rl --include='test_*.py' 'pytest\.mark\.alone' tests)
-# Each end starts its own servers, also in a shell that has those of `make services`.
-IN_MATRIX = cd build/matrix/$* || exit; \
-	unset MAKEFLAGS PYTHONPATH {DATABASE,BANK_A,BANK_B,REDIS,RABBITMQ}_URL ZOOKEEPER_HOSTS
-BASE ?=
+IN_MATRIX = cd build/matrix/$* || exit; unset MAKEFLAGS PYTHONPATH
+# Runs the parallel tests, and then those that need a quiet machine. pytest exits with 5 if it
+# selects no test, which only one of the two runs may do.
+BOTH_RUNS = $(BIN)/pytest $(PARALLEL) $(1); parallel=$$?; $(BIN)/pytest -m alone $(1); \
+	[[ $$parallel$$? =~ 00|05|50 ]]
+SOAK := $(BIN)/pytest --soak --random
 ONLY ?=
 MINUTES ?= 60
+SEED := $(shell date +%s)
 END := oldest newest
 TESTS :=
 # Debian's goes first: it is optimised, and many a python3 in PATH is not and takes twice as long.
@@ -23,7 +25,12 @@ PYTHON3 ?= /usr/bin/python3 python3
 # Otherwise each of hundreds of test processes would compile Django again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup up test matrix quick check docs translations bench soak services services-stop static-checks servers test-servers
+# Tests stop and freeze their servers, so they must not use those that the shell names.
+ifneq ($(filter test% quick check matrix% soak,$(MAKECMDGOALS)),)
+unexport DATABASE_URL BANK_A_URL BANK_B_URL REDIS_URL RABBITMQ_URL ZOOKEEPER_HOSTS
+endif
+
+.PHONY: help setup up test test-all test-rest matrix quick check docs translations bench soak services services-stop static-checks servers test-servers
 
 help: ## Show these lines
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -33,31 +40,33 @@ setup: $(VENV)/.development ## Create .venv with everything pinned that developm
 up: $(VENV)/.runtime servers ## Run everything here: servers, web, workers, demo (PORT=8000)
 	@exec $(PYTHON) -m config.up --parent $$PPID
 
-test: test-servers ## Run every check and test against real servers, installing them on Debian
+test: test-servers ## Run the static checks and the core tests on real servers, in under ten minutes
 	@$(MAKE) --no-print-directory static-checks
-	$(BIN)/pytest $(PARALLEL)
-	$(BIN)/pytest $(SERIAL)
+	$(BIN)/pytest --tier core $(PARALLEL)
+
+quick: test
+
+test-all: test-servers ## Run the static checks and all tests, or only some tests (TESTS=tests/locks)
+ifndef TESTS
+	@$(MAKE) --no-print-directory static-checks
+endif
+	$(call BOTH_RUNS,$(TESTS))
+
+test-rest: test-servers ## Run the tests that make test-all adds to make test
+	$(call BOTH_RUNS,--tier rest $(TESTS))
 
 # The usual tests take one core on each end. Chosen tests take the whole machine.
 matrix: test-servers ## Test the wheel on the oldest and newest versions (END=newest TESTS=tests/locks)
 	@$(MAKE) --no-print-directory --keep-going $(if $(TESTS),--jobs 1,--jobs 2 --output-sync) \
 		$(END:%=matrix-%)
 
-# pytest exits with 5 if it selects no test, which only one of the two runs may do.
 matrix-%:
 	@.ci/matrix $*
 ifdef TESTS
-	$(IN_MATRIX); $(BIN)/pytest $(PARALLEL) $(TESTS); parallel=$$?; $(BIN)/pytest -m alone $(TESTS); \
-		[[ $$parallel$$? =~ 00|05|50 ]]
+	$(IN_MATRIX); $(call BOTH_RUNS,$(TESTS))
 else
 	$(IN_MATRIX); $(BIN)/pytest --quiet -m "not alone" $$(grep '^[-t]' .ci/matrix-tests)
 endif
-
-# pytest exits with 5 if the selection has no serial test.
-quick: test-servers ## Run make check, the contracts on one store, and the changed packages (BASE=main)
-	@$(MAKE) --no-print-directory check
-	$(BIN)/pytest --quick --base='$(BASE)' $(PARALLEL)
-	$(BIN)/pytest --quick --base='$(BASE)' $(SERIAL) || [ $$? = 5 ]
 
 check: setup static-checks ## Lint, types, import rules and the quick tests without servers
 	$(BIN)/pytest -n 2 -m "not slow" $(UNIT_TESTS)
@@ -72,12 +81,13 @@ translations: setup ## Update the message catalogs from the source, and compile 
 bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues)
 	@exec $(PYTHON) -m bench $(ONLY)
 
-soak: setup servers ## Run the full simulations, model checks, crash grids, interruptions, damage, partitions and system soak (MINUTES=60)
-	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$$(date +%s) \
+soak: test-servers ## Run the full simulations, model checks, crash grids, interruptions, damage, partitions and system soak (MINUTES=60)
+	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$(SEED) \
 		$(BIN)/pytest tests/simulator/unit/test_invariants.py --timeout 0 -s
-	$(BIN)/pytest --soak tests/interruptions -n auto --dist worksteal -p no:randomly
-	$(BIN)/pytest --soak tests/damage -n auto --dist worksteal -p no:randomly
-	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest --soak --timeout 0 --ignore tests/interruptions --ignore tests/damage
+	$(SOAK) tests/interruptions -n auto --dist worksteal -p no:randomly
+	$(SOAK) tests/damage -n auto --dist worksteal -p no:randomly
+	SOAK_MINUTES=$(MINUTES) PROPERTY_SEED=$(SEED) COMBINATIONS_SEED=$(SEED) \
+		$(SOAK) --timeout 0 --ignore tests/interruptions --ignore tests/damage
 
 services: $(VENV)/.runtime servers ## Start the servers in the background; prints shell exports
 	@$(PYTHON) -m config.servers start

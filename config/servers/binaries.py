@@ -74,11 +74,14 @@ def epmd() -> str:
 def zookeeper() -> tuple[str, str]:
     """Return the path of ``java`` and the class path of a ZooKeeper server."""
     java = _on_path("java")
+    home = os.environ.get("ZOOKEEPER_HOME")
+    if java is not None and home and any(Path(home).glob("lib/zookeeper*.jar")):
+        return str(java), f"{home}/lib/*"
     jars = [Path("/usr/share/java") / name for name in ("zookeeper.jar", "slf4j-simple.jar")]
     if java is None or not all(jar.exists() for jar in jars):
         raise ServerError(
             "ZooKeeper not found: install libzookeeper-java and default-jre-headless, or set "
-            "ZOOKEEPER_HOSTS"
+            "ZOOKEEPER_HOME or ZOOKEEPER_HOSTS"
         )
     # TLS needs these jars. Debian installs them with ZooKeeper, but omits them from its manifest.
     netty = ("codec", "resolver", "transport-native-unix-common")

@@ -1,7 +1,6 @@
 """Conventions for the layout of the code and for tests."""
 
 import ast
-import subprocess
 from collections import Counter, defaultdict
 from functools import cache
 from pathlib import Path
@@ -95,13 +94,10 @@ def test_class_names_of_the_packages_are_unique():
 
 
 def test_no_file_contains_a_home_directory() -> None:
-    listed = subprocess.run(
-        ["git", "ls-files", "--cached", "--others", "--exclude-standard"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=True,
-    ).stdout.split()
+    # Not `git ls-files`, because a source archive has no repository.
+    folders = (*CODE, ".ci", "deploy", "docs", "static", "templates")
+    paths = [*ROOT.glob("[!.]*"), *(path for top in folders for path in (ROOT / top).rglob("*"))]
+    listed = [name(path) for path in paths if not path.name.startswith(".")]
     texts = {".py", ".md", ".toml", ".txt", ".yml", ".html", ".js", ".css", ".sh", ""}
     homes = ("/ho" + "me/", "/ro" + "ot/")
     assert_none(

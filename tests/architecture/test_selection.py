@@ -1,4 +1,4 @@
-"""Which tests `make quick`, `make test` and `make soak` select, and in which order."""
+"""Which tests `make test`, `make test-all` and `make soak` select, and in which order."""
 
 import json
 import os
@@ -9,7 +9,6 @@ import pytest
 from django.conf import settings
 
 from config.servers.server_types import VARIABLES
-from tests.support import quick
 
 MARKED = """
 import pytest
@@ -37,31 +36,55 @@ def test_{0}(using): ...
 GRID = {f"test_grid[{case}]" for case in range(5)}
 ON_REDIS = {"test_input[redis-x]", "test_input[redis-y]"}
 ON_SQLITE = {"test_input[sqlite-x]", "test_input[sqlite-y]"}
+TIERS = """
+import pytest
+
+def test_plain(): ...
+
+@pytest.mark.slow
+def test_slow(): ...
+
+@pytest.mark.alone
+def test_alone(): ...
+
+@pytest.mark.slow
+@pytest.mark.sample(0)
+@pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.core)])
+def test_marked(case): ...
+"""
+CHANCE = """
+import random
+import warnings
+
+import hypothesis
+import pytest
+from hypothesis import strategies
+
+@pytest.mark.parametrize("case", range(8))
+def test_random(case):
+    print("drew", case, random.random())
+
+@hypothesis.given(strategies.integers())
+def test_property(number):
+    print("drew", number)
+
+def test_unclosed():
+    warnings.warn("unclosed socket", ResourceWarning)
+"""
 
 
-class Repository:
-    """A scratch git repository whose tests use the selection plugins."""
+class Suite:
+    """A scratch folder, without git, whose tests use the plugins."""
 
     def __init__(self, root):
         self.root = root
-        self.git("init", "--quiet", "--initial-branch", "main")
-        plugins = " ".join(f"-p tests.support.{each}" for each in ("soak", "quick", "durations"))
+        names = ("selection", "seeds", "durations", "untested")
+        plugins = " ".join(f"-p tests.support.plugins.{name}" for name in names)
         self.write("pytest.ini", f"[pytest]\naddopts = {plugins} --import-mode=importlib")
-        self.write(".gitignore", "__pycache__")
-
-    def git(self, *arguments):
-        identity = ("-c", "user.name=test", "-c", "user.email=test@example.com")
-        dates = dict.fromkeys(("GIT_AUTHOR_DATE", "GIT_COMMITTER_DATE"), "2020-01-01T00:00Z")
-        environment = {"PATH": os.environ["PATH"], **dates}
-        subprocess.run(["git", *identity, *arguments], cwd=self.root, env=environment, check=True)
 
     def write(self, path, text):
         (self.root / path).parent.mkdir(parents=True, exist_ok=True)
         (self.root / path).write_text(text)
-
-    def commit(self):
-        self.git("add", "--all")
-        self.git("commit", "--quiet", "--allow-empty", "--message", "change")
 
     def pytest(self, *arguments):
         environment = {"PYTHONPATH": str(settings.BASE_DIR), "PATH": os.environ["PATH"]}
@@ -82,22 +105,19 @@ class Repository:
 
 @pytest.fixture
 def marked(tmp_path):
-    repository = Repository(tmp_path)
-    repository.write("test_marked.py", MARKED)
-    repository.commit()
-    return repository
+    suite = Suite(tmp_path)
+    suite.write("test_marked.py", MARKED)
+    return suite
 
 
 @pytest.fixture
 def packages(tmp_path):
-    repository = Repository(tmp_path)
+    suite = Suite(tmp_path)
     for package in ("locks", "queues"):
-        repository.write(f"coordination/{package}/api.py", "")
         for kind in ("contract", "integration", "unit"):
             test = CONTRACT.format(f"{package}_{kind}")
-            repository.write(f"tests/{package}/{kind}/test_it.py", test)
-    repository.commit()
-    return repository
+            suite.write(f"tests/{package}/{kind}/test_it.py", test)
+    return suite
 
 
 def test_sample_is_the_same_in_every_order(marked):
@@ -105,20 +125,9 @@ def test_sample_is_the_same_in_every_order(marked):
 
     assert selected - GRID - ON_REDIS - ON_SQLITE == {"test_quick"}
     assert len(selected & GRID) == 2
+    assert selected & (ON_REDIS | ON_SQLITE) in (ON_REDIS, ON_SQLITE)
     backwards = [f"test_marked.py::{case}" for case in sorted(GRID, reverse=True)]
     assert set(marked.collect(*backwards)) == selected & GRID
-
-
-def test_later_commits_run_the_other_cases_and_stores(marked):
-    left_out = GRID | ON_REDIS | ON_SQLITE
-    for _ in range(30):
-        selected = set(marked.collect())
-        assert selected & (ON_REDIS | ON_SQLITE) in (ON_REDIS, ON_SQLITE)
-        if not (left_out := left_out - selected):
-            break
-        marked.commit()
-
-    assert not left_out
 
 
 def test_soak_runs_everything(marked):
@@ -133,68 +142,55 @@ def test_case_outside_the_sample_runs_when_it_is_named(marked):
     assert marked.collect(f"test_marked.py::{left_out}") == [left_out]
 
 
-def test_quick_runs_only_the_contracts_on_one_store_if_nothing_changed(packages):
-    tests = [case.partition("[")[0] for case in packages.collect("--quick")]
-
-    assert tests == ["test_locks_contract", "test_queues_contract"]
-
-
-def test_quick_runs_a_changed_package_on_every_store(packages):
-    packages.git("switch", "--quiet", "--create", "work")
-    packages.write("coordination/locks/api.py", "changed = True")
-    packages.commit()
-
-    assert [case for case in packages.collect("--quick") if "locks" in case] == [
-        f"test_locks_{kind}[{store}]"
-        for kind in ("contract", "integration")
-        for store in ("redis", "sqlite")
-    ]
-    assert len(packages.collect("--quick", "--base", "HEAD")) == 2
-    assert "make test" not in packages.pytest("--quick")
-
-
-def test_quick_asks_for_the_full_run_if_the_shared_base_changed(packages):
-    packages.write("coordination/kernel/untracked.py", "")
-
-    assert "coordination/kernel/untracked.py. Run `make test`" in packages.pytest("--quick")
-
-
-def test_quick_rejects_an_unknown_base(packages):
-    assert "'mian' is not a commit" in packages.pytest("--quick", "--base", "mian")
-
-
 @pytest.mark.parametrize(
-    ("path", "tests", "is_shared"),
-    [
-        ("coordination/queues/stores/redis/lua/publish.lua", ["tests/queues"], False),
-        ("coordination/queues/README.md", [], False),
-        ("coordination/runtime/clock.py", ["tests/runtime"], True),
-        ("coordination/conf.py", [], True),
-        ("coordination/without_tests/api.py", [], True),
-        ("templates/dashboard/base.html", ["tests/dashboard"], False),
-        ("docs/guides/locks.md", ["tests/adoption", "tests/docs"], False),
-        ("tests/locks/faults/test_locks.py", ["tests/locks/faults/test_locks.py"], False),
-        ("tests/locks/faults/test_deleted.py", [], False),
-        ("tests/locks/contract/conftest.py", ["tests/locks/contract"], False),
-        ("tests/support/waiting.py", [], True),
-        ("requirements.txt", [], True),
-    ],
+    ("folder", "core"),
+    [("integration", ["test_plain", "test_marked[2]"]), ("faults", ["test_marked[2]"])],
 )
-def test_changed_file_selects_its_tests(path, tests, is_shared):
-    change = quick.classify([path], lambda each: (settings.BASE_DIR / each).exists())
+def test_folders_and_markers_select_the_core_tier(tmp_path, folder, core):
+    suite = Suite(tmp_path)
+    suite.write(f"tests/locks/{folder}/test_it.py", TIERS)
 
-    assert (sorted(change.tests), bool(change.shared)) == (tests, is_shared)
+    assert suite.collect("--tier", "core") == core
 
 
-def test_paths_that_the_plugins_name_exist():
+def test_each_test_is_in_exactly_one_tier(packages):
+    packages.write("tests/locks/contract/test_more.py", MARKED + TIERS)
+
+    both = packages.collect("--tier", "core") + packages.collect("--tier", "rest")
+
+    assert sorted(both) == sorted(packages.collect())
+
+
+def test_only_a_random_run_depends_on_chance(tmp_path):
+    suite = Suite(tmp_path)
+    suite.write("test_chance.py", CHANCE)
+
+    def run(*arguments):
+        output = suite.pytest("-s", "-p", "randomly", "-o", "filterwarnings=error", *arguments)
+        return [line for line in output.splitlines() if "drew" in line], "1 failed" in output
+
+    draws, has_failed = run()
+    assert draws
+    assert not has_failed
+    assert run() == (draws, False)
+    other_draws, has_failed = run("--random")
+    assert other_draws != draws
+    assert has_failed
+
+
+def test_last_line_names_what_was_not_tested(packages):
+    skipped = "import pytest\ndef test_it(): pytest.skip('chromium is not installed')"
+    packages.write("tests/dashboard/browser/test_it.py", skipped)
+
+    last_line = packages.pytest().splitlines()[-1]
+
+    assert last_line == "Not tested: chromium is not installed (1 in tests/dashboard)"
+
+
+def test_files_with_a_recorded_duration_exist():
     recorded = json.loads((settings.BASE_DIR / "tests/durations.json").read_text())
-    named = [
-        *recorded,
-        *(f"coordination/{package}" for package in quick.SHARED_BASE),
-        *(path for source, tests in quick.COVERED_BY.items() for path in (source, *tests)),
-    ]
 
-    assert [path for path in named if not (settings.BASE_DIR / path).exists()] == []
+    assert [path for path in recorded if not (settings.BASE_DIR / path).exists()] == []
 
 
 def test_longest_files_start_first(packages):

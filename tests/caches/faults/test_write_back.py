@@ -94,7 +94,7 @@ def test_no_acknowledged_write_is_lost_when_processes_are_killed(
     logged: Callable[[], list[tuple[int, int]]],
     tmp_path: Path,
 ) -> None:
-    cache, rng, log = open_cache(), random.Random(), tmp_path / "told"
+    cache, rng, log = open_cache(), random.Random(random.random()), tmp_path / "told"
     flushers = [start(flush_work(cache)) for _ in range(2)]
     writer, first = start(write_work(cache, log, first=0)), 0
     ends_at, outages = time.monotonic() + SECONDS, 0

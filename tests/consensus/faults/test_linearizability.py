@@ -67,7 +67,7 @@ def record_call(
 def test_concurrent_calls_are_linearizable_under_faults(
     servers_of_quorum: RedisQuorumServers, elect: Elect, proxies: dict[str, LosingProxy]
 ) -> None:
-    seed = random.SystemRandom().randrange(2**32)
+    seed = random.randrange(2**32)
     print(f"seed {seed}")
     stores: dict[str, dict[str, object]] = {
         alias: {"BACKEND": "redis", "LOCATION": proxy.url} for alias, proxy in proxies.items()

@@ -1,7 +1,6 @@
 """Counters on every store with holds match a reference model, step by step."""
 
 import random
-import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -66,7 +65,7 @@ class Model:
 
 
 def test_long_history_of_holds_and_changes_matches_the_model(added: Added) -> None:
-    seed = secrets.randbelow(10**6)
+    seed = random.randrange(10**6)
     print(f"seed {seed}")
     chance = random.Random(seed)
     rules = CounterRules(added.name, initial=3, minimum=-5, maximum=10)

@@ -1,7 +1,7 @@
 """Pytest plugin: starts the longest files first, and reports and records the time of each file.
 
 A long file that starts last would keep one process busy after the others have finished. The files
-that `tests/durations.json` does not list keep their random order.
+that `tests/durations.json` does not list keep their order.
 """
 
 import json

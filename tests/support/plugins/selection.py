@@ -1,0 +1,102 @@
+"""Pytest plugin: selects the tests of `make test`, `make test-all` and `make soak`.
+
+Without `--soak`, a test marked `soak` is left out, n cases run of a test marked `sample(n)`, and a
+test marked `one_store` runs on one store. The choice depends only on the ids of the cases. It is
+made among the selected cases, so a case that is named by its id runs.
+
+`--tier` divides these tests into `core`, which `make test` runs, and the `rest`.
+"""
+
+import hashlib
+from collections import defaultdict
+
+import pytest
+
+#: The tests in these folders are in the core tier, unless they are marked `slow` or `alone`.
+CORE_FOLDERS = {"architecture", "unit", "contract", "integration"}
+#: The parameters with which contract tests choose a store.
+STORE_PARAMETERS = (
+    *("using", "store", "backend", "place", "register"),
+    *("effect", "bounded", "held", "far", "forgetful", "added", "published"),
+)
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--soak", action="store_true", help="also run tests marked `soak`, and every sampled case"
+    )
+    parser.addoption(
+        "--tier", choices=["core", "rest"], help="run only the tests of `make test`, or the others"
+    )
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config, items):
+    selected = set()
+    for cases in _by_test(items):
+        sampled = _sampled(cases)
+        core = _core(sampled)
+        everything = set(cases if config.option.soak else sampled)
+        tiers = {None: everything, "core": core, "rest": everything - core}
+        selected |= tiers[config.option.tier]
+    config.hook.pytest_deselected(items=[item for item in items if item not in selected])
+    items[:] = [item for item in items if item in selected]
+
+
+def _by_test(items):
+    cases = defaultdict(list)
+    for item in items:
+        cases[item.nodeid.partition("[")[0]].append(item)
+    return cases.values()
+
+
+def _sampled(cases):
+    """Return the cases of one test that run without `--soak`."""
+    candidates = [case for case in cases if not _is_marked(case, "soak")]
+    if candidates and _is_marked(candidates[0], "one_store"):
+        candidates = _on_one_store(candidates)
+    by_size = defaultdict(list)
+    for case in candidates:
+        marker = case.get_closest_marker("sample")
+        by_size[marker.args[0] if marker else None].append(case)
+    chosen = {case for case in cases if _is_core_parameter(case)}
+    for size, group in by_size.items():
+        chosen.update(sorted(group, key=lambda case: _rank(case.nodeid))[:size])
+    return chosen
+
+
+def _core(cases):
+    """Return the cases of one test that `make test` runs."""
+    marked = {case for case in cases if _is_marked(case, "core")}
+    quick = [case for case in cases if _is_quick(case)]
+    return marked | set(_on_one_store(quick) if quick else ())
+
+
+def _is_quick(case):
+    folders = case.nodeid.partition("::")[0].split("/")
+    return not CORE_FOLDERS.isdisjoint(folders) and not _is_marked(case, "slow", "alone")
+
+
+def _is_marked(case, *names):
+    return any(case.get_closest_marker(name) for name in names)
+
+
+def _is_core_parameter(case):
+    marks = case.callspec.marks if hasattr(case, "callspec") else ()
+    return any(mark.name == "core" for mark in marks)
+
+
+def _on_one_store(cases):
+    """Return a test's cases on one of its stores, which the test's name chooses."""
+    store = min(map(_store, cases), key=lambda store: _rank(cases[0].originalname, store))
+    return [case for case in cases if _store(case) == store]
+
+
+def _store(case):
+    parameters = case.callspec.params if hasattr(case, "callspec") else {}
+    named = [parameters.get(name) for name in STORE_PARAMETERS]
+    return " ".join(value for value in named if isinstance(value, str))
+
+
+def _rank(*parts):
+    return hashlib.sha256("\n".join(parts).encode()).digest()

@@ -10,6 +10,8 @@ from django.conf import settings
 
 from config.servers.server_types import VARIABLES
 
+pytestmark = pytest.mark.slow
+
 MARKED = """
 import pytest
 
@@ -41,13 +43,11 @@ import pytest
 
 def test_plain(): ...
 
-@pytest.mark.slow
 def test_slow(): ...
 
 @pytest.mark.alone
 def test_alone(): ...
 
-@pytest.mark.slow
 @pytest.mark.sample(0)
 @pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.core)])
 def test_marked(case): ...
@@ -153,6 +153,7 @@ def test_folders_and_markers_select_the_core_tier(tmp_path, folder, core):
     assert suite.collect("--tier", "core") == core
 
 
+@pytest.mark.core
 def test_each_test_is_in_exactly_one_tier(packages):
     packages.write("tests/locks/contract/test_more.py", MARKED + TIERS)
 
@@ -187,6 +188,7 @@ def test_last_line_names_what_was_not_tested(packages):
     assert last_line == "Not tested: chromium is not installed (1 in tests/dashboard)"
 
 
+@pytest.mark.core
 def test_files_with_a_recorded_duration_exist():
     recorded = json.loads((settings.BASE_DIR / "tests/durations.json").read_text())
 
@@ -216,7 +218,6 @@ def test_durations_of_long_files_are_recorded(packages):
     assert record == {"tests/locks/contract/test_it.py": 60}
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_all_tests_can_be_collected_without_servers():
     """Editors discover tests in this way."""

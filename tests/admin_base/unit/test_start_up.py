@@ -4,6 +4,8 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 SCRIPT = """
 import sys
 
@@ -35,6 +37,7 @@ HEAVY = re.compile(
 )
 
 
+@pytest.mark.slow
 def test_admin_pages_and_their_checks_import_no_action_store_or_client():
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False

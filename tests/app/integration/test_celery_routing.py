@@ -145,6 +145,7 @@ dispatch.send(types.SimpleNamespace(state="granted", id="first", attempt=1))
 """
 
 
+@pytest.mark.slow
 def test_eager_continuation_runs_in_a_process_that_has_not_imported_concords_tasks():
     done = subprocess.run(
         [sys.executable, "-c", FRESH_PROCESS], capture_output=True, text=True, check=True

@@ -103,6 +103,7 @@ def test_e003_the_coordinator_is_not_postgresql(
     assert _check_ids(checks.check_coordinator) == ["E003"]
 
 
+@pytest.mark.slow
 def test_a_project_on_sqlite_alone_passes_the_checks_and_has_its_tables(tmp_path: Path) -> None:
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db.sqlite3")}
     apps = ["django.contrib.contenttypes", "django.contrib.auth", "coordination"]
@@ -247,6 +248,7 @@ def test_e012_op_id_ttl_is_too_short(settings: Settings, ttl: int) -> None:
     assert _check_ids(checks.check_celery) == ["E012"]
 
 
+@pytest.mark.slow
 def test_w002_celery_reconnects_around_every_task(settings: Settings) -> None:
     done = manage("check", "--fail-level", "WARNING", code="CELERY_DB_REUSE_MAX = None")
 

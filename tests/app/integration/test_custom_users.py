@@ -14,6 +14,7 @@ from tests.support.setups.launching import new_database
 ROOT = Path(__file__).resolve().parents[3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("field", "actor", "use_tz"),
     [("UUIDField", str(uuid.UUID(int=7)), True), ("IntegerField", "0", False)],

@@ -9,6 +9,8 @@ from fnmatch import filter as matching
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = """
 from config.settings import DATABASES
 SECRET_KEY = "first use"
@@ -63,6 +65,7 @@ def among(modules, patterns):
     return [module for pattern in patterns for module in matching(modules, pattern)]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("redis", [False, True])
 def test_setup_loads_no_store(run, redis):
     assert among(run("", redis=redis), [*OTHER_STORES, *OTHER_PRIMITIVES, LOCK_STORE]) == []

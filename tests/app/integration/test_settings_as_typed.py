@@ -309,6 +309,7 @@ def first_use(typed):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("typed", "expected"), CASES)
 def test_setting_works_or_check_names_the_cause(settings, with_addresses, typed, expected):
     settings.SILENCED_SYSTEM_CHECKS = ["concord.W001", "concord.W014"]

@@ -234,6 +234,7 @@ def test_every_action_has_a_permission():
     assert set(ACTION_PERMISSIONS) == set(Action)
 
 
+@pytest.mark.slow
 def test_every_route_that_accepts_a_post_is_in_the_table(rows):
     client, accepting = client_with("view_dashboard"), set()
     for pattern in urls.urlpatterns:
@@ -258,11 +259,13 @@ def test_every_admin_action_is_in_the_table_and_no_row_can_be_edited(rf):
     assert found == set(ADMIN_ACTIONS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", GROUPS)
 def test_group(rows, group):
     check_every_action(client_with(group), rows, allowed=allowed_for(group))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codename", LEGACY)
 def test_permission_of_earlier_releases(rows, codename):
     check_every_action(client_with(codename, *LEGACY_VIEWS), rows, allowed=allowed_for(codename))
@@ -278,10 +281,12 @@ def test_user_without_permissions(rows):
     check_every_action(client_with(), rows, allowed=())
 
 
+@pytest.mark.slow
 def test_actions_also_need_the_permission_to_view(rows):
     check_every_action(client_with(*NAMED, "resolve_transaction"), rows, allowed=())
 
 
+@pytest.mark.slow
 def test_anonymous_user_is_sent_to_the_login_page(rows):
     for name, _entry_point, _action, url, data in requests(rows):
         assert "/login/?next=" in Client().post(url, data)["Location"], name

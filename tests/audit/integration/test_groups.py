@@ -72,6 +72,7 @@ def test_nothing_is_created_without_auth_or_in_a_database_without_its_tables():
     assert groups() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", ["concord_viewer", "concord_auditor"])
 def test_group_opens_the_pages_and_only_auditors_open_the_audit_log(group):
     migrate()

@@ -100,6 +100,7 @@ def test_upgrade_imports_old_rows_and_the_log_survives_a_dump(project):
     assert "needs SECRET_KEY" in done.stderr
 
 
+@pytest.mark.slow
 def test_project_without_postgresql_logs_the_action_instead(project):
     project.settings["DATABASES"]["default"] = {
         "ENGINE": "django.db.backends.sqlite3",

@@ -54,6 +54,7 @@ def test_database_refuses_changes(sql):
     assert (verify().entries, problems()) == (6, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", ROWS)
 def test_change_of_any_column_is_named(number):
     tamper(f"CREATE TEMP TABLE original AS SELECT * FROM {TABLE}")
@@ -160,6 +161,7 @@ def test_concurrent_writers_leave_no_gaps(monkeypatch):
     assert (verify().entries, problems()) == (126, [])
 
 
+@pytest.mark.slow
 def test_log_longer_than_one_page_is_read_completely():
     for _ in range(repository.PAGE_ENTRIES // 2):
         append()

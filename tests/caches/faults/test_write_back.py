@@ -125,6 +125,7 @@ def test_no_acknowledged_write_is_lost_when_processes_are_killed(
         assert all(before <= after for before, after in pairwise(versions))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("step", STEPS)
 def test_next_flusher_completes_the_batch_of_a_killed_one(
     open_cache: Open,

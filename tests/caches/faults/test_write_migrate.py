@@ -73,6 +73,7 @@ def test_owner_can_die_while_releasing_a_key(cache: MigratingCacheSettings, tmp_
     successor.tiers.close()
 
 
+@pytest.mark.core
 def test_resumed_owner_cannot_write_with_its_old_epoch(
     cache: MigratingCacheSettings, tmp_path: Path
 ) -> None:

@@ -79,6 +79,7 @@ def interrupted(read: Callable[..., object], by: Callable[[], object]) -> Callab
     return both
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "sentence"),
     [(notify_late, "arrived too late"), (write_without_notification, "never arrived")],

@@ -44,6 +44,7 @@ def entry(location: str, **options: Any) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 def test_flushes_until_stopped_and_then_drains_the_journal(
     shop: None, location: str, process_environment: dict[str, str]
 ) -> None:

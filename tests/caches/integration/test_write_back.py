@@ -394,6 +394,7 @@ def test_outcome_is_unknown_if_durability_cannot_be_confirmed(
     cache.tiers.close()
 
 
+@pytest.mark.slow
 def test_write_that_no_replica_confirms_raises_outcome_unknown(tmp_path: Path) -> None:
     folders = [tmp_path / name for name in ("primary", "replica")]
     for folder in folders:

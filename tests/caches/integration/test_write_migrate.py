@@ -214,6 +214,7 @@ print(cache.owner("key") == cache.node)
 """
 
 
+@pytest.mark.slow
 def test_writer_does_not_wait_for_an_exited_process(node: Node, location: str) -> None:
     heir = node()
     prefix = name_of(heir, "").decode().partition(":")[0]

@@ -10,6 +10,8 @@ import pytest
 from tests.support.connections.deployed_project import connect
 from tests.support.connections.own_redis import OwnRedis
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 PRODUCTION = {
     "SECRET_KEY": "0Zq8-a-long-random-key-drawn-for-this-test-alone-7fTz6Wb1xXn3",
@@ -121,6 +123,7 @@ def test_a_database_url_names_several_servers_and_options() -> None:
     assert done.stdout.strip() == "one,two 5432,5433 read-write 2"
 
 
+@pytest.mark.core
 def test_no_migration_is_missing() -> None:
     done = manage("makemigrations", "--check", "--dry-run", DEMO="1", **PRODUCTION)
     assert done.returncode == 0, done.stdout

@@ -13,6 +13,8 @@ from config.servers.ports import free_port
 from tests.support.make_up import ROOT, Up, arguments_of, up
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["up"]
 
 PARTS = {

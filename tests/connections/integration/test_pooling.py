@@ -93,6 +93,7 @@ def test_a_server_lost_at_the_commit_is_an_unknown_outcome(monkeypatch: pytest.M
         optimistic.run(body, "pooled", using="database")
 
 
+@pytest.mark.slow
 def test_unsupported_listen_is_warned_about_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

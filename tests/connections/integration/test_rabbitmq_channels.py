@@ -25,12 +25,14 @@ def few_channels(node: Node) -> Iterator[None]:
     node.control("eval", "application:set_env(rabbit, channel_max, 2047).")
 
 
+@pytest.mark.slow
 def test_more_queues_are_counted_than_there_are_channels(few_channels: None, q: Queue) -> None:
     several = [queue(f"{q.name}:{number}", using="rabbitmq") for number in range(CHANNEL_MAX + 1)]
     several[0].publish("x")
     assert [each.stats().ready for each in several] == [1, *[0] * CHANNEL_MAX]
 
 
+@pytest.mark.slow
 def test_running_out_of_channels_raises_and_loses_no_message(few_channels: None, q: Queue) -> None:
     several = [queue(f"{q.name}:{number}", using="rabbitmq") for number in range(CHANNEL_MAX)]
     q.publish("x")

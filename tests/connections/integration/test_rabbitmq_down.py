@@ -27,6 +27,8 @@ from tests.support.queues.consumption import one
 from tests.support.queues.rabbitmq_store import configured, node
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["configured", "node"]
 
 

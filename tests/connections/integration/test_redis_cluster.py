@@ -126,6 +126,7 @@ def test_keys_are_found_during_a_slot_migration(
         assert waiting.result() == [b"old", b"new"]
 
 
+@pytest.mark.slow
 def test_op_id_is_not_applied_again_during_a_slot_migration(redis_cluster: RedisCluster) -> None:
     store = RedisStore("redis", redis_cluster.url)
     rules, prefix = CounterRules("moving"), counter_shard_prefix(counter_shard_of("moving"))

@@ -29,6 +29,7 @@ def events(own: OwnRedis) -> list[tuple[str, dict[str, str]]]:
     return own.client().xrange(stream)
 
 
+@pytest.mark.slow
 def test_a_write_whose_reply_was_lost_is_not_mistaken_for_a_conflict(own: OwnRedis) -> None:
     write("other", 1)  # load the script first, so that the write is the reply that is lost
     with CuttingProxy(own.port, cut_after=0) as proxy:

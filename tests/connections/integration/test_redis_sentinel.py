@@ -74,6 +74,7 @@ def test_unknown_service_is_named_in_the_error(location: str) -> None:
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("account", ["+@all", "-subscribe"])
 def test_every_connection_leaves_the_former_primary_when_sentinel_announces_a_switch(
     location: str, replica: OwnRedis, settings: Settings, monkeypatch: pytest.MonkeyPatch, account

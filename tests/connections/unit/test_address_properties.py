@@ -77,6 +77,7 @@ def test_location_is_accepted_or_refused_without_its_password(backend, data):
     assert SECRET not in urls.redact(location)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", CLIENTS)
 @seeded(100)
 @given(data=st.data())

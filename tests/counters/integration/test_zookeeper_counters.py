@@ -44,6 +44,7 @@ def own(own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str) -> Own
     return own_zookeeper
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", VERBS)
 def test_change_with_a_lost_reply_is_applied_once(
     own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str, verb: str
@@ -102,6 +103,7 @@ def test_concurrent_adds_with_lost_replies_count_once(
         registry.zookeeper_store("zookeeper").close()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own")
 def test_values_and_results_survive_a_restart(own_zookeeper: OwnZooKeeper) -> None:
     c = counter("a", minimum=0)
@@ -205,6 +207,7 @@ def test_only_the_latest_events_are_retained(
     assert [past.version for past in c.history()] == [12, 11, 10, 9, 8]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own")
 def test_all_concurrent_writers_succeed() -> None:
     c = counter("a")

@@ -26,6 +26,7 @@ XSS = (
 REASON = "the gateway is gone, ticket 3390"
 
 
+@pytest.mark.core
 def test_a_person_signs_in_and_sees_rows_change_without_reload(web: Web, open_tab: OpenTab) -> None:
     viewer()
     story = Story(ago_s=0.2)
@@ -135,6 +136,7 @@ def test_names_are_escaped(web: Web, open_tab: OpenTab) -> None:
         expect(page.locator("#rows tr")).to_have_count(2 * len(XSS) + 1)
 
 
+@pytest.mark.core
 def test_an_operator_resolves_with_keyboard_and_reason(web: Web, open_tab: OpenTab) -> None:
     story = in_doubt()
     observe(story)

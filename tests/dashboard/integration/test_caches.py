@@ -71,6 +71,7 @@ def test_the_page_escapes_process_names_and_rejects_unknown_caches() -> None:
     assert nobody.get("/caches/").status_code == HTTPStatus.FORBIDDEN
 
 
+@pytest.mark.slow
 def test_a_key_is_looked_up_in_redis_and_in_every_process(rates: CoherentCache) -> None:
     record("rates")
     rates.set("eur", 1.08)

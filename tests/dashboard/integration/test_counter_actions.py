@@ -40,6 +40,7 @@ def now(name: str, **options: Any) -> int:
     return counter(name, using=STORE, **options).get()
 
 
+@pytest.mark.slow
 def test_no_action_without_post_permission_or_csrf() -> None:
     count("a", 5)
     someone = signed_in(make_user("vera", "view_transactionrecord", "resolve_transaction"))
@@ -55,6 +56,7 @@ def test_no_action_without_post_permission_or_csrf() -> None:
     assert now("a") == 5
 
 
+@pytest.mark.slow
 def test_adjust_and_reset_need_separate_permissions() -> None:
     count("a", 5)
     adjuster = signed_in(make_user("ada", "view_transactionrecord", "change_counterrecord"))
@@ -65,6 +67,7 @@ def test_adjust_and_reset_need_separate_permissions() -> None:
     assert "Adjusted by -2. The value is now 3." in adjusted(adjuster, "a").content.decode()
 
 
+@pytest.mark.slow
 def test_an_adjustment_sent_twice_counts_once_and_is_kept_with_its_reason() -> None:
     count("a", 5)
     client = signed_in(counter_operator())
@@ -77,6 +80,7 @@ def test_an_adjustment_sent_twice_counts_once_and_is_kept_with_its_reason() -> N
     assert (change.amount, change.actor, change.reason) == (-2, "cora", REASON)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -95,6 +99,7 @@ def test_an_invalid_adjustment_changes_nothing(change: dict[str, str], said: str
     assert now("a") == 5
 
 
+@pytest.mark.slow
 def test_a_reset_writes_the_initial_value() -> None:
     count("a", -3, initial=10)
     client = signed_in(counter_operator())
@@ -103,6 +108,7 @@ def test_a_reset_writes_the_initial_value() -> None:
     assert counter("a", using=STORE).history(1)[0].kind == "counter.reset"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -125,6 +131,7 @@ def test_a_reset_does_not_discard_changes_made_after_page_load() -> None:
     assert now("a") == 8
 
 
+@pytest.mark.slow
 def test_an_unresponsive_store_reports_whether_the_change_applied(freeze_redis: Any) -> None:
     record("a", 7, store="redis")
     freeze_redis()
@@ -145,6 +152,7 @@ def carried(page: str) -> dict[str, str]:
     return {found[0]: found[1]}
 
 
+@pytest.mark.slow
 def test_the_admin_adjusts_and_resets_with_a_reason() -> None:
     count("a", 5, initial=1)
     client = signed_in(counter_operator())

@@ -93,6 +93,7 @@ def test_an_invalid_filter_names_the_problem(text: str, said: str) -> None:
         parse_filter(text, TRANSACTION_GRAMMAR)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=80))
 def test_any_text_parses_or_raises_filter_error(text: str) -> None:
     try:

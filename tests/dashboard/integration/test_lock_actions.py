@@ -68,6 +68,7 @@ def test_request_and_force_release_need_separate_permissions(name: str) -> None:
     assert now_held(name) == token
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -135,6 +136,7 @@ def test_force_releasing_a_semaphore_needs_all_displayed_tokens(name: str) -> No
     assert semaphore(name, permits=2, using="redis").info().holders == ()
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("route", ["lock-ask", "lock-force"])
 def test_an_unresponsive_store_shows_an_error_and_no_success(
@@ -150,6 +152,7 @@ def test_an_unresponsive_store_shows_an_error_and_no_success(
     assert "Force-released token" not in text
 
 
+@pytest.mark.slow
 def test_an_unconfigured_store_shows_an_error() -> None:
     save(record("a", store="elsewhere", holders=[held("x", 7)]))
     address = lock_url("elsewhere", "lock", "a", route="lock-force")

@@ -38,6 +38,7 @@ def fail(times, url="/login/"):
     return [sign_in("mistyped", url).status_code for _ in range(times)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", ["/login/", "/admin/login/"])
 def test_five_failures_lock_out_even_the_correct_password_until_the_time_is_over(url):
     assert fail(5, url) == [200, 200, 200, 200, 429]
@@ -61,6 +62,7 @@ def test_lockout_is_per_user_and_address_and_ignores_forwarded_headers():
     assert sign_in(PASSWORD, REMOTE_ADDR="192.0.2.9").status_code == 302
 
 
+@pytest.mark.slow
 def test_successful_login_resets_the_count_and_no_password_is_stored():
     fail(4)
     assert "mistyped" not in str(list(AccessAttempt.objects.values()))
@@ -107,6 +109,7 @@ def test_throttle_logins_keeps_the_projects_settings_and_is_idempotent():
     assert project["AXES_LOCKOUT_CALLABLE"].startswith("concord_dashboard.")
 
 
+@pytest.mark.slow
 def test_two_lines_throttle_a_new_project_that_has_its_own_dashboard_app(tmp_path):
     lines = (
         "from concord_dashboard.login_throttle import throttle_logins; throttle_logins(globals())"

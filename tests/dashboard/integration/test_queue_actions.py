@@ -67,6 +67,7 @@ def bury(of: Queue, number: int) -> None:
 ACTIONS = ("pause", "resume", "redrive", "move", "purge", "go-on", "stop")
 
 
+@pytest.mark.slow
 def test_no_action_without_post_permission_or_csrf(q: Queue) -> None:
     bury(q, 1)
     q.publish("x")
@@ -95,6 +96,7 @@ def test_pause_and_purge_need_separate_permissions(q: Queue) -> None:
     assert q.stats().ready == 1
 
 
+@pytest.mark.slow
 def test_a_queue_is_paused_as_asked_and_resumed(q: Queue) -> None:
     client = signed_in(queue_operator())
     assert "Paused consuming" in said(client, to(q, "pause"), form(consuming="1"))
@@ -107,6 +109,7 @@ def test_a_queue_is_paused_as_asked_and_resumed(q: Queue) -> None:
     assert not q.stats().consuming_paused
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "told"),
     [
@@ -126,6 +129,7 @@ def test_an_invalid_purge_deletes_nothing(q: Queue, change: dict[str, object], t
     assert not QueueSweep.objects.exists()
 
 
+@pytest.mark.slow
 def test_a_purge_is_limited_to_the_displayed_count_and_is_idempotent(
     q: Queue,
 ) -> None:
@@ -138,6 +142,7 @@ def test_a_purge_is_limited_to_the_displayed_count_and_is_idempotent(
     assert (row.actor, row.reason, row.state) == ("quinn", REASON, BulkState.DONE)
 
 
+@pytest.mark.slow
 def test_dead_letters_are_redriven_and_messages_moved(q: Queue) -> None:
     bury(q, 4)
     client = signed_in(queue_operator())
@@ -151,6 +156,7 @@ def test_dead_letters_are_redriven_and_messages_moved(q: Queue) -> None:
     assert "name" in said(client, to(q, "move"), counted(1, to=""))
 
 
+@pytest.mark.slow
 def test_a_large_purge_can_be_stopped_and_resumed_from_the_page(q: Queue) -> None:
     q.publish_many(range(3 * STEP_SIZE))
     expected = operations.BulkRequest(
@@ -176,6 +182,7 @@ def test_a_large_purge_can_be_stopped_and_resumed_from_the_page(q: Queue) -> Non
     assert "unknown-1" in said(client, to(q, "stop"), {"op": "unknown-1"})
 
 
+@pytest.mark.slow
 def test_one_message_can_be_requeued_moved_or_discarded(q: Queue) -> None:
     bury(q, 3)
     letters = queue(f"{q.name}.dlq", using="redis")
@@ -211,6 +218,7 @@ def test_a_message_action_needs_its_permission_and_the_displayed_queue(q: Queue)
     assert q.stats().ready == 1
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("action", ["pause", "redrive", "purge"])
 def test_an_unresponsive_store_shows_an_error_and_no_success(

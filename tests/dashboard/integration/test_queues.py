@@ -106,6 +106,7 @@ FILTERS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", FILTERS)
 def test_the_database_and_the_rows_read_a_filter_the_same_way(text: str) -> None:
     create_each_state()
@@ -119,6 +120,7 @@ def test_the_tested_filters_cover_every_filter_key() -> None:
     assert all(any(f"{key}:" in text for text in FILTERS) for key in QUEUE_GRAMMAR.keys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("query", ["dead:many", "state:open", "since:soon"])
 def test_an_invalid_filter_renders_the_page_with_an_error(query: str) -> None:
     response = signed_in(viewer()).get("/queues/", {"q": query})
@@ -126,6 +128,7 @@ def test_an_invalid_filter_renders_the_page_with_an_error(query: str) -> None:
     assert "Clear the filter" in response.content.decode()
 
 
+@pytest.mark.slow
 def test_the_sort_order_holds_across_pages() -> None:
     for i in range(PAGE_ROWS * 2 + 7):
         name = f"n-{i:03}"
@@ -152,12 +155,14 @@ def test_the_sort_order_holds_across_pages() -> None:
     assert [row.key for row in backward] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cursor", ["x", "1.1", "9.redis a", "0.redis \x00a"])
 def test_a_broken_cursor_shows_the_first_page(cursor: str) -> None:
     record("a")
     assert signed_in(viewer()).get("/queues/", {"older": cursor}).context["live"] is True
 
 
+@pytest.mark.slow
 def test_every_page_of_queues_asks_for_the_permission() -> None:
     made = record("a")
     sent = message(made, "waiting")
@@ -168,6 +173,7 @@ def test_every_page_of_queues_asks_for_the_permission() -> None:
         assert someone.get(address).status_code == HTTPStatus.OK
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ODD_NAMES)
 def test_a_queue_of_any_name_has_a_page_that_shows_it_as_text(name: str) -> None:
     made = record(name, dead=1)
@@ -238,6 +244,7 @@ def test_a_store_without_totals_shows_no_balance() -> None:
     assert row.missing is None
 
 
+@pytest.mark.slow
 def test_unsupported_actions_are_disabled_with_a_reason(rabbitmq_queues: str) -> None:
     record("sms", store="rabbitmq", counts=False, ready=6, dead=1)
     text = signed_in(queue_operator()).get("/queues/rabbitmq/sms").content.decode()
@@ -278,6 +285,7 @@ def test_the_message_page_shows_its_history_across_queues() -> None:
         assert words in text, words
 
 
+@pytest.mark.slow
 def test_the_message_body_is_read_from_the_store() -> None:
     q = queue(f"body:{now().timestamp()}", using="redis")
     id_ = q.publish({"to": "<b>ann</b>", "at": now()}, headers={"trace": "t-1"})
@@ -291,6 +299,7 @@ def test_the_message_body_is_read_from_the_store() -> None:
     assert "Left the queue" in gone
 
 
+@pytest.mark.slow
 def test_pages_render_while_the_store_is_unresponsive(
     freeze_redis: Callable[[], None],
 ) -> None:
@@ -305,6 +314,7 @@ def test_pages_render_while_the_store_is_unresponsive(
     assert "History" in response.content.decode()
 
 
+@pytest.mark.slow
 def test_search_finds_a_queue_by_name() -> None:
     record("emails")
     record("twice")

@@ -19,6 +19,7 @@ VALUES = texts(
 ZONES = st.sampled_from([ZoneInfo(name) for name in ("UTC", "Asia/Shanghai", "America/Adak")])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GRAMMARS)
 @seeded(300)
 @given(data=st.data(), zone=ZONES)

@@ -49,6 +49,7 @@ def kind_and_pid(heard: LastHeartbeat) -> tuple[ProcessKind, int]:
     return heard.report.kind, heard.report.pid
 
 
+@pytest.mark.slow
 def test_runs_tasks_of_all_queues_and_finishes_them_on_shutdown(
     process_environment: dict[str, str],
 ) -> None:

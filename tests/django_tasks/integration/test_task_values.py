@@ -46,6 +46,7 @@ VALUES = [
 ]
 
 
+@pytest.mark.slow
 def test_arguments_and_results_arrive_unchanged(anywhere, name):
     task = echo.using(queue_name=name)
     enqueued = [(task.enqueue(value), task.enqueue(value=value)) for value in VALUES]

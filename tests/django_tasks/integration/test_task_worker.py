@@ -123,6 +123,7 @@ def test_receiver_of_task_finished_finds_the_result_saved(database, name):
     assert seen == ["SUCCESSFUL"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_atomic_task_that_is_killed_after_its_commit_keeps_its_effect_and_value(
     anywhere, name, worker, pool
@@ -137,6 +138,7 @@ def test_atomic_task_that_is_killed_after_its_commit_keeps_its_effect_and_value(
     assert [each.name for each in Group.objects.filter(name__startswith=name)] == [f"{name} 1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_task_fails_at_its_timeout(database, name, worker, pool):
     database.queue(name).redeclare(max_attempts=1)
@@ -149,6 +151,7 @@ def test_task_fails_at_its_timeout(database, name, worker, pool):
     assert agent.wait() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_recording_a_failure_does_not_count_towards_the_timeout(database, name, worker, pool):
     def report_slowly(**_):

@@ -332,6 +332,7 @@ def test_slow_probe_does_not_delay_the_others() -> None:
     assert probes[2].detail == "RuntimeError: broken"
 
 
+@pytest.mark.slow
 def test_doctor_lists_healthy_servers_and_mentions_warnings() -> None:
     done = manage("concord", "doctor")
 
@@ -359,6 +360,7 @@ def test_doctor_omits_silenced_checks(
     assert ended.value.code == 1
 
 
+@pytest.mark.slow
 def test_the_doctor_names_the_server_that_is_down_and_exits_1() -> None:
     done = manage("concord", "doctor", "--json", REDIS_URL="redis://127.0.0.1:1/0")
 
@@ -372,6 +374,7 @@ def test_the_doctor_names_the_server_that_is_down_and_exits_1() -> None:
     assert len({str(message) for message in report["messages"]}) == len(report["messages"])
 
 
+@pytest.mark.slow
 def test_the_doctor_reports_settings_it_cannot_read() -> None:
     done = manage("concord", "doctor", code="COORDINATION={'NOD': 'x'}")
 

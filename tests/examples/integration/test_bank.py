@@ -14,7 +14,10 @@ from examples.bank.statistics import LoadResult, LoadSample
 from examples.bank.totals import settled_total
 from examples.bank.transaction_mix import choose
 
-pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=True)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.django_db(databases=["default", *ALIASES], transaction=True),
+]
 
 ACCOUNTS = 20
 

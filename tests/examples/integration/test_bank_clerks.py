@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from coordination import counter
 from coordination.locks.core.types import ResourceKind
 from coordination.locks.stores.backends import lock_store
@@ -9,6 +11,8 @@ from examples.bank.demo.clerks import Clerks
 from examples.bank.demo.counters import MAX_CUSTOMERS
 from tests.support.connections.own_redis import OwnRedis, own, own_redis
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["own", "own_redis"]
 

@@ -11,6 +11,8 @@ from tests.support.connections.own_redis import OwnRedis, own, own_redis
 from tests.support.queues.consumption import balanced
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["own", "own_redis"]
 
 

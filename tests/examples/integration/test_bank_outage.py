@@ -16,7 +16,10 @@ from examples.bank.statistics import LoadResult, LoadSample
 from examples.bank.totals import settled_total
 from tests.support.examples.bank_worker import bank_worker
 
-pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=True)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.django_db(databases=["default", *ALIASES], transaction=True),
+]
 
 
 @pytest.fixture

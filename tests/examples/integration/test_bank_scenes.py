@@ -10,7 +10,10 @@ from tests.support.connections.own_redis import OwnRedis, own, own_redis
 
 __all__ = ["own", "own_redis"]
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", *ALIASES])
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.django_db(transaction=True, databases=["default", *ALIASES]),
+]
 
 
 def test_deadlock_ends_with_a_victim_and_no_lock_held(own: OwnRedis, caplog) -> None:

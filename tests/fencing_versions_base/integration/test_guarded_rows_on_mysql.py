@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.connections.mariadb import DRIVER, mariadb
 
 __all__ = ["mariadb"]
@@ -12,6 +14,7 @@ __all__ = ["mariadb"]
 ROOT = Path(__file__).resolve().parents[3]
 
 
+@pytest.mark.slow
 def test_contract_of_guarded_rows_holds_on_mysql(mariadb, tmp_path):
     settings = {
         "INSTALLED_APPS": ["coordination", "tests.support.guarded"],

@@ -202,6 +202,7 @@ def test_the_observer_lags_only_with_more_than_one_batch_of_old_events():
     assert set(problems()) == {Cause.OBSERVER_LAGGING}
 
 
+@pytest.mark.slow
 def test_a_frozen_store_is_reported_until_it_responds(settings, own_redis):
     store = {"BACKEND": "redis", "LOCATION": own_redis.url}
     configure(
@@ -368,6 +369,7 @@ def break_disk(server):
         until(lambda: client.info()["rdb_last_bgsave_status"] == "err", "a failed save")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mailbox", ["redis", "other"])
 @pytest.mark.parametrize("fault", [fill, demote, break_disk])
 def test_a_redis_store_that_rejects_writes_is_reported(settings, own_redis, fault, mailbox):

@@ -150,6 +150,7 @@ def use_store(settings, server):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -182,6 +183,7 @@ def keys(**secrets):
     return {"KEYS": {k: base64.b64encode(v.encode() * 32).decode() for k, v in secrets.items()}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("later", "subject"),
     [
@@ -270,6 +272,7 @@ def decide(count, participant, vote, *, age_s):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "vote"), [(3, None), (10, "no")])
 def test_worker_transactions_that_abort_beside_many_inline_commits(count, vote):
     decide(1, "bank.a.deposit", "yes", age_s=30)

@@ -30,7 +30,7 @@ from tests.support.transactions import broker, ledger
 
 __all__ = ["far_tables", "ours"]
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 
 def sweep() -> None:
@@ -58,6 +58,7 @@ def state(gid: str) -> tuple[str | None, bool]:
     return row.outcome, row.ended_at is not None
 
 
+@pytest.mark.core
 def test_peer_branch_and_local_branch_commit_together(ours: None) -> None:
     gid = begin()
 
@@ -74,6 +75,7 @@ def test_peer_sends_its_own_after_commit_task(ours: None) -> None:
     assert [message.task for message in broker.messages("test.far")] == ["test.far.told"]
 
 
+@pytest.mark.core
 def test_no_from_the_peer_aborts_the_local_branch(ours: None) -> None:
     gid = begin(far_cents=-500)
     work_off()
@@ -137,6 +139,7 @@ def test_a_message_for_one_task_is_refused_by_another(ours: None) -> None:
     assert (amounts(), ledger.prepared("bank_b")) == ((100, 100), [])
 
 
+@pytest.mark.core
 def test_unsigned_message_is_rejected(ours: None) -> None:
     gid = begin()
     (message,) = taken("far.prepare")

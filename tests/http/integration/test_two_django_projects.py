@@ -91,6 +91,7 @@ def test_both_projects_commit_or_neither_does(project: Project) -> None:
     assert (amounts(), ledger.prepared("bank_b")) == ((90, 110), [])
 
 
+@pytest.mark.slow
 def test_a_project_killed_between_prepare_and_commit_commits_when_it_is_back(
     project: Project, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,6 +117,7 @@ def test_a_project_killed_between_prepare_and_commit_commits_when_it_is_back(
     )
 
 
+@pytest.mark.slow
 def test_a_frozen_project_keeps_nothing_prepared_after_the_abort(project: Project) -> None:
     project.process.send_signal(signal.SIGSTOP)
     with called(project.url, pattern="test.b.*", timeout=0.3):

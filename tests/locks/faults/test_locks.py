@@ -78,6 +78,7 @@ def lines(agent: Agent, what: str) -> list[str]:
     ]
 
 
+@pytest.mark.core
 def test_holder_paused_past_its_lease_is_fenced_and_notices_the_loss(
     using: str,
     name: str,

@@ -70,6 +70,7 @@ def wait_for_polls(steps, count):
     until(lambda: steps[POLLER] >= goal)
 
 
+@pytest.mark.slow
 def test_idle_sweep_only_polls_and_opens_no_connection(steps, django_user_model):
     opened = []
 
@@ -88,6 +89,7 @@ def test_idle_sweep_only_polls_and_opens_no_connection(steps, django_user_model)
         assert all(name.startswith("Polling") for name in steps - before)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behind_pgbouncer", [False, True])
 def test_work_that_a_killed_process_left_wakes_its_loop(steps, request, behind_pgbouncer):
     if behind_pgbouncer:
@@ -108,6 +110,7 @@ def test_work_that_a_killed_process_left_wakes_its_loop(steps, request, behind_p
         until(lambda: QueueSweep.objects.get().state == "stopped")
 
 
+@pytest.mark.slow
 def test_each_kind_of_pending_row_wakes_its_loop(steps, monkeypatch):
     def wakes(loop, write):
         before = steps[loop]

@@ -106,6 +106,7 @@ def differences_from_example(migrated):
         ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"),
     [

@@ -52,6 +52,7 @@ def contents(url):
         }
 
 
+@pytest.mark.slow
 def test_data_only_dump_is_restored_whole():
     programs, server = binaries.postgresql(), os.environ["DATABASE_URL"]
     if not (programs / "pg_dump").exists():

@@ -123,6 +123,7 @@ def test_only_a_restart_from_an_old_snapshot_is_a_loss(own):
     assert round(LossReport.objects.get().since.timestamp() * 1e6) == saved_us
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lags", [False, True])
 def test_failover_is_a_loss_only_if_the_replica_lagged(own, replica, settings, lags):
     losses()
@@ -276,6 +277,7 @@ def test_copy_of_a_database_is_trusted_only_if_an_observer_ran(own, is_watched):
     assert found == ([] if is_watched else [(COORDINATOR, "replaced")])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later_changes", [0, 1, 6])
 @pytest.mark.parametrize("damage", ["none", "cap", "newest entry", "stream"])
 def test_stream_that_went_back_is_a_loss_unless_its_cap_explains_it(

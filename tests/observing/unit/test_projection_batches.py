@@ -9,6 +9,7 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -65,6 +66,7 @@ def lock_results(batches: list[list[StoreEvent]]) -> object:
     return records, grants, sorted(other_rows), findings, state, counts
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(histories(), st.data())
 def test_any_split_of_lock_events_gives_the_same_rows_and_findings(

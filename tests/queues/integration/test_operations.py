@@ -322,6 +322,7 @@ def test_rabbitmq_operation_stops_after_an_abandoned_step(rabbitmq_queues: str) 
             call()
 
 
+@pytest.mark.slow
 def test_next_sweeper_continues_after_one_is_killed_mid_step(
     postgresql_queues: str, process_environment: dict[str, str], tmp_path: Path
 ) -> None:

@@ -38,6 +38,7 @@ def is_free(lock):
         return thread.submit(probe).result()
 
 
+@pytest.mark.slow
 @KINDS
 @pytest.mark.usefixtures("raising_handler")
 def test_interrupted_block_leaves_the_lock_free(create):

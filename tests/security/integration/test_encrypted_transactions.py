@@ -70,6 +70,7 @@ def vote(gid, *seqs):
     broker.clear()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [(), ("old",)], ids=["clear rows", "old key"])
 @pytest.mark.parametrize(
     ("protocol", "names", "steps"),

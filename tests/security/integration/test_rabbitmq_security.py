@@ -19,7 +19,7 @@ from tests.support.waiting import until
 
 __all__ = ["certificates"]
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.timeout(240)]
 
 TLS = """
 listeners.ssl.1 = 127.0.0.1:{port}

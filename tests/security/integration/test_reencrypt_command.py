@@ -185,6 +185,7 @@ def run_orders(done, stop):
         connections.close_all()
 
 
+@pytest.mark.slow
 def test_keys_rotate_under_load_and_nothing_is_lost(use_keys):
     received.clear()
     use_keys("old")

@@ -32,6 +32,8 @@ from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.zookeeper_store import close_for_good
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["certificates"]
 
 PASSWORD = "hunter2:ä"

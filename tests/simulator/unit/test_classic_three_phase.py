@@ -1,5 +1,7 @@
 """Textbook three-phase commit: its guarantees, its assumptions, and the faults that break it."""
 
+import pytest
+
 from coordination.simulator.events import EventKind
 from coordination.simulator.faults import FaultKind
 from coordination.simulator.many_seeds import run_campaign
@@ -52,6 +54,7 @@ def test_a_partition_breaks_atomicity() -> None:
     assert any(event.fault is FaultKind.PARTITION for event in smallest.trace)
 
 
+@pytest.mark.slow
 def test_partition_with_a_crash_makes_the_participants_disagree() -> None:
     parted = ClassicThreePhaseAdapter((FaultKind.PARTITION, FaultKind.CRASH))
 

@@ -11,6 +11,7 @@ from coordination.simulator.protocols import ADAPTERS, adapter
 from coordination.simulator.run import run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", sorted(ADAPTERS))
 def test_every_drawn_fault_can_be_formatted_and_parsed(protocol: str) -> None:
     seen = set()

@@ -13,6 +13,8 @@ from tests.support.supervisor.projects import ROOT, UserProject, in_background
 from tests.support.transactions import broker
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 GET = "coordination.counter.get"
 
 

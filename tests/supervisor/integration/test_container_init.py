@@ -10,6 +10,8 @@ import pytest
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 UNSHARE = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child"]
 ENDLESS_IMPORT = """
 import os, signal

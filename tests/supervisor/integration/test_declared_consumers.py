@@ -11,6 +11,8 @@ from coordination.queues import declared_consumers
 from tests.support.supervisor.projects import UserProject, assert_all_exit
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 CONSUMERS = """
 import os, pathlib
 from coordination import consumer, queue

@@ -8,6 +8,8 @@ import pytest
 from tests.support.supervisor.projects import UserProject, assert_all_exit
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = """
 import atexit, subprocess, tempfile
 CERTIFICATES = tempfile.TemporaryDirectory(dir=".", prefix="certificates")

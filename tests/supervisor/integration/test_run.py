@@ -10,6 +10,8 @@ from tests.support.supervisor.projects import UserProject, assert_all_exit
 from tests.support.transactions import broker, ledger
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 POSTGRESQL = """
 import environ
 DATABASES = {
@@ -68,6 +70,7 @@ def outcomes():
     return [outcome for (outcome,) in ledger.execute("default", sql)]
 
 
+@pytest.mark.core
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 @pytest.mark.timeout(240)
 def test_without_a_broker_transactions_of_killed_callers_are_recovered(make_project):

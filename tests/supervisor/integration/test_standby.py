@@ -15,6 +15,8 @@ from coordination.workers import standby
 from tests.support.dashboard.workers import forget_workers, known
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def queue():

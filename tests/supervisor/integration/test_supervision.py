@@ -9,6 +9,8 @@ import pytest
 from tests.support.supervisor.projects import ROOT, assert_all_exit, in_background
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import sys
 from coordination.supervisor.output import LogRelay

@@ -35,7 +35,7 @@ def pytest_collection_modifyitems(config, items):
     selected = set()
     for cases in _by_test(items):
         sampled = _sampled(cases)
-        core = _core(sampled)
+        core = {case for case in sampled if _is_marked(case, "core") or _is_quick(case)}
         everything = set(cases if config.option.soak else sampled)
         tiers = {None: everything, "core": core, "rest": everything - core}
         selected |= tiers[config.option.tier]
@@ -63,13 +63,6 @@ def _sampled(cases):
     for size, group in by_size.items():
         chosen.update(sorted(group, key=lambda case: _rank(case.nodeid))[:size])
     return chosen
-
-
-def _core(cases):
-    """Return the cases of one test that `make test` runs."""
-    marked = {case for case in cases if _is_marked(case, "core")}
-    quick = [case for case in cases if _is_quick(case)]
-    return marked | set(_on_one_store(quick) if quick else ())
 
 
 def _is_quick(case):

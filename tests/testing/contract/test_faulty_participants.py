@@ -14,7 +14,7 @@ from tests.support.testing.expected_failures import FINDS, contract_of
 from tests.support.testing.faulty_services import serving
 from tests.support.transactions import ledger
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 ROOT = Path(__file__).resolve().parents[3]
 PLANTED = "tests/support/testing/faulty_participants.py"

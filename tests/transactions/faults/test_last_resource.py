@@ -59,6 +59,7 @@ def assert_whole(row: Transaction) -> None:
     assert (row.heuristic, prepared("bank_a"), prepared("bank_b")) == ("", [], [])
 
 
+@pytest.mark.core
 @pytest.mark.sample(5)
 @pytest.mark.parametrize("point", ["at once", *AFTER])
 @pytest.mark.parametrize("late", [False, True])
@@ -101,6 +102,7 @@ def test_killed_worker_is_recovered_by_redelivery(point: str, tmp_path: Path) ->
     assert_whole(row)
 
 
+@pytest.mark.core
 def test_postgresql_restart_before_the_last_commit_only_delays_it(
     servers: Servers,
 ) -> None:
@@ -116,6 +118,7 @@ def test_postgresql_restart_before_the_last_commit_only_delays_it(
     assert_whole(row)
 
 
+@pytest.mark.core
 def test_last_commit_with_a_lost_reply_is_not_repeated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

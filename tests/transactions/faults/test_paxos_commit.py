@@ -55,6 +55,7 @@ def only() -> Transaction:
     return Transaction.objects.get()
 
 
+@pytest.mark.core
 def test_voted_branches_finish_while_the_coordinator_is_unreachable(
     die_at: Callable[..., None],
 ) -> None:

@@ -88,6 +88,7 @@ def test_caller_killed_at_any_step_of_a_commit_only_delays_it(
     assert_all_or_nothing(row)
 
 
+@pytest.mark.core
 @pytest.mark.sample(5)
 @pytest.mark.parametrize(("enlist", "at", "point"), ABORTS, ids=case)
 def test_a_caller_killed_at_any_step_of_an_abort_leaves_nothing_done(
@@ -191,6 +192,7 @@ def test_worker_killed_while_requesting_the_next_step_loses_nothing(
     assert journal() == ["action 1", "action 2", "action 2"]
 
 
+@pytest.mark.core
 @pytest.mark.sample(4)
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("enlist", [enlist_three, enlist_pivot, refused], ids=case)

@@ -66,6 +66,7 @@ def test_new_leader_agrees_with_the_killed_one(
     assert prepared() == []
 
 
+@pytest.mark.core
 def test_deadline_commits_after_one_precommit(die_at: Callable[..., None]) -> None:
     die_at("branch.precommit.after", move)
     assert Barrier.objects.using("bank_a").count() + Barrier.objects.using("bank_b").count() == 1
@@ -77,6 +78,7 @@ def test_deadline_commits_after_one_precommit(die_at: Callable[..., None]) -> No
     assert "pre-committed" in only().reason
 
 
+@pytest.mark.core
 def test_deadline_aborts_before_any_precommit(
     die_at: Callable[..., None],
 ) -> None:

@@ -18,6 +18,8 @@ from tests.support.transactions import broker
 from tests.support.waiting import pass_time, until
 from tests.support.workers.beats import NAME, QUEUE, beating
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["own_redis"]
 
 Begin = Callable[[float], SharedScheduler]
@@ -56,6 +58,7 @@ def tick_for(scheduler: SharedScheduler, seconds: float) -> None:
         pass_time(min(left, max(0.0, scheduler.tick())))
 
 
+@pytest.mark.core
 def test_only_one_of_several_beats_sends_each_run(begin: Begin) -> None:
     beats = [begin(0.2) for _ in range(4)]
     began = time.monotonic()

@@ -32,6 +32,7 @@ def test_rabbitmq_reports_queue_lengths(app: Celery, kind: str) -> None:
     until(lambda: backlog.backlog(wanted) == wanted)
 
 
+@pytest.mark.slow
 def test_queue_that_may_not_be_inspected_is_not_reported_as_empty(app: Celery) -> None:
     name = f"test.{secrets.token_hex(4)}"
     with app.connection_for_write() as connection:

@@ -58,6 +58,7 @@ def test_worker_does_not_consume_a_queue_that_it_sent_to(app):
     assert list(app.amqp.queues.consume_from) == ["celery"]
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("pool", ["prefork", "gevent"])
 @pytest.mark.django_db(transaction=True, databases=ALIASES)

@@ -77,6 +77,7 @@ def test_tasks_and_canvases_arrive_without_the_connections_of_the_project(app):
     assert waiting(app) >= 6
 
 
+@pytest.mark.slow
 def test_silent_broker_fails_each_send_by_the_deadline(app, network, monkeypatch):
     monkeypatch.setattr(celery_broker, "TIMEOUT_S", 600.0)
     send()
@@ -114,6 +115,7 @@ def test_task_that_a_full_queue_rejects_is_not_sent(app):
         send()
 
 
+@pytest.mark.slow
 @on_rabbitmq
 def test_deleted_queue_is_declared_again(app, node):
     send()

@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from coordination.runtime import clock, retry
 from coordination.workers.heartbeat import INTERVAL_S, ProcessHeartbeat
 from coordination.workers.types import ProcessKind, ProcessStatus
@@ -10,6 +12,7 @@ from tests.support.connections.own_redis import own, own_redis
 __all__ = ["own", "own_redis"]
 
 
+@pytest.mark.slow
 def test_the_heartbeat_after_a_failed_one_is_not_skipped(own, monkeypatch):
     reports = []
 

@@ -41,6 +41,7 @@ def last_heartbeat(name: str) -> LastHeartbeat | None:
     return next((each for each in known().read() if each.name == name), None)
 
 
+@pytest.mark.slow
 def test_worker_reports_its_tasks_and_is_removed_on_shutdown(
     process_environment: dict[str, str], servers: Servers
 ) -> None:

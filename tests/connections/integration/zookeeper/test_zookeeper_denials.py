@@ -176,6 +176,7 @@ def test_doctor_names_the_node_that_lacks_a_permission(server, root, store, lack
     assert f"NoAuth for {path}" in probe.detail
 
 
+@pytest.mark.slow
 def test_register_call_ends_at_its_deadline_when_its_floor_keeps_changing(store, monkeypatch):
     registers = ZooKeeperRegisters(store)
     registers.decide(REGISTER, "commit")

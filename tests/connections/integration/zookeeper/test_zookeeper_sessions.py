@@ -58,6 +58,7 @@ def test_deadline_of_the_enclosing_call_applies(server):
     assert counter("stock").get() == 1
 
 
+@pytest.mark.slow
 def test_member_lease_and_doctor_use_the_latest_granted_session_timeout(server):
     members = member_store("zookeeper")
 

@@ -24,6 +24,8 @@ from coordination.locks.stores.zookeeper.paths import LockPaths
 from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.zookeeper_store import close_for_good, use
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["use"]
 
 VERSIONS = (2**31 - 2, -3)

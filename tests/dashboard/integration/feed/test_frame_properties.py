@@ -16,6 +16,7 @@ from tests.support.properties import json_values, seeded, texts
 web, settled = users.web, users.settled
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
     pytest.mark.usefixtures("settled"),
 ]

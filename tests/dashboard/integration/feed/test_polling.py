@@ -15,6 +15,7 @@ from tests.support.dashboard.websocket import tab
 web, settled = users.web, users.settled
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
     pytest.mark.usefixtures("settled"),
 ]

@@ -37,6 +37,7 @@ def _quiet_log(web: Web) -> Iterator[None]:
     assert "Traceback" not in said, said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "origin",
     ["http://127.0.0.1", "https://127.0.0.1:{port}", "http://localhost.evil:{port}", "null"],
@@ -60,6 +61,7 @@ def test_an_anonymous_socket_is_closed_with_4401(web: Web) -> None:
         assert stranger.closed() == 4401
 
 
+@pytest.mark.slow
 def test_a_user_without_the_permission_is_closed_with_4403(web: Web) -> None:
     with tab(web, session_of(make_user("nobody"))) as nobody:
         assert nobody.closed() == 4403
@@ -109,6 +111,7 @@ def test_a_revoked_session_closes_its_sockets_within_a_second(
             assert mine.closed() == code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("frame", "codes"),
     [
@@ -146,6 +149,7 @@ def test_too_many_frames_close_with_4429(web: Web) -> None:
         assert mine.closed() == 4429
 
 
+@pytest.mark.slow
 def test_a_user_has_ten_sockets_and_the_next_is_closed(web: Web) -> None:
     from contextlib import ExitStack
 
@@ -158,6 +162,7 @@ def test_a_user_has_ten_sockets_and_the_next_is_closed(web: Web) -> None:
         assert one_more.closed() == 4429
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["sta:voting", 'name:"x', "age:old", "\x00", "\ud800x"])
 def test_an_invalid_filter_gives_an_error_frame_and_keeps_the_socket(
     web: Web,
@@ -182,6 +187,7 @@ def test_the_hello_frame_lists_the_users_permissions(web: Web) -> None:
     assert hello["server_time"] == pytest.approx(time.time() * 1000, abs=60_000)
 
 
+@pytest.mark.slow
 def test_an_open_socket_is_announced_to_the_observer(web):
     with tab(web, session_of(viewer())):
         until(Cursor.objects.filter(name="viewer").exists)

@@ -64,6 +64,7 @@ def test_a_match_is_found_behind_many_rows_that_only_the_memory_test_rejects(mon
     assert ([each.row.name for each in rows], more) == (["n29"], False)
 
 
+@pytest.mark.slow
 def test_the_sort_is_in_the_url_and_survives_paging_and_filtering():
     interventions(PAGE_ROWS + 10)
     client = signed_in(viewer())
@@ -80,6 +81,7 @@ def test_the_sort_is_in_the_url_and_survives_paging_and_filtering():
         assert ids(client.get(URL, {"older": cursor}, follow=True))[0] == PAGE_ROWS + 10, cursor
 
 
+@pytest.mark.slow
 def test_filters_use_the_viewers_zone_and_tell_names_from_typos():
     interventions(9)
     interventions(1, first=10, name="stats:daily", action="force_release_lock")
@@ -136,6 +138,7 @@ def test_the_selection_is_exported_exactly_and_only_to_viewers():
             assert other.get(url).status_code == status
 
 
+@pytest.mark.slow
 def test_every_sort_of_every_live_list_pages_through_all_rows(monkeypatch):
     monkeypatch.setattr(pagination, "PAGE_ROWS", 4)
     observe(*many(5), in_doubt(), applying(), Story(ago_s=2))

@@ -22,6 +22,7 @@ def badge(response):
     return re.sub("<.*?>", "", re.search('id="pill">(.*?)</h1>', response.text)[1])
 
 
+@pytest.mark.slow
 def test_a_resolved_transaction_is_not_shown_as_undecided():
     tx = distributed_transaction("held", deadline=120, wait=False)
     tx.enlist("bank.a.deposit", account=1, cents=5)
@@ -57,6 +58,7 @@ def test_a_force_released_lock_is_not_shown_as_held():
     assert badge(client.get(lock_url("redis", "lock", name))) == "Held"
 
 
+@pytest.mark.slow
 def test_an_adjusted_counter_shows_its_new_value():
     counters.count("a", 5)
     client, form = signed_in(counters.counter_operator()), {"amount": "-2", "reason": REASON}
@@ -70,6 +72,7 @@ def test_an_adjusted_counter_shows_its_new_value():
     assert page.context["row"].value == 7
 
 
+@pytest.mark.slow
 def test_no_state_is_derived_from_the_time_after_the_observer_stopped():
     story = Story(ago_s=600).voted(1)
     observe(story)

@@ -60,6 +60,7 @@ def undecided():
     return tx.gid
 
 
+@pytest.mark.slow
 def test_only_the_selected_transactions_are_retried():
     chosen, other, finished = undecided(), undecided(), Story().committed()
     observe(finished)
@@ -75,6 +76,7 @@ def test_only_the_selected_transactions_are_retried():
     assert [(each.name, each.data["actor"]) for each in retries] == [(chosen, "otto")]
 
 
+@pytest.mark.slow
 def test_only_the_displayed_holders_of_the_selected_locks_are_asked(acquired):
     (seen, token), (changed, newer), (unseen, _), (other, other_token) = (
         acquired() for _ in "abcd"
@@ -89,6 +91,7 @@ def test_only_the_displayed_holders_of_the_selected_locks_are_asked(acquired):
     assert [name for name in (seen, changed, unseen, other) if was_asked(name)] == [seen]
 
 
+@pytest.mark.slow
 def test_a_bulk_release_request_needs_permission_a_reason_and_the_holders(acquired, monkeypatch):
     name, token = acquired()
     form, user = release_form({name: token}), lock_operator()
@@ -116,6 +119,7 @@ def test_locks_in_use_come_before_free_ones():
     assert "last token" not in response.text
 
 
+@pytest.mark.slow
 def test_every_sort_pages_through_all_rows_and_exports_them(monkeypatch):
     monkeypatch.setattr(pagination, "PAGE_ROWS", 2)
     observe(*many(2), in_doubt(), applying())

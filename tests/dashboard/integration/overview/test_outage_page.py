@@ -14,6 +14,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 PAGES = ("/", "/login/", "/incidents/1/", "/feed.json", "/admin/coordination/transaction/")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "is_atomic"), [("stopped", False), ("stopped", True), ("frozen", False)]
 )
@@ -32,6 +33,7 @@ def test_pages_name_the_outage_but_no_address(kind, is_atomic, monkeypatch, capl
     assert admin.get(PAGES[-1]).status_code == 200
 
 
+@pytest.mark.slow
 def test_login_names_a_database_that_rejects_writes():
     make_user("otto")
     with database_outage("read-only"):

@@ -29,6 +29,7 @@ def figures_of(page):
     return {str(figure.label): figure.value for figure in group.figures}
 
 
+@pytest.mark.slow
 def test_the_page_and_a_poll_report_the_same_problem():
     client = signed_in(viewer())
     with all_processes_running():
@@ -42,6 +43,7 @@ def test_the_page_and_a_poll_report_the_same_problem():
     assert f"<code>{problem['command']}</code>" in page
 
 
+@pytest.mark.slow
 def test_no_transaction_becomes_in_doubt_after_the_observer_has_stopped():
     observe(in_doubt(ago_s=3600), in_doubt(ago_s=30))
     stop_observer(ago_s=600)
@@ -85,6 +87,7 @@ def test_the_queue_badge_counts_the_queues_that_the_overview_lists():
     assert navigation_count(page, "queues") == page.count('data-cause="dead_letters"') == 9
 
 
+@pytest.mark.slow
 def test_a_hanging_panel_shows_as_unknown_and_is_not_called_again():
     release, calls = threading.Event(), []
 

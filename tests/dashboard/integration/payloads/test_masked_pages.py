@@ -68,6 +68,7 @@ def task_pages(database, name):
     return [*pages, message_url(database.store, waiting.id)]
 
 
+@pytest.mark.slow
 def test_no_page_or_export_shows_the_secret_unless_redaction_is_off(root, settings, database, name):
     scene = send_secret()
     carriers = [
@@ -151,6 +152,7 @@ def test_explanation_of_a_stuck_transaction_is_masked(capsys):
     assert f"bad password={MASK}" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("query", ["{}", "-{}"])
 def test_filter_results_do_not_depend_on_a_masked_value(query):
     observe(Story().refused(f"bad password={SECRET}"))
@@ -165,6 +167,7 @@ def test_filter_results_do_not_depend_on_a_masked_value(query):
     assert found("password") == (not query.startswith("-"))
 
 
+@pytest.mark.slow
 def test_redrive_keeps_the_real_values(root):
     scene = send_secret()
     assert MASK in root.get(scene.pages["message"]).text
@@ -173,6 +176,7 @@ def test_redrive_keeps_the_real_values(root):
     assert [each.body for each in queue(scene.name, using="redis").peek(1)] == [PAYLOAD]
 
 
+@pytest.mark.slow
 def test_encrypted_values_are_shown_decrypted_and_masked(root, settings, database, name):
     encrypt_with(settings, "a")
     scene = send_secret()

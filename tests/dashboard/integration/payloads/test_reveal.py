@@ -39,6 +39,7 @@ def statuses(actor):
     return [entry.status for entry in entries]
 
 
+@pytest.mark.slow
 def test_reveal_is_audited_uncached_and_allowed_while_read_only(forms, settings):
     settings.COORDINATION = {**settings.COORDINATION, "READ_ONLY": True}
     client = signed_in(make_user("rita", "view_payload", *VIEW, is_staff=True))
@@ -50,6 +51,7 @@ def test_reveal_is_audited_uncached_and_allowed_while_read_only(forms, settings)
     assert statuses("rita") == ["started", "done"] * len(forms)
 
 
+@pytest.mark.slow
 def test_reveal_is_refused_without_permission_csrf_token_or_reason(forms):
     unauthorized = signed_in(make_user("vera", *VIEW, is_staff=True))
     user = make_user("rita", "view_payload", *VIEW, is_staff=True)

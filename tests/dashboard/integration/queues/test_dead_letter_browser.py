@@ -77,6 +77,7 @@ def finish():
         pass
 
 
+@pytest.mark.slow
 @on_every_store
 def test_dead_letters_are_paged_grouped_and_searched(client, q):
     (rare,) = fail(q, "Refused: password=hunter2", body={"order": "A-77", "token": "hunter3"})
@@ -98,6 +99,7 @@ def test_dead_letters_are_paged_grouped_and_searched(client, q):
     assert "hunter" not in page
 
 
+@pytest.mark.slow
 @on_every_store
 @pytest.mark.parametrize("verb", ["redrive", "purge"])
 def test_an_action_covers_what_matched_when_its_dialog_opened(client, q, verb):
@@ -124,6 +126,7 @@ def test_an_action_covers_what_matched_when_its_dialog_opened(client, q, verb):
     assert QueueSweep.objects.get().chosen is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("q", NUMBERED, indirect=True)
 def test_a_message_that_fails_again_during_a_purge_is_kept(client, q):
     *_, again = fail(q, "Timeout", "Timeout", "Timeout")
@@ -151,6 +154,7 @@ def test_a_move_to_a_nearly_full_queue_skips_no_message(client, q):
         finish()
 
 
+@pytest.mark.slow
 def test_a_damaged_or_outdated_form_never_covers_the_whole_queue(client, q):
     gone, _ = fail(q, "Timeout", "Refused")
     _, form = dialog(client, q, verb="purge", scope="dead_letters", matching="timeout")
@@ -178,6 +182,7 @@ def test_an_unknown_queue_is_not_found_and_not_created(client, q):
     assert q.name not in q.store.names()
 
 
+@pytest.mark.slow
 def test_an_invalid_filter_and_an_outage_are_explained(client, q, freeze_redis):
     fail(q, "Timeout")
     assert "unclosed" in browse(client, q, '"')["error"]
@@ -208,6 +213,7 @@ def test_browsing_does_not_use_up_the_brokers_delivery_limit(q, monkeypatch):
         assert list(q.store.scan(holder)) == [first]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("q", ["rabbitmq_queues"], indirect=True)
 def test_another_viewer_neither_shortens_an_export_nor_ends_a_purge(client, q):
     fail(q, "Timeout", "Timeout", "Timeout")

@@ -30,6 +30,7 @@ rabbitmq_queues = stores.rabbitmq_queues
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["redrive", "move", "purge"])
 @pytest.mark.parametrize(("suffix", "scope"), [("", "dead_letters"), (".dlq", "held_dead_letters")])
 def test_no_page_shows_dead_letters_that_an_action_removed(verb, suffix, scope):
@@ -58,6 +59,7 @@ def test_a_background_operation_updates_the_record_when_it_ends():
     assert QueueRecord.objects.get(name=q.name).ready == 0
 
 
+@pytest.mark.slow
 def test_selected_dead_letters_have_a_result_and_leave_the_table():
     q, (purged, gone, kept) = with_dead_letters(3)
     client = signed_in(queue_operator())
@@ -114,6 +116,7 @@ def test_a_purge_is_refused_after_a_late_commit():
     assert "Purged 3 " in client.post(url(q, "apply"), form, follow=True).text
 
 
+@pytest.mark.slow
 def test_invalid_requests_change_nothing():
     q, _ = with_dead_letters(2, ready=1)
     client = signed_in(queue_operator())
@@ -145,6 +148,7 @@ def test_a_store_that_cannot_export_says_so(rabbitmq_queues):
     assert 'id="bulk-export"' not in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("address", "query"),
     [

@@ -29,7 +29,7 @@ from tests.support.transactions import broker
 from tests.support.waiting import BEFORE_EXPIRY_S, until
 
 __all__ = ["own_redis"]
-pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 WORKER = (
     *("-m", "celery", "--quiet", "--app", "config", "worker", "--without-gossip"),
@@ -188,6 +188,7 @@ def test_queue_position_survives_a_killed_scheduler(stack: Stack, name: str) -> 
     assert [who for _, who, _ in until_told(4)] == ["first", "first", "second", "second"]
 
 
+@pytest.mark.core
 def test_eager_mode_runs_the_continuation_in_the_caller(name: str, settings: Settings) -> None:
     settings.COORDINATION = django_settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
     settings.CELERY_TASK_ALWAYS_EAGER = True

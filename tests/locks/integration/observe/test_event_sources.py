@@ -330,6 +330,7 @@ def test_entries_before_a_gap_are_dropped(zookeeper: str, location: str) -> None
     assert [each.position for each in page.entries] == [5, 6, 7, 8]
 
 
+@pytest.mark.slow
 def test_expiry_of_a_killed_holder_is_imported(zookeeper: str, location: str) -> None:
     importer = an_importer()
     with other_process(location, "hold"):
@@ -354,6 +355,7 @@ def audited_violations(alias: str) -> tuple[str, list[str]]:
     return Verdict.objects.get(name="mutual_exclusion").state, replayed
 
 
+@pytest.mark.slow
 def test_taking_over_from_a_killed_holder_is_no_violation(zookeeper: str, location: str) -> None:
     with other_process(location, "hold") as holder:
         holder.kill()
@@ -499,6 +501,7 @@ def damage_holder(alias: str, request: LockRequest, how: str) -> None:
         run(statements[how])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["change", "duplicate"])
 def test_damaged_holder_of_a_busy_lock_is_reported_once(every_alias: str, how: str) -> None:
     request = audited_holder(every_alias)
@@ -507,6 +510,7 @@ def test_damaged_holder_of_a_busy_lock_is_reported_once(every_alias: str, how: s
     assert findings(lambda: lock_store(every_alias).renew([request])) == (["changed_aside"], [])
 
 
+@pytest.mark.slow
 def test_deleted_holder_is_a_loss(every_alias: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deleted_nodes, "CHECK_EVERY_S", 0)
     damage_holder(every_alias, audited_holder(every_alias), "delete")
@@ -546,6 +550,7 @@ def test_lock_row_that_went_back_is_a_loss(database: str, sql: str, uses: int, l
     assert LockGrant.objects.count() == 3 + uses
 
 
+@pytest.mark.slow
 def test_healthy_locks_match_their_store(every_alias: str) -> None:
     store, done = lock_store(every_alias), threading.Event()
     requests = [make_request(name, ttl_ms=600_000) for name in ("revoked", "forced", "renewed")]

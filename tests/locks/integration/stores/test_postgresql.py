@@ -180,6 +180,7 @@ def test_missing_tables_error_suggests_migrate(settings: Settings) -> None:
     assert any("concord_event, concord_lock" in message.msg for message in messages)
 
 
+@pytest.mark.slow
 def test_store_configured_after_the_first_migrations_gets_its_tables(settings: Settings) -> None:
     quiet = {"database": "bank_a", "verbosity": 0}
     with replaced_database("bank_a"):

@@ -145,6 +145,7 @@ def test_renewal_and_handover_work_while_redis_is_out_of_memory(own: OwnRedis) -
     assert claimed.token > grant.token
 
 
+@pytest.mark.slow
 def test_one_lease_that_cannot_be_renewed_does_not_lose_the_others(own: OwnRedis) -> None:
     grant, spoilt = held(lock("a", ttl=2).acquire()), held(lock("b", ttl=2).acquire())
     (key,) = own.client().keys("*:held:lock:b")

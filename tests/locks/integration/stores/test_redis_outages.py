@@ -29,6 +29,7 @@ def waits_in_loop(wait: float) -> object:
     return asyncio.run(lock("a", wait=wait).aacquire())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_waiter_survives_a_restart(durable: OwnRedis, acquire: Callable[[float], object]) -> None:
     one = lock("a", ttl=30)
@@ -97,6 +98,7 @@ def test_lock_released_during_outage_is_free_after_reconnect(
             until(lambda name=name: lock(name).info().holders == (), f"{name} is released")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 def test_partial_multilock_is_released_after_an_outage(durable: OwnRedis, is_async: bool) -> None:
     both = multilock("a", "b", ttl=20, wait=1)
@@ -111,6 +113,7 @@ def test_partial_multilock_is_released_after_an_outage(durable: OwnRedis, is_asy
     held(lock("a").acquire(wait=10)).release()
 
 
+@pytest.mark.slow
 async def test_task_cancelled_on_exit_releases_even_with_a_full_thread_pool(
     own: OwnRedis,
 ) -> None:
@@ -187,6 +190,7 @@ def test_unlimited_wait_fails_after_the_maximum_outage(
     own.start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_waiter_notices_that_redis_lost_its_data(
     own: OwnRedis, settings, acquire: Callable[[float], object]

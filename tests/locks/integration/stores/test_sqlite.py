@@ -258,6 +258,7 @@ def test_replaced_file_is_reopened(tmp_path: Path) -> None:
     other.release()
 
 
+@pytest.mark.slow
 def test_concurrent_creation_of_the_file_is_not_mistaken_for_a_foreign_file(
     store: SqliteLocks,
 ) -> None:

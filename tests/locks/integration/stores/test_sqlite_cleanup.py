@@ -16,6 +16,7 @@ __all__ = ["sqlite_locks", "store"]
 pytestmark = pytest.mark.usefixtures("store")
 
 
+@pytest.mark.slow
 def test_unused_locks_leave_only_events(
     store: SqliteLocks, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -247,6 +247,7 @@ def test_process_exits_while_a_generator_still_holds_a_lock(
     held(lock("a").acquire(wait=0)).release()
 
 
+@pytest.mark.slow
 def test_generator_collected_during_a_cache_update_releases_its_lock(
     own: ZooKeeperLocks,
 ) -> None:

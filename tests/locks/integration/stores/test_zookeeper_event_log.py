@@ -90,6 +90,7 @@ def test_expiry_and_rejected_release_record_events(own: ZooKeeperLocks) -> None:
     assert kinds == ["lock.granted", "lock.expired", "lock.release_refused"]
 
 
+@pytest.mark.slow
 def test_expired_claim_is_removed_without_another_request(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -140,6 +141,7 @@ def test_waiter_reads_only_one_other_claim(own: ZooKeeperLocks) -> None:
     assert sorted(len(watchers) for watchers in watched.values() if watchers) == [1] * 5
 
 
+@pytest.mark.slow
 def test_full_segment_removes_all_results_that_exited_processes_left(
     use, own_zookeeper: OwnZooKeeper, root: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

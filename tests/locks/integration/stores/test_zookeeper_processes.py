@@ -26,6 +26,7 @@ from tests.support.waiting import BEFORE_EXPIRY_S, until
 __all__ = ["own", "own_zookeeper", "root", "use", "without_polling"]
 
 
+@pytest.mark.slow
 def test_lock_of_a_killed_process_is_freed_when_its_session_expires(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -44,6 +45,7 @@ def test_lock_of_a_killed_process_is_freed_when_its_session_expires(
     ]
 
 
+@pytest.mark.slow
 def test_a_killed_waiter_is_skipped(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
@@ -58,6 +60,7 @@ def test_a_killed_waiter_is_skipped(
             waiter.result(BEFORE_EXPIRY_S).release()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_polling")
 def test_clean_exit_frees_locks_at_once(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
@@ -104,6 +107,7 @@ def test_a_forked_child_has_a_session_of_its_own(own: ZooKeeperLocks) -> None:
     assert client_of().connected
 
 
+@pytest.mark.slow
 def test_waiter_rejoins_after_its_session_expires(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:

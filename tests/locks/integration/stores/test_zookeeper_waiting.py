@@ -157,6 +157,7 @@ def test_party_joins_a_barrier_without_reading_the_other_parties(store: ZooKeepe
         queued(store, 1, **party)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "mode"),
     [

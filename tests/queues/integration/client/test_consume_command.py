@@ -19,6 +19,8 @@ from tests.support.queues.consumption import balanced
 from tests.support.queues.handlers import LOG
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["own_redis"]
 
 
@@ -45,6 +47,7 @@ def consumer(own: OwnRedis, log: Path, *arguments: str) -> Iterator[subprocess.P
         process.communicate()
 
 
+@pytest.mark.core
 def test_sigterm_finishes_running_handlers(own_redis: OwnRedis, tmp_path: Path) -> None:
     q, log = queue("a"), tmp_path / "log"
     log.touch()

@@ -249,6 +249,7 @@ def test_killed_observer_checks_each_event_exactly_once(
     assert not Violation.objects.exists()
 
 
+@pytest.mark.slow
 def test_observe_command_samples_projects_audits_and_stops(
     own: OwnRedis, process_environment: dict[str, str]
 ) -> None:

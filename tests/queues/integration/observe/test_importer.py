@@ -75,6 +75,7 @@ def test_thousand_events_are_imported_once_and_projected(own: OwnRedis) -> None:
     assert QueueRecord.objects.filter(name="n3").get().events == 61
 
 
+@pytest.mark.slow
 def test_concurrent_importers_copy_each_event_once(own: OwnRedis) -> None:
     with stepping(an_importer, an_observer):
         with ThreadPoolExecutor(2) as users:

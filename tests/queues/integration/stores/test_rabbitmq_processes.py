@@ -22,6 +22,8 @@ from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["configured", "node", "q"]
 
 

@@ -318,6 +318,7 @@ def test_consumer_survives_restart_and_acks_afterwards(
     balanced(q)
 
 
+@pytest.mark.slow
 def test_consumer_started_during_outage_renews_leases(
     own: OwnRedis, threads: ThreadPoolExecutor
 ) -> None:

@@ -16,7 +16,7 @@ from tests.support.connections.postgresql_pair import pair
 from tests.support.databases import WITH_LEDGERS
 from tests.support.transactions import ledger
 
-pytestmark = WITH_LEDGERS
+pytestmark = [pytest.mark.slow, *WITH_LEDGERS]
 
 SHOP = "shop"
 PASSWORD = "only-for-tests"

@@ -58,6 +58,7 @@ def _no_hooks(ledgers: None) -> Iterator[None]:
     hooks.clear()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("second", ["test.b.add", "test.b.hold"])
 @pytest.mark.parametrize("protocol", ["2pc", "saga"])
 def test_second_branch_on_one_row_votes_no_and_names_the_first(second: str, protocol: str) -> None:

@@ -82,6 +82,7 @@ def run(form, sql):
     return tx
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [

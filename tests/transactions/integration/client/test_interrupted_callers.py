@@ -43,6 +43,7 @@ def _no_hooks(ledgers: None) -> Iterator[None]:
     hooks.clear()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop", [SystemExit, KeyboardInterrupt, GeneratorExit])
 @pytest.mark.parametrize(
     ("begun", "name"),
@@ -103,6 +104,7 @@ def test_interrupt_around_a_body_removes_the_write_guard() -> None:
     assert number > 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "begun", "name"),
     [(xa_attempt, beside, "tcc"), (transaction, beside, "tcc"), (django_base, alone, "xa")],
@@ -156,6 +158,7 @@ def test_interrupt_after_the_decision_finishes_the_branches(
     assert [ledger.amount(using) for using in ALIASES] == [101, 99, 101]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begun", [alone, beside, step])
 @pytest.mark.parametrize("name", ["xa", "tcc"])
 @pytest.mark.parametrize("stop", [SystemExit, KeyboardInterrupt, SoftTimeLimitExceeded])

@@ -242,6 +242,7 @@ def sweep_by(ahead_s: float, environment: dict[str, str]) -> None:
     assert process.returncode == 0, said
 
 
+@pytest.mark.slow
 def test_sweepers_whose_clocks_are_ten_minutes_apart_decide_by_the_databases_clock(
     process_environment: dict[str, str],
 ) -> None:
@@ -261,6 +262,7 @@ def test_sweepers_whose_clocks_are_ten_minutes_apart_decide_by_the_databases_clo
     assert all(each >= SHORTEST_LEASE for each in apart), apart
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_s", [600.0, -600.0])
 def test_sweeper_with_a_wrong_clock_prunes_on_time(
     ahead_s: float, process_environment: dict[str, str]

@@ -62,6 +62,7 @@ def amounts() -> list[int]:
     return [ledger.amount(using) for using in ALIASES]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("parts", "outcome"), CASES)
 def test_old_transaction_is_pruned_with_its_witnesses(parts: Parts, outcome: str) -> None:
     gid = done(parts)
@@ -73,6 +74,7 @@ def test_old_transaction_is_pruned_with_its_witnesses(parts: Parts, outcome: str
     assert (remembered(), everywhere()) == (0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("parts", "outcome"), CASES)
 def test_message_for_a_pruned_transaction_does_nothing(parts: Parts, outcome: str) -> None:
     gid, seqs = done(parts), [*range(1, len(parts) + 1)]
@@ -221,6 +223,7 @@ def test_pruned_key_can_be_reused_for_other_work() -> None:
     assert Verdict.objects.get().violations == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", ["forget.branches.after", "forget.rows.after"])
 def test_next_pruner_completes_the_work_of_a_killed_one(
     point: str, process_environment: dict[str, str], tmp_path: Path

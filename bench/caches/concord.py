@@ -8,10 +8,10 @@ from functools import partial
 from multiprocessing import Pipe
 from typing import Any
 
-from bench.addresses import redis_url
 from bench.caches import case_names
 from bench.caches.implementation import CALLS_PER_SAMPLE, KEY, CacheImplementation, value
 from bench.caches.peers import TTL_S, repeated
+from bench.harness.addresses import redis_url
 from bench.harness.chunks import Chunk
 from coordination.caches import WriteNotifyCache
 

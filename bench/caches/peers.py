@@ -12,9 +12,9 @@ from django.core.cache.backends.locmem import LocMemCache
 from django.core.cache.backends.redis import RedisCache
 from django_redis.cache import RedisCache as DjangoRedisCache
 
-from bench.addresses import redis_url
 from bench.caches import case_names
 from bench.caches.implementation import CALLS_PER_SAMPLE, KEY, CacheImplementation, value
+from bench.harness.addresses import redis_url
 
 TTL_S = 300
 

@@ -12,9 +12,9 @@ from multiprocessing.connection import Connection
 
 from django.core.cache.backends.base import BaseCache
 
-from bench.addresses import redis_url
 from bench.caches import case_names, peers
 from bench.caches.implementation import value
+from bench.harness.addresses import redis_url
 from bench.harness.chunks import Chunk
 from coordination.caches import WriteNotifyCache
 

@@ -7,8 +7,8 @@ from typing import Any, ClassVar
 
 from django.db import connections, models
 
-from bench.addresses import redis_url
 from bench.caches import case_names
+from bench.harness.addresses import redis_url
 from bench.harness.chunks import Chunk
 from bench.rows import ROWS
 from coordination.caches import ModelSource, WriteBackCache

@@ -4,9 +4,9 @@ import secrets
 from collections.abc import Callable
 from functools import partial
 
-from bench.addresses import require_store
 from bench.counters import case_names
 from bench.counters.implementation import BATCH_SIZE, CounterImplementation
+from bench.harness.addresses import require_store
 from coordination import counter
 
 

@@ -6,7 +6,7 @@ import redis
 from django.conf import settings
 from django.test import override_settings
 
-from bench.addresses import redis_url
+from bench.harness.addresses import redis_url
 from coordination import counter
 
 DATABASE = 9

@@ -7,9 +7,9 @@ from typing import Any
 import redis
 from django.db import models
 
-from bench.addresses import redis_url, zookeeper_hosts
 from bench.counters import case_names
 from bench.counters.implementation import BATCH_SIZE, CounterImplementation
+from bench.harness.addresses import redis_url, zookeeper_hosts
 
 # The minimum work for a counter that records events: one script in one round trip.
 _INCR_EVENT = """

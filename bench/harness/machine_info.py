@@ -9,7 +9,7 @@ from pathlib import Path
 import redis
 from django.db import connection
 
-from bench.addresses import redis_url
+from bench.harness.addresses import redis_url
 
 
 def describe_machine(packages: Sequence[str]) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 
-from bench.addresses import redis_url
+from bench.harness.addresses import redis_url
 from bench.harness.chunks import Case, Chunk
 from bench.locks.case_names import (
     ASYNC_CONCORD,

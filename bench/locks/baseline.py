@@ -7,7 +7,7 @@ from types import TracebackType
 
 import redis
 
-from bench.addresses import redis_url
+from bench.harness.addresses import redis_url
 from bench.locks.case_names import PAIR
 from bench.locks.implementation import LEASE_S, Hold, LockImplementation
 

@@ -3,7 +3,7 @@
 from functools import partial
 from types import TracebackType
 
-from bench.addresses import require_store
+from bench.harness.addresses import require_store
 from bench.locks.case_names import (
     CONCORD,
     CONCORD_PAIR,

@@ -5,7 +5,7 @@ from typing import Any
 
 import redis
 
-from bench.addresses import redis_url
+from bench.harness.addresses import redis_url
 from bench.locks.case_names import (
     DJANGO_REDIS,
     POTTERY,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
-from bench.addresses import redis_url, zookeeper_hosts
+from bench.harness.addresses import redis_url, zookeeper_hosts
 from bench.locks.case_names import KAZOO, PGLOCK, TOOZ_REDIS, TOOZ_ZOOKEEPER
 from bench.locks.implementation import Hold, LockImplementation
 

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from bench.addresses import require_store
+from bench.harness.addresses import require_store
 from bench.queues import case_names
 from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 from coordination import queue

@@ -11,7 +11,7 @@ from typing import Any
 
 import psycopg
 
-from bench.addresses import postgresql_url
+from bench.harness.addresses import postgresql_url
 from bench.queues import case_names
 from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 

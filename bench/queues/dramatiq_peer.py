@@ -6,7 +6,7 @@ from typing import Any
 
 import redis
 
-from bench.addresses import rabbitmq_url, redis_url
+from bench.harness.addresses import rabbitmq_url, redis_url
 from bench.queues import rabbitmq_peers
 from bench.queues.implementation import WAIT_S, Progress, Publish
 

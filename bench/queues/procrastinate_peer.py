@@ -7,7 +7,7 @@ from typing import Any
 
 import psycopg
 
-from bench.addresses import postgresql_url
+from bench.harness.addresses import postgresql_url
 from bench.queues.implementation import WAIT_S, Progress, Publish
 
 CONCURRENCY = 10

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from bench.addresses import rabbitmq_url
+from bench.harness.addresses import rabbitmq_url
 from bench.queues import case_names
 from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 

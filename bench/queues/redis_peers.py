@@ -5,7 +5,7 @@ from typing import Any
 
 import redis
 
-from bench.addresses import redis_url
+from bench.harness.addresses import redis_url
 from bench.queues import case_names
 from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 

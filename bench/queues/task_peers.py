@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from bench.addresses import rabbitmq_url, redis_url
+from bench.harness.addresses import rabbitmq_url, redis_url
 from bench.queues import case_names, celery_peer, dramatiq_peer, kombu_peer, procrastinate_peer
 from bench.queues.implementation import BATCH_SIZE, QueueImplementation
 from bench.queues.rabbitmq_peers import left, make

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable
 from functools import partial
 
-from bench.addresses import redis_url
+from bench.harness.addresses import redis_url
 from bench.harness.chunks import Case, CaseFailed
 from bench.harness.threaded_case import Operation, ThreadedCase
 from bench.rows import row_ids

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from bench.addresses import ServerMissing, require_store
+from bench.harness.addresses import ServerMissing, require_store
 from bench.harness.failures import is_missing_software
 
 CASES = """

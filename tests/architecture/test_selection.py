@@ -162,6 +162,14 @@ def test_each_test_is_in_exactly_one_tier(packages):
     assert sorted(both) == sorted(packages.collect())
 
 
+def test_core_marker_can_limit_the_cases(tmp_path):
+    suite = Suite(tmp_path)
+    suite.write("tests/locks/contract/test_it.py", MARKED.replace("sample(2)", "core(2)"))
+
+    assert len(GRID.intersection(suite.collect("--tier", "core"))) == 2
+    assert GRID.issubset(suite.collect())
+
+
 def test_only_a_random_run_depends_on_chance(tmp_path):
     suite = Suite(tmp_path)
     suite.write("test_chance.py", CHANCE)

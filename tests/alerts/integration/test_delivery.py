@@ -254,6 +254,7 @@ def test_hanging_webhook_does_not_delay_email(hook, smtp):
         wait_for_sent(4)
 
 
+@pytest.mark.slow
 def test_a_sender_needs_no_poll_for_a_pending_alert_or_after_a_wakeup(hook):
     incident("leased")
     repository.create_missing("webhook")

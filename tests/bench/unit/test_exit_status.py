@@ -45,6 +45,7 @@ sys.exit(command.main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "status", "output"),
     [

@@ -161,6 +161,7 @@ def test_reader_of_the_old_row_cannot_cache_it_after_the_commit(
     assert project.get_or_set("name", load) == "new"
 
 
+@pytest.mark.core(1)
 def test_process_killed_after_its_commit_leaves_no_old_value(
     project: CoherentCache, make: Make, die_at: Callable[[str, Callable[[], object]], None]
 ) -> None:
@@ -205,6 +206,7 @@ def test_commits_whose_hooks_run_in_the_other_order_converge(project: CoherentCa
     assert project.get("name") == "second"
 
 
+@pytest.mark.core(1)
 def test_commit_succeeds_when_the_cache_is_unreachable(
     backend: str,
     settings: Settings,
@@ -227,6 +229,7 @@ def test_commit_succeeds_when_the_cache_is_unreachable(
     assert cache.get_or_set("name", load) == "new"
 
 
+@pytest.mark.slow
 def test_commit_waits_only_once_for_an_unreachable_cache(
     backend: str,
     settings: Settings,

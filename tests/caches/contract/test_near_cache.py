@@ -51,6 +51,7 @@ def test_probe_that_was_not_sent_is_not_awaited(make: Make) -> None:
         until(lambda: not listener.is_probe_overdue(0), "nothing is awaited")
 
 
+@pytest.mark.slow
 def test_probes_keep_working_over_tls(make: Make, tls_url: str) -> None:
     cache = make(at=tls_url)
     vouched: list[float] = []

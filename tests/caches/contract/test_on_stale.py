@@ -21,6 +21,7 @@ def copied(cache: CoherentCache) -> None:
     )
 
 
+@pytest.mark.core(1)
 @pytest.mark.parametrize("end", ["freeze", "kill"])
 def test_serve_returns_the_stale_copy_while_redis_is_down(
     make: Make, own_redis: OwnRedis, end: str
@@ -39,6 +40,7 @@ def test_serve_returns_the_stale_copy_while_redis_is_down(
         cache.get("another")
 
 
+@pytest.mark.core(1)
 def test_raise_fails_fast_during_an_outage_but_not_after_idling(
     make: Make, own_redis: OwnRedis
 ) -> None:
@@ -68,6 +70,7 @@ def test_raise_fails_fast_during_an_outage_but_not_after_idling(
     until(is_read, "it is read again")
 
 
+@pytest.mark.core(1)
 def test_outage_is_detected_when_readers_find_no_idle_connection(
     make: Make, own_redis: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:

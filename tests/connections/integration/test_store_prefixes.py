@@ -155,6 +155,7 @@ def test_a_new_prefix_is_an_empty_store(own_redis, settings):
         assert losses() == (set() if prefix == "shop-2" else {"deleted"})  # data stayed behind
 
 
+@pytest.mark.core(1)
 @pytest.mark.parametrize("backend", ["redis", "zookeeper"])
 def test_changing_the_prefix_of_a_drained_store_is_no_loss(backend, own_redis, settings, request):
     location, tokens = own_redis.url, []

@@ -67,6 +67,7 @@ def shown(store):
     return f"{settings!r} {client!r} {client.address}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", CLIENTS)
 @seeded()
 @given(data=st.data())

@@ -81,6 +81,7 @@ def register() -> Register:
     return Register(name=f"test:{secrets.token_hex(6)}", period=5)
 
 
+@pytest.mark.core(1)
 @examined(
     max_examples=40,
     deadline=None,
@@ -317,6 +318,7 @@ def test_redis_with_unsafe_settings_cannot_vote(
             client.config_set(setting, before)
 
 
+@pytest.mark.slow
 def test_redis_with_a_replica_cannot_vote(
     redis_acceptor: str,
     servers_of_quorum: RedisQuorumServers,

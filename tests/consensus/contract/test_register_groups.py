@@ -66,6 +66,7 @@ def test_empty_register_is_unchosen_and_can_be_written_later(group: RegisterGrou
     assert group.propose(key, "prepared") == Chosen("prepared")
 
 
+@pytest.mark.core(1)
 def test_many_writers_of_many_keys_all_get_the_same_values(
     using: str, threads: ThreadPoolExecutor
 ) -> None:

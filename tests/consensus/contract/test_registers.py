@@ -55,6 +55,7 @@ def test_name_period_and_opening_are_the_identity(made: Made) -> None:
     assert [cell.read() for cell in cells] == ["0", "1", "2", "3", "4"]
 
 
+@pytest.mark.core(1)
 @pytest.mark.parametrize("opening", [None, "w0"])
 def test_concurrent_writers_get_the_same_value(
     using: str, opening: str | None, threads: ThreadPoolExecutor

@@ -3,9 +3,12 @@
 from enum import Enum
 from uuid import uuid4
 
+import pytest
+
 from coordination import counter
 
 
+@pytest.mark.core(1)
 def test_name_and_op_id_with_spaces_are_kept_apart(using, name):
     # Enough names that several share a Redis shard with `name`.
     for number in range(40 if using == "redis" else 2):

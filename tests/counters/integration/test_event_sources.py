@@ -304,6 +304,7 @@ def _round(pruner: CounterPruner) -> None:
         pass
 
 
+@pytest.mark.core(1)
 def test_pruning_keeps_the_last_and_unaudited_events(using: str) -> None:
     name = f"test:{secrets.token_hex(6)}"
     for _ in range(3):

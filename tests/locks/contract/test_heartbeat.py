@@ -88,6 +88,7 @@ def crowd() -> Iterator[ThreadPoolExecutor]:
         yield threads
 
 
+@pytest.mark.slow
 @pytest.mark.sample(2)
 def test_idle_waiters_cost_one_call_for_each_heartbeat(
     store: LockStore, name: str, using: str, calls: CountedCalls
@@ -189,6 +190,7 @@ def test_heartbeat_serves_the_queue_behind_an_expired_claim(
     assert store.release(served) is ReleaseResult.RELEASED
 
 
+@pytest.mark.slow
 def test_crowd_that_joins_and_times_out_together_takes_turns(
     store: LockStore, name: str, using: str, calls: CountedCalls
 ) -> None:
@@ -201,6 +203,7 @@ def test_crowd_that_joins_and_times_out_together_takes_turns(
     assert max(calls.concurrency) <= joins_max + call_limits.POLLS_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.sample(2)
 async def test_crowd_of_tasks_leaves_threads_for_other_calls(
     store: LockStore, name: str, using: str, calls: CountedCalls
@@ -212,6 +215,7 @@ async def test_crowd_of_tasks_leaves_threads_for_other_calls(
     assert max(calls.concurrency) <= call_limits.ASYNC_JOINS_MAX + call_limits.POLLS_MAX
 
 
+@pytest.mark.core(1)
 @pytest.mark.sample(2)
 def test_crowd_that_is_woken_together_passes(store: LockStore, name: str, using: str) -> None:
     with crowd() as threads:

@@ -47,6 +47,7 @@ def test_client_stops_trusting_a_lease_before_it_expires(made: Callable[..., Loc
         grant.ensure_held()
 
 
+@pytest.mark.core(1)
 def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
     one = made(ttl=2)
     with one as grant:
@@ -56,6 +57,7 @@ def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
         assert made().acquire(wait=0) is None
 
 
+@pytest.mark.core(1)
 def test_renewal_stops_at_max_hold(made: Callable[..., Lock]) -> None:
     grant = held(made(ttl=0.3, max_hold=0.5).acquire())
 
@@ -70,6 +72,7 @@ def test_garbage_collected_grant_expires(made: Callable[..., Lock]) -> None:
     held(made().acquire(wait=20)).release()
 
 
+@pytest.mark.core(1)
 def test_holder_notices_a_force_release(made: Callable[..., Lock], name: str, using: str) -> None:
     one = made(ttl=3)
     with pytest.raises(LockLost), one as grant:
@@ -87,6 +90,7 @@ def test_lost_lock_does_not_hide_an_exception_from_the_body(
         _ = 1 / 0
 
 
+@pytest.mark.core(1)
 def test_revoked_lease_is_renewed_until_the_grace_period_ends(
     made: Callable[..., Lock], name: str, using: str
 ) -> None:

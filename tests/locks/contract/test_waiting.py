@@ -30,6 +30,7 @@ def using(request: pytest.FixtureRequest) -> str:
     return connected_store(request)
 
 
+@pytest.mark.core(1)
 def test_waiters_are_granted_in_fifo_order(
     made: Callable[..., Lock], threads: ThreadPoolExecutor
 ) -> None:
@@ -91,6 +92,7 @@ def test_a_dead_waiter_is_skipped(store: LockStore, name: str) -> None:
     assert store.acquire(dead, waiter_ttl_ms=0) != RequestFinished()
 
 
+@pytest.mark.core(1)
 def test_handover_to_a_dead_waiter_passes_to_the_next(
     made: Callable[..., Lock], store: LockStore, name: str, threads: ThreadPoolExecutor
 ) -> None:
@@ -116,6 +118,7 @@ def test_dead_holder_blocks_only_until_its_lease_expires(
     grant.release()
 
 
+@pytest.mark.core(1)
 def test_timed_out_wait_leaks_no_grant(
     made: Callable[..., Lock], threads: ThreadPoolExecutor
 ) -> None:

@@ -3,6 +3,8 @@
 import threading
 from collections.abc import Callable
 
+import pytest
+
 from coordination.exceptions import CoordinationError
 from coordination.membership.api import Membership
 
@@ -11,6 +13,7 @@ CHANGES = 12
 AT_ONCE = 200
 
 
+@pytest.mark.slow
 def test_concurrent_lookups_never_fail_during_churn(
     made: Callable[[], Membership],
 ) -> None:

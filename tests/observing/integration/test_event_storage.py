@@ -194,6 +194,7 @@ def test_pruned_batches_leave_a_history_that_rebuilds(own: OwnRedis) -> None:
     assert (record("kept").owner, record("kept").version) == ("keeper", 3)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("private_database")
 def test_history_of_one_row_per_event_migrates_unchanged(own: OwnRedis) -> None:
     use("a", 5)

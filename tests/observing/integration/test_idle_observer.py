@@ -156,6 +156,7 @@ def store(request):
         yield request.param
 
 
+@pytest.mark.core(1)
 def test_damage_without_an_event_ends_the_rest(own_redis, store):
     running = resting_after(store)
     assert holding() == VERDICTS

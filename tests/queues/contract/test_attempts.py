@@ -89,6 +89,7 @@ def test_released_suspect_stays_suspect(made: Callable[..., Queue]) -> None:
     assert one(q).suspect
 
 
+@pytest.mark.slow
 def test_postponed_suspect_lets_others_pass_and_keeps_its_attempt(
     made: Callable[..., Queue],
 ) -> None:

@@ -191,6 +191,7 @@ def test_failing_commit_hook_does_not_dead_letter_a_message_that_took_effect(mad
     assert (q.stats().held, q.stats().dead) == (0, 0)
 
 
+@pytest.mark.core(1)
 @on_each_publish_path
 def test_async_handler_writes_and_publishes_in_the_transaction(made, using, effects):
     q = made()
@@ -278,6 +279,7 @@ def test_op_id_that_is_used_again_after_its_time_is_a_new_message(q, effects, se
     assert (run(), run()) == (2, 2)
 
 
+@pytest.mark.core(1)
 @on_each_inbox
 def test_consumer_deletes_only_expired_records(q, effects):
     q.publish_many(range(3))

@@ -50,6 +50,7 @@ def run_until(q: Queue, handler: Callable[[Delivery], object], *, calls: int) ->
     assert len(seen) == calls
 
 
+@pytest.mark.core(1)
 def test_fast_handler_gets_batches_in_order(q: Queue, calls: QueueCallLog) -> None:
     done: list[int] = []
     q.publish_many(range(300))
@@ -109,6 +110,7 @@ def test_stop_releases_prefetched_messages_without_an_attempt(q: Queue) -> None:
     balanced(q)
 
 
+@pytest.mark.core(1)
 @pytest.mark.sample(2)
 def test_failure_or_own_settlement_affects_only_its_message(q: Queue, using: str) -> None:
     seen: list[tuple[int, int]] = []
@@ -130,6 +132,7 @@ def test_failure_or_own_settlement_affects_only_its_message(q: Queue, using: str
     balanced(q)
 
 
+@pytest.mark.core(1)
 @pytest.mark.sample(2)
 @pytest.mark.needs(Capability.GROUPS)
 def test_groups_stay_in_order(q: Queue) -> None:
@@ -204,6 +207,7 @@ def test_last_attempt_is_not_held_while_another_handler_runs(
     assert sorted(attempts) == [1] * 21 + [2] * 3
 
 
+@pytest.mark.core(1)
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("max_attempts", [1, 2])
 def test_crash_dead_letters_only_the_message_that_caused_it(

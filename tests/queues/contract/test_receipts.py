@@ -80,6 +80,7 @@ def test_repeated_reserve_returns_same_messages(q: Queue, store: QueueStore) -> 
     assert [each.id for each in left] == [each.id for each in first[1:]]
 
 
+@pytest.mark.core(1)
 @pytest.mark.needs(Capability.EXTEND, Capability.PORTABLE_RECEIPTS)
 def test_repeated_reserve_renews_its_leases(made: Callable[..., Queue]) -> None:
     q = made(visibility=3)

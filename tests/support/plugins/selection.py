@@ -35,7 +35,7 @@ def pytest_collection_modifyitems(config, items):
     selected = set()
     for cases in _by_test(items):
         sampled = _sampled(cases)
-        core = {case for case in sampled if _is_marked(case, "core") or _is_quick(case)}
+        core = _core(sampled)
         everything = set(cases if config.option.soak else sampled)
         tiers = {None: everything, "core": core, "rest": everything - core}
         selected |= tiers[config.option.tier]
@@ -55,14 +55,21 @@ def _sampled(cases):
     candidates = [case for case in cases if not _is_marked(case, "soak")]
     if candidates and _is_marked(candidates[0], "one_store"):
         candidates = _on_one_store(candidates)
+    return _limit(candidates, "sample") | set(filter(_is_core_parameter, cases))
+
+
+def _core(cases):
+    """Return the cases of one test that `make test` runs."""
+    return _limit([case for case in cases if _is_marked(case, "core") or _is_quick(case)], "core")
+
+
+def _limit(cases, marker_name):
+    """Return as many cases as their marker's argument says, or all if there is none."""
     by_size = defaultdict(list)
-    for case in candidates:
-        marker = case.get_closest_marker("sample")
-        by_size[marker.args[0] if marker else None].append(case)
-    chosen = {case for case in cases if _is_core_parameter(case)}
-    for size, group in by_size.items():
-        chosen.update(sorted(group, key=lambda case: _rank(case.nodeid))[:size])
-    return chosen
+    for case in sorted(cases, key=lambda case: _rank(case.nodeid)):
+        marker = case.get_closest_marker(marker_name)
+        by_size[marker.args[0] if marker and marker.args else None].append(case)
+    return {case for size, group in by_size.items() for case in group[:size]}
 
 
 def _is_quick(case):

@@ -130,6 +130,7 @@ def expired(name: str) -> None:
         pass
 
 
+@pytest.mark.core(1)
 def test_every_store_produces_the_same_records(any_alias: str) -> None:
     name, store = secrets.token_hex(4), lock_store(any_alias)
     first = held(lock(name, owner="first", metadata={"why": "invoice"}).acquire())
@@ -177,6 +178,7 @@ def test_every_store_produces_the_same_records(any_alias: str) -> None:
     assert LockRefusal.objects.get(key=row.key).owner == "late"
 
 
+@pytest.mark.core(1)
 def test_expiry_is_recorded_without_another_request(every_alias: str) -> None:
     name = secrets.token_hex(4)
     held(lock(name, owner="brief", ttl=0.05, renew=False).acquire())

@@ -52,6 +52,7 @@ def test_child_forked_by_handler_exits_normally(q: Queue) -> None:
     assert codes == [0]
 
 
+@pytest.mark.core(1)
 @pytest.mark.parametrize("fails", [False, True])
 def test_child_returning_from_handler_settles_nothing(q: Queue, fails: bool) -> None:
     codes: list[int] = []
@@ -106,6 +107,7 @@ def test_handler_leaving_copy_open_fails_only_its_own_message(q: Queue) -> None:
     assert "copy()" in one(queue(f"{q.name}.dlq")).error
 
 
+@pytest.mark.core(1)
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_handler_disabling_autocommit_without_commit_fails(q: Queue, commits: bool) -> None:

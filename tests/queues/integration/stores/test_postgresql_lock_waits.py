@@ -39,6 +39,7 @@ def refused(q: Queue, message: Message) -> StoreUnavailable:
         return pool.submit(work).result(20)
 
 
+@pytest.mark.core(1)
 @pytest.mark.parametrize(
     ("given", "options"),
     [({"max_length": 5}, {}), ({}, {"dedup_id": "d"})],

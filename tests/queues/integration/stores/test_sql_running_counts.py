@@ -82,6 +82,7 @@ def test_counts_follow_every_change(q: Queue) -> None:
         check_stats(q)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("private_database")
 def test_migration_counts_existing_messages_and_can_be_repeated(q: Queue) -> None:
     def migrate(*steps: Callable[..., None]) -> None:

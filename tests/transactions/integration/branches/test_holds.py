@@ -177,6 +177,7 @@ def test_rabbitmq_commit_with_a_lost_confirm_delivers_once(
         assert sorted({each.body["n"] for each in taken}) == [0, 1, 2]
 
 
+@pytest.mark.core(1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_frozen_server_causes_a_timely_no_vote_and_leaves_no_reservation(
     own_redis: OwnRedis, use: Callable[..., None], kind: type[Effect]

@@ -116,6 +116,7 @@ def test_self_deadlock_is_detected_with_an_exhausted_pool(
         monkeypatch.undo()  # otherwise the teardown of `ledgers` opens a new pool and leaks it
 
 
+@pytest.mark.slow
 def test_hanging_deadlock_check_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """PgBouncer accepts every client, and queues the query if it has no server connection."""
     monkeypatch.setattr(self_deadlock, "CANCEL", "SELECT pg_sleep(60), %s, %s")

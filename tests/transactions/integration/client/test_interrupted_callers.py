@@ -195,6 +195,7 @@ CREATE CONSTRAINT TRIGGER late AFTER UPDATE ON ledger DEFERRABLE INITIALLY DEFER
     FOR EACH ROW EXECUTE FUNCTION takes_a_second()"""
 
 
+@pytest.mark.core(1)
 @pytest.mark.parametrize("stop", [SystemExit, Timeout, SoftTimeLimitExceeded])
 def test_signal_during_a_reserve_commit_leaves_no_work_for_others(
     stop: type[BaseException],

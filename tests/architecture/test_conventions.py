@@ -4,6 +4,7 @@ import ast
 from collections import Counter, defaultdict
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 CODE = ("concord_dashboard", "config", "coordination", "dashboard", "examples", "bench", "tests")
@@ -18,9 +19,28 @@ def files() -> tuple[Path, ...]:
     return tuple(path for folder in CODE for path in sorted((ROOT / folder).rglob("*.py")))
 
 
+class Outline(NamedTuple):
+    functions: list[tuple[str, int]]
+    """The place and the number of lines of each function."""
+    classes: list[str]
+    imports: set[str]
+
+
 @cache
-def tree(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(), filename=str(path))
+def outline(path: Path) -> Outline:
+    # Cached syntax trees would make each full garbage collection stall later tests for seconds.
+    tree = ast.parse(path.read_text(), filename=str(path))
+    classes = [node.name for node in tree.body if isinstance(node, ast.ClassDef)]
+    functions = []
+    imports = set()
+    for node in ast.walk(tree):
+        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
+            functions.append((f"{node.lineno} {node.name}", node.end_lineno - node.lineno + 1))
+        elif isinstance(node, ast.Import):
+            imports |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            imports |= {node.module} | {f"{node.module}.{alias.name}" for alias in node.names}
+    return Outline(functions, classes, imports)
 
 
 def name(path: Path) -> str:
@@ -34,11 +54,10 @@ def assert_none(found: list[str]) -> None:
 def test_no_function_is_longer_than_70_lines() -> None:
     assert_none(
         [
-            f"{name(path)}:{node.lineno} {node.name}: {lines} lines"
+            f"{name(path)}:{place}: {lines} lines"
             for path in files()
-            for node in ast.walk(tree(path))
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-            and (lines := (node.end_lineno or node.lineno) - node.lineno + 1) > LONGEST_FUNCTION
+            for place, lines in outline(path).functions
+            if lines > LONGEST_FUNCTION
         ]
     )
 
@@ -55,7 +74,7 @@ def test_no_mock_library_is_imported() -> None:
         [
             f"{name(path)}: {module}"
             for path in files()
-            for module in imported(path)
+            for module in outline(path).imports
             if any(module == each or module.startswith(f"{each}.") for each in banned)
         ]
     )
@@ -77,16 +96,17 @@ def test_test_modules_are_not_imported():
         for path in files()
         if path.name.startswith("test_") or path.name == "conftest.py"
     }
-    assert_none([f"{name(path)}: {each}" for path in files() for each in imported(path) & modules])
+    assert_none(
+        [f"{name(path)}: {each}" for path in files() for each in outline(path).imports & modules]
+    )
 
 
 def test_class_names_of_the_packages_are_unique():
     paths = defaultdict(list)
     for path in files():
         if name(path).startswith(("concord_dashboard/", "coordination/", "dashboard/")):
-            for node in tree(path).body:
-                if isinstance(node, ast.ClassDef):
-                    paths[node.name.lstrip("_")].append(name(path))
+            for class_name in outline(path).classes:
+                paths[class_name.lstrip("_")].append(name(path))
     # Django requires the first two names. `Barrier` is a released class and a released model.
     for allowed in ("Command", "Migration", "Barrier"):
         paths.pop(allowed)
@@ -110,13 +130,3 @@ def test_no_file_contains_a_home_directory() -> None:
             and any(home in (ROOT / path).read_text(errors="replace") for home in homes)
         ]
     )
-
-
-def imported(path: Path) -> set[str]:
-    modules: set[str] = set()
-    for node in ast.walk(tree(path)):
-        if isinstance(node, ast.Import):
-            modules |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            modules |= {node.module} | {f"{node.module}.{alias.name}" for alias in node.names}
-    return modules

@@ -33,7 +33,8 @@ log_disconnections = 0
 @pytest.fixture
 def pool(transactional_db: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Route every database through PgBouncer, with prepared statements turned off."""
-    program = shutil.which("pgbouncer") or missing("pgbouncer")
+    path = os.pathsep.join([os.environ["PATH"], "/usr/sbin"])  # only root has it on PATH
+    program = shutil.which("pgbouncer", path=path) or missing("pgbouncer")
     port, configuration = free_port(), tmp_path / "pgbouncer.ini"
     server = connections["default"].settings_dict
     configuration.write_text(CONFIGURATION.format_map({**server, "port": port}))

@@ -43,11 +43,13 @@ import pytest
 
 def test_plain(): ...
 
+@pytest.mark.slow
 def test_slow(): ...
 
 @pytest.mark.alone
 def test_alone(): ...
 
+@pytest.mark.slow
 @pytest.mark.sample(0)
 @pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.core)])
 def test_marked(case): ...

@@ -1,26 +1,17 @@
-"""Track whether the transaction around a write was committed or rolled back.
-
-Django has no rollback hook, and `on_commit()` is no substitute: it is not allowed in a participant
-or under manual transaction management, and it never runs in a `TestCase`. This module therefore
-wraps the methods that end a transaction, on the connection's class. It does so the first time a
-fenced or versioned row is written inside a transaction.
-"""
+"""Track whether the transaction around a write was committed or rolled back."""
 
 import os
 import secrets
 import weakref
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable
 from enum import Enum, auto
 from typing import Any
 
 from django.db import connections
 
-from coordination.connections.django_db import patches
+from coordination.connections.django_db import patches, transaction_events
 from coordination.connections.django_db.database import in_transaction
-
-_LOG = "concord_write_log"
-"""Attribute of a connection: the `WriteLog` of its open transaction."""
 
 
 class WriteOutcome(Enum):
@@ -140,6 +131,7 @@ class WriteLog:
 
     def finish(self, *, committed: bool) -> None:
         """Mark the transaction's remaining writes as committed, prepared or rolled back."""
+        _open_logs.discard(self)
         success = WriteOutcome.COMMITTED if self._xid is None else WriteOutcome.PREPARED
         for write in self._writes:
             write.outcome = success if committed else WriteOutcome.ROLLED_BACK
@@ -152,14 +144,11 @@ def open_log(using: str) -> WriteLog | None:
     """Return the open transaction's `WriteLog`, created if needed, or None in autocommit mode."""
     if not in_transaction(using):
         return None
-    connection = connections[using]
-    log: WriteLog | None = getattr(connection, _LOG, None)
-    if log is None:
-        patches.hook_backend_methods(type(connection), _HOOKS, attribute=_LOG)
-        log = WriteLog(using, _branch_xid(using))
-        setattr(connection, _LOG, log)
-        _open_logs.add(log)
-    return log
+    events = transaction_events.of(connections[using])
+    if not isinstance(events.tracker, WriteLog):
+        events.tracker = WriteLog(using, _branch_xid(using))
+        _open_logs.add(events.tracker)
+    return events.tracker
 
 
 def existing_log(using: str | None) -> WriteLog | None:
@@ -167,7 +156,8 @@ def existing_log(using: str | None) -> WriteLog | None:
     # This runs for each row that is loaded, and looking up a connection is slow.
     if not _open_logs or using is None or using not in connections.settings:
         return None
-    return getattr(connections[using], _LOG, None)
+    tracker = transaction_events.of(connections[using]).tracker
+    return tracker if isinstance(tracker, WriteLog) else None
 
 
 def _branch_xid(using: str) -> str | None:
@@ -176,66 +166,3 @@ def _branch_xid(using: str) -> str | None:
     with connections[using].cursor() as cursor:
         cursor.execute("SELECT pg_current_xact_id()::text")
         return str(cursor.fetchone()[0])
-
-
-def _commit(commit: Callable[..., Any], connection: Any, log: WriteLog) -> None:
-    committed = False
-    try:
-        # PostgreSQL answers the COMMIT of a failed transaction with a rollback and no error.
-        failed = _has_failed(connection)
-        commit(connection)
-        committed = not failed
-    finally:
-        # Treat an unknown outcome as a rollback. At worst, the next save raises a needless
-        # conflict.
-        if not connection.in_atomic_block:  # Django refuses to commit inside a block
-            _finish(connection, log, committed=committed)
-
-
-def _has_failed(connection: Any) -> bool:
-    raw = connection.connection
-    if connection.vendor != "postgresql" or raw is None:
-        return False
-    return bool(raw.info.transaction_status.name == "INERROR")
-
-
-def _rollback(rollback: Callable[..., Any], connection: Any, log: WriteLog) -> None:
-    if not connection.in_atomic_block:
-        _finish(connection, log, committed=False)
-    rollback(connection)
-
-
-def _disconnect(method: Callable[..., Any], connection: Any, log: WriteLog) -> Any:
-    _finish(connection, log, committed=False)
-    return method(connection)
-
-
-def _savepoint(savepoint: Callable[..., Any], connection: Any, log: WriteLog) -> Any:
-    sid = savepoint(connection)
-    log.savepoint(sid)
-    return sid
-
-
-def _savepoint_rollback(
-    roll_back: Callable[..., Any], connection: Any, log: WriteLog, sid: str
-) -> None:
-    log.roll_back_to(sid)
-    roll_back(connection, sid)
-
-
-def _finish(connection: Any, log: WriteLog, *, committed: bool) -> None:
-    # A backend and its subclass may both be wrapped; the inner call has finished the log then.
-    if getattr(connection, _LOG) is log:
-        setattr(connection, _LOG, None)
-        _open_logs.discard(log)
-        log.finish(committed=committed)
-
-
-_HOOKS: dict[str, Callable[..., Any]] = {
-    "commit": _commit,
-    "rollback": _rollback,
-    "_close": _disconnect,
-    "connect": _disconnect,
-    "savepoint": _savepoint,
-    "savepoint_rollback": _savepoint_rollback,
-}

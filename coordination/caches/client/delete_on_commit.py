@@ -20,7 +20,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.caches.client.aliases import tiers_by_alias
 from coordination.caches.client.tiers import Tiers
-from coordination.connections.django_db import patches, tenants
+from coordination.connections.django_db import patches, tenants, transaction_events
 from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.testcase import is_innermost
@@ -150,7 +150,7 @@ def delete_on_commit(tiers: Tiers, names: Sequence[bytes]) -> None:
         if patches.commit_is_intercepted(connection.alias):
             # a prepared transaction is committed without hooks, so `concord sweep` deletes the keys
             continue
-        patches.before_next_commit(connection, _mark_before_commit)
+        transaction_events.of(connection).before_commit.add(_mark_before_commit)
         transaction.on_commit(
             PendingDeletion(tiers, names, row), using=connection.alias, robust=True
         )

@@ -45,26 +45,6 @@ def commit_is_intercepted(using: str) -> bool:
     return "_commit" in connections[using].__dict__
 
 
-def before_next_commit(
-    connection: BaseDatabaseWrapper, hook: Callable[[BaseDatabaseWrapper], None]
-) -> None:
-    """Call `hook` once, just before the connection's next commit.
-
-    Django's `on_commit()` runs only after the commit. A connection holds one hook at a time: until
-    that hook has run, further calls to this function do nothing.
-    """
-    if "commit" not in vars(connection):
-        connection.commit = partial(_run_hook_and_commit, connection, hook)  # type: ignore[method-assign]
-
-
-def _run_hook_and_commit(
-    connection: BaseDatabaseWrapper, hook: Callable[[BaseDatabaseWrapper], None]
-) -> None:
-    del connection.commit
-    hook(connection)
-    connection.commit()
-
-
 def intercept_on_commit(connection: BaseDatabaseWrapper, on_commit: Callable[..., None]) -> None:
     """Replace the connection's `on_commit()`, until `restore_on_commit`.
 
@@ -103,14 +83,20 @@ def hook_backend_methods(
     with _hook_lock:
         if (backend, attribute) not in _hooked_classes:
             for name, hook in hooks.items():
-                setattr(backend, name, _with_hook(getattr(backend, name), hook, attribute))
+                setattr(backend, name, _with_hook(backend, name, hook, attribute))
             _hooked_classes.add((backend, attribute))
 
 
 def _with_hook(
-    method: Callable[..., Any], hook: Callable[..., Any], attribute: str
+    backend: type[Any], name: str, hook: Callable[..., Any], attribute: str
 ) -> Callable[..., Any]:
-    @wraps(method)
+    def inherited(connection: Any, *args: Any, **kwargs: Any) -> Any:
+        # Looked up at each call, because a test or a tracer may patch the base class later.
+        return getattr(super(backend, connection), name)(*args, **kwargs)
+
+    method = vars(backend).get(name, inherited)
+
+    @wraps(getattr(backend, name))
     def wrapper(connection: Any, *args: Any, **kwargs: Any) -> Any:
         value = getattr(connection, attribute, None)
         if value is None:

@@ -19,7 +19,7 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
-from coordination.connections.django_db.transaction_end import on_transaction_end
+from coordination.connections.django_db.transaction_events import EndCallback, on_transaction_end
 from coordination.exceptions import (
     CoordinationError,
     LockLost,
@@ -181,9 +181,12 @@ class _PendingRelease:
     def __init__(self, grant: Grant) -> None:
         self.grant = grant
         self._open: set[object] = {WITH_BLOCK}
+        self._callbacks: weakref.WeakSet[EndCallback] = weakref.WeakSet()
 
     def can_enter(self) -> bool:
         """Return whether the grant is still held, and no `with` block is using it."""
+        if any(callback.has_left_thread for callback in self._callbacks):
+            return False  # the thread's new work would not see the writes made under the lock
         is_held = not self.grant.released and self.grant.lost is None
         return is_held and bool(self._open) and WITH_BLOCK not in self._open
 
@@ -195,7 +198,8 @@ class _PendingRelease:
         """Delay the release until the current transactions of these connections finish."""
         for connection in used:
             transaction = object()
-            on_transaction_end(connection, partial(self._on_transaction_end, transaction))
+            on_end = partial(self._on_transaction_end, transaction)
+            self._callbacks.add(on_transaction_end(connection, on_end))
             self._open.add(transaction)
 
     def finish(self, blocker: object) -> bool:

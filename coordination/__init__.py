@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from coordination.queues.client.message import Message
     from coordination.queues.declared_consumers import consumer
     from coordination.transactions.api import distributed_transaction
+    from coordination.transactions.block.api import distributed_atomic
     from coordination.transactions.client.read_fence import aread_fence, read_fence
     from coordination.transactions.participants.context import Context
     from coordination.transactions.participants.registry import TCC, Saga, participant
@@ -99,6 +100,7 @@ __all__ = [
     "barrier",
     "consumer",
     "counter",
+    "distributed_atomic",
     "distributed_transaction",
     "election",
     "exceptions",
@@ -124,6 +126,7 @@ _MODULES = {
     "barrier": "locks.barriers",
     "consumer": "queues.declared_consumers",
     "counter": "counters.api",
+    "distributed_atomic": "transactions.block.api",
     "distributed_transaction": "transactions.api",
     "election": "locks.elections",
     "fenced_value": "fencing.api",

@@ -126,15 +126,24 @@ def shared_connections(*, urgent: bool = False) -> Iterator[None]:
         urgent: open a further session at once if none is idle, instead of briefly waiting for one.
     """
     runtime.check_fork()
-    loans: list[tuple[Any, _Loan]] = []
+    borrowers = []
     for alias in connections:
         with suppress(ImproperlyConfigured):  # its driver is missing, so nothing uses it
-            connection = connections[alias]
-            if getattr(connection, _LOAN, None) is None and not connection.in_atomic_block:
-                if connection.vendor == "postgresql":
-                    patches.hook_backend_methods(type(connection), _HOOKS, attribute=_LOAN)
-                loans.append((connection, loan := _Loan(urgent)))
-                setattr(connection, _LOAN, loan)
+            borrowers.append(connections[alias])
+    with borrowed_sessions(*borrowers, urgent=urgent):
+        yield
+
+
+@contextmanager
+def borrowed_sessions(*borrowers: Any, urgent: bool) -> Iterator[None]:
+    """Like `shared_connections`, for the given connection objects."""
+    loans: list[tuple[Any, _Loan]] = []
+    for connection in borrowers:
+        if getattr(connection, _LOAN, None) is None and not connection.in_atomic_block:
+            if connection.vendor == "postgresql":
+                patches.hook_backend_methods(type(connection), _HOOKS, attribute=_LOAN)
+            loans.append((connection, loan := _Loan(urgent)))
+            setattr(connection, _LOAN, loan)
     try:
         yield
     finally:

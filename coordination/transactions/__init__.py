@@ -10,6 +10,8 @@ from coordination.kernel.exports import lazy_exports
 
 if TYPE_CHECKING:
     from coordination.transactions.api import DistributedTransaction, distributed_transaction
+    from coordination.transactions.block.api import distributed_atomic
+    from coordination.transactions.block.handle import AtomicTransaction
     from coordination.transactions.client.read_fence import aread_fence, read_fence
     from coordination.transactions.core.saga_order import Step
     from coordination.transactions.logs import TransactionFilter
@@ -18,18 +20,21 @@ if TYPE_CHECKING:
 
 __all__ = [
     "TCC",
+    "AtomicTransaction",
     "Context",
     "DistributedTransaction",
     "Saga",
     "Step",
     "TransactionFilter",
     "aread_fence",
+    "distributed_atomic",
     "distributed_transaction",
     "participant",
     "read_fence",
 ]
 
 _MODULES = {
+    "AtomicTransaction": "block.handle",
     "Context": "participants.context",
     "DistributedTransaction": "api",
     "Saga": "participants.registry",
@@ -37,6 +42,7 @@ _MODULES = {
     "TCC": "participants.registry",
     "TransactionFilter": "logs",
     "aread_fence": "client.read_fence",
+    "distributed_atomic": "block.api",
     "distributed_transaction": "api",
     "participant": "participants.registry",
     "read_fence": "client.read_fence",

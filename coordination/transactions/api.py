@@ -4,10 +4,10 @@ transaction.
 
 import logging
 import secrets
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from types import TracebackType
-from typing import Any, Literal, Never, NoReturn, Self
+from typing import Any, Literal, Never, NoReturn, Self, TypeVar
 
 from celery import Signature, Task
 
@@ -24,7 +24,8 @@ from coordination.runtime import clock, deadlines
 from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches.nested_enlistment import BRANCHES_MAX
-from coordination.transactions.client import group_commit, submission
+from coordination.transactions.client import aio, group_commit, submission
+from coordination.transactions.client.hook_runner import HookRunner
 from coordination.transactions.client.options import (
     check_not_in_worker,
     check_option_names,
@@ -37,6 +38,7 @@ from coordination.transactions.client.options import (
     validate_wait,
 )
 from coordination.transactions.client.outcome_waiter import OutcomeWaiter
+from coordination.transactions.client.stray_writes import WriteWatch
 from coordination.transactions.client.supervision import Supervisor, is_interruption
 from coordination.transactions.core.saga_order import Rank, SagaOrder, Step, last_resource_ranks
 from coordination.transactions.core.types import (
@@ -49,6 +51,7 @@ from coordination.transactions.execution import action_runner
 from coordination.transactions.messaging.outcome_mailbox import Decision, process_mailbox
 from coordination.transactions.participants import branch_plan, context
 from coordination.transactions.participants.branch_plan import Enlistment
+from coordination.transactions.participants.commit_hooks import CommitHooks
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.effect_providers import (
     COUNTER,
@@ -64,6 +67,7 @@ from coordination.transactions.stores.pending_begin import PendingBegin
 
 logger = logging.getLogger(__name__)
 
+T = TypeVar("T")
 Until = Literal["decided", "applied"]
 
 
@@ -105,6 +109,9 @@ class DistributedTransaction:
         self._waiter = OutcomeWaiter(gid=self.gid, name=self.name)
         # A keyed transaction that is only handed over goes on, so that a retry can complete it.
         self._supervisor = Supervisor(waiter=self._waiter, aborts_if_interrupted=self._key is None)
+        self._hooks = CommitHooks(self.gid)
+        self._stored: NewTransaction | None = None
+        self._write_watch: WriteWatch | None = None
         self._effects = StagedEffects(self.gid, check=self._check_effect)
         self._order = SagaOrder(self.gid) if self._protocol is Protocol.SAGA else None
 
@@ -147,7 +154,7 @@ class DistributedTransaction:
             )
         self._check_branch_limit(1)
         if self._wait and not enlistment.inline:
-            check_not_in_worker(participant)
+            self._check_not_in_worker(participant)
         self._check_outside_atomic(enlistment.using, f"participant {participant!r}")
         self._enlisted.append(enlistment)
         if self._order is not None:
@@ -196,7 +203,7 @@ class DistributedTransaction:
         """
         self._require_open()
         self._supervisor.start(self._deadline_ms)
-        self._supervisor.run(self._submit)
+        self._run(self._submit)
         return self.gid
 
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
@@ -237,6 +244,7 @@ class DistributedTransaction:
         self._require_open()
         self._check_coordinator_outside_atomic()
         self._supervisor.aborts_if_interrupted |= self._wait
+        self._write_watch = WriteWatch(self.name, lambda: self._open and not self._sent)
         return self
 
     def __exit__(
@@ -245,6 +253,7 @@ class DistributedTransaction:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._stop_watching_writes()
         if error is not None:
             self._open = False
             if is_interruption(error):  # submit() may have been called inside the block
@@ -252,7 +261,7 @@ class DistributedTransaction:
         elif self._open and self._wait:
             self._supervisor.start(self._deadline_ms)
             with spans.caller_span(self.gid, self.name, self._protocol, waits=True):
-                self._waiter.require_committed(self._supervisor.run(self._send_and_wait))
+                self._waiter.require_committed(self._run(self._send_and_wait))
         elif self._open:
             self.submit()
         elif self._sent and self._wait:  # submit() was called inside the block
@@ -268,6 +277,7 @@ class DistributedTransaction:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._stop_watching_writes()
         if error is not None:
             self._open = False
             if is_interruption(error) and kind is not GeneratorExit:
@@ -275,7 +285,7 @@ class DistributedTransaction:
         elif self._open and self._wait:
             self._supervisor.start(self._deadline_ms)
             with spans.caller_span(self.gid, self.name, self._protocol, waits=True):
-                self._waiter.require_committed(await self._supervisor.arun(self._asend_and_wait()))
+                self._waiter.require_committed(await self._arun(self._asend_and_wait()))
         elif self._open:
             await self.asubmit()
         elif self._sent and self._wait:  # asubmit() was called inside the block
@@ -290,7 +300,7 @@ class DistributedTransaction:
         """
         self._require_open()
         self._supervisor.start(self._deadline_ms)
-        await self._supervisor.arun(self._supervisor.run_in_thread(self._submit))
+        await self._arun(self._supervisor.run_in_thread(self._submit))
         return self.gid
 
     async def aresult(self, until: Until = "decided", wait: Seconds = 10) -> str:
@@ -298,6 +308,32 @@ class DistributedTransaction:
         return await self._waiter.aresult(parse_until(until), self._wait_deadline(wait))
 
     # Internals
+
+    def _stop_watching_writes(self) -> None:
+        if self._write_watch is not None:
+            self._write_watch.stop()
+            self._write_watch = None
+
+    def _run(self, call: Callable[[], T]) -> T:
+        """Run `call`, which submits the transaction, and then the inline participants' hooks."""
+        try:
+            return self._supervisor.run(call)
+        finally:
+            if self._hooks.by_branch:
+                self._settle_hooks()
+
+    async def _arun(self, call: Awaitable[T]) -> T:
+        """Async version of `_run`."""
+        try:
+            return await self._supervisor.arun(call)
+        finally:
+            if self._hooks.by_branch:
+                await aio.clean_up(self._settle_hooks)
+
+    def _settle_hooks(self) -> None:
+        assert self._stored is not None
+        runner = HookRunner(new=self._stored, waiter=self._waiter, hooks=self._hooks)
+        runner.run(until=self._supervisor.due + deadlines.CLEANUP_S / 2)
 
     def _wait_deadline(self, wait: Seconds) -> float:
         """Return the monotonic time at which a wait for the result ends. Raises InvalidArgument."""
@@ -339,7 +375,8 @@ class DistributedTransaction:
             ) from error
 
     def _begin(self, new: NewTransaction) -> None:
-        self._sent, self._supervisor.new = True, new
+        self._sent = True
+        self._supervisor.new = self._stored = new
         if group_commit.is_eligible(new):
             group_commit.begin(new)
             self._open = False
@@ -348,7 +385,9 @@ class DistributedTransaction:
         if new.key is not None and not self._begin_keyed(begin):
             return
         try:
-            self._waiter.status, self._waiter.abort_reason = submission.submit(begin)
+            self._waiter.status, self._waiter.abort_reason = self._hooks.collect(
+                partial(submission.submit, begin)
+            )
         except CoordinationError as error:
             if begin.result is None:
                 raise
@@ -392,13 +431,16 @@ class DistributedTransaction:
             self._protocol, self._enlistments, self._ranks, with_arguments=with_arguments
         )
 
-    def _new(self) -> NewTransaction:
+    def _new(self, *, prepares_all: bool = False) -> NewTransaction:
         using = conf.current().transactions.using
         # The shortcuts in which a branch's own commit decides the outcome work only if the outcome
         # is stored in the transaction's row, and they skip the pre-commit phase of 3PC.
         all_phases = self._register != ROW_REGISTER or self._protocol is Protocol.THREE_PHASE
         branches = branch_plan.build_branches(
-            self._enlistments, coordinator=using, ranks=self._ranks, all_phases=all_phases
+            self._enlistments,
+            coordinator=using,
+            ranks=self._ranks,
+            all_phases=all_phases or prepares_all,
         )
         inline_only = all(branch.inline for branch in branches)
         protocol = self._protocol
@@ -422,6 +464,9 @@ class DistributedTransaction:
         )
         self._waiter.quorum = new.quorum
         return new
+
+    def _check_not_in_worker(self, participant: str) -> None:
+        check_not_in_worker(participant)
 
     def _check_last_resource(self, enlistment: Enlistment) -> None:
         protocol, register = self._protocol, self._register

@@ -20,7 +20,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.caches.client.aliases import tiers_by_alias
 from coordination.caches.client.tiers import Tiers
-from coordination.connections.django_db import patches, tenants, transaction_events
+from coordination.connections.django_db import tenants, transaction_events
 from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.testcase import is_innermost
@@ -50,10 +50,11 @@ class PendingDeletion:
     The object is callable, and is registered as the transaction's `on_commit` hook.
     """
 
-    def __init__(self, tiers: Tiers, names: Sequence[bytes], row: "CacheRemoval") -> None:
+    def __init__(self, tiers: Tiers, names: Sequence[bytes]) -> None:
         self.tiers = tiers
         self.names = names
-        self.row = row
+        self.token = secrets.token_hex(8)
+        self.row: CacheRemoval | None = None
         # Django logs this name when a hook raises.
         self.__qualname__ = "delete_on_commit"
         self.unreachable: set[Tiers] = set()
@@ -64,15 +65,21 @@ class PendingDeletion:
         """
         _pending.add(self)
 
+    def insert_row(self, using: str) -> None:
+        """Insert the row that lists the keys, unless it exists."""
+        if self.row is None:
+            # `concord sweep` reads the public schema.
+            with translate_timeouts(using), tenants.activated({}):
+                self.row = _insert_row(self.tiers, self.names, token=self.token, using=using)
+
     def mark(self) -> bool:
         """Delete the values and block `get_or_set` from storing new ones during the commit.
 
         Return False if the cache does not respond.
         """
-        token = self.row.token
         try:
             self.tiers.delete_many(
-                self.names, token=token, mark_ms=MARK_MS, deadline_ms=COMMIT_WAIT_MS
+                self.names, token=self.token, mark_ms=MARK_MS, deadline_ms=COMMIT_WAIT_MS
             )
         except CoordinationError as error:
             logger.warning(
@@ -95,9 +102,10 @@ class PendingDeletion:
         if self.tiers in self.unreachable:
             return
         try:
-            self.tiers.delete_many(self.names, token=self.row.token)
-            with statement_deadline(str(self.row._state.db)), tenants.activated({}):
-                self.row.delete(using=self.row._state.db)
+            self.tiers.delete_many(self.names, token=self.token)
+            if self.row is not None:
+                with statement_deadline(str(self.row._state.db)), tenants.activated({}):
+                    self.row.delete(using=self.row._state.db)
         except (CoordinationError, DatabaseError, InterfaceError) as error:
             logger.warning(
                 "delete_on_commit failed after the commit (%s); `concord sweep` will delete the "
@@ -144,16 +152,14 @@ def delete_on_commit(tiers: Tiers, names: Sequence[bytes]) -> None:
     if not in_transaction:
         tiers.delete_many(names)
     for connection in in_transaction:
-        # `concord sweep` reads the public schema.
-        with translate_timeouts(connection.alias), tenants.activated({}):
-            row = _insert_row(tiers, names, using=connection.alias)
-        if patches.commit_is_intercepted(connection.alias):
-            # a prepared transaction is committed without hooks, so `concord sweep` deletes the keys
-            continue
-        transaction_events.of(connection).before_commit.add(_mark_before_commit)
-        transaction.on_commit(
-            PendingDeletion(tiers, names, row), using=connection.alias, robust=True
-        )
+        deletion = PendingDeletion(tiers, names)
+        events = transaction_events.of(connection)
+        # In `distributed_atomic()`, the row would make every database take part in the commit.
+        if events.group is None:
+            deletion.insert_row(connection.alias)
+        if not events.rejects_hooks:  # otherwise `concord sweep` deletes the keys
+            events.before_commit.add(_mark_before_commit)
+            transaction.on_commit(deletion, using=connection.alias, robust=True)
 
 
 def _is_read_only(connection: BaseDatabaseWrapper) -> bool:
@@ -169,7 +175,7 @@ def _is_read_only(connection: BaseDatabaseWrapper) -> bool:
         return bool(cursor.fetchone() == ("on",))
 
 
-def _insert_row(tiers: Tiers, names: Sequence[bytes], *, using: str) -> "CacheRemoval":
+def _insert_row(tiers: Tiers, names: Sequence[bytes], *, token: str, using: str) -> "CacheRemoval":
     # Imported here because caches can be used before the models are loaded.
     from coordination.caches.stores.tables import CacheRemoval
 
@@ -189,7 +195,7 @@ def _insert_row(tiers: Tiers, names: Sequence[bytes], *, using: str) -> "CacheRe
             store=tiers.name,
         )
     return CacheRemoval.objects.using(using).create(
-        cache=aliases[0], names=[name.decode() for name in names], token=secrets.token_hex(8)
+        cache=aliases[0], names=[name.decode() for name in names], token=token
     )
 
 
@@ -214,6 +220,7 @@ def _mark_before_commit(connection: BaseDatabaseWrapper) -> None:
     unreachable: set[Tiers] = set()
     unreachable_after: set[Tiers] = set()
     for deletion in _deletions(connection):
+        deletion.insert_row(connection.alias)
         deletion.unreachable = unreachable_after
         if deletion.tiers not in unreachable and not deletion.mark():
             unreachable.add(deletion.tiers)

@@ -2,20 +2,27 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Any, Final
 
 from django.db import DatabaseError, connections, models
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
+from psycopg import ClientCursor
 from psycopg.pq import TransactionStatus
 
-from coordination.connections.django_db import patches, testcase
+from coordination.connections.django_db import patches, tenants, testcase
 from coordination.connections.django_db.database import close_if_in_transaction, in_transaction
 from coordination.connections.django_db.deadlines import (
     atomic_with_deadline,
     close_if_streaming,
     translate_timeouts,
 )
-from coordination.connections.django_db.lifecycle import without_pool
+from coordination.connections.django_db.lifecycle import settings_without_pool, without_pool
+
+_SPARE: Final = "concord_spare"
+"""The attribute of a Django connection that caches a second, not yet opened connection to the same
+database. The second one is used while the first has a transaction open.
+"""
 
 
 def open_aliases() -> list[str]:
@@ -97,6 +104,57 @@ def outside_transaction(using: str) -> Iterator[None]:
     finally:
         patches.set_connection(using, original)
         temporary.close()
+
+
+def swap_in_spare(other: BaseDatabaseWrapper) -> BaseDatabaseWrapper:
+    """Replace this thread's connection `other` with a separate one to the same database.
+
+    This keeps other work out of the transaction that is open on `other`. Return the replacement,
+    which connects on first use.
+    """
+    # Creating a connection object takes about 30 µs and it is seldom used, so it is cached.
+    spare = getattr(other, _SPARE, None) or without_pool(other.alias)
+    spare.settings_dict = settings_without_pool(other)  # a password may have been rotated since
+    if other.alias in tenants.aliases():
+        spare.set_tenant(other.tenant, other.include_public_schema)  # type: ignore[attr-defined,union-attr]
+    patches.set_connection(other.alias, spare)
+    return spare
+
+
+def swap_back(other: BaseDatabaseWrapper, substitute: BaseDatabaseWrapper) -> None:
+    """Undo `swap_in_spare`."""
+    patches.set_connection(other.alias, other)
+    if substitute.connection is None:
+        setattr(other, _SPARE, substitute)  # never connected, so it can be reused
+    else:
+        setattr(other, _SPARE, None)
+        substitute.close()
+
+
+def has_begun(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether a PostgreSQL session has sent a statement since `atomic()` was entered."""
+    raw = connection.connection
+    return raw is not None and raw.pgconn.transaction_status != TransactionStatus.IDLE
+
+
+def is_idle_in_transaction(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether this is a PostgreSQL session whose open transaction can take a statement."""
+    if connection.vendor != "postgresql" or connection.connection is None:
+        return False
+    return bool(connection.connection.pgconn.transaction_status == TransactionStatus.INTRANS)
+
+
+def run_unobserved(connection: BaseDatabaseWrapper, sql: str, *params: object) -> tuple[Any, ...]:
+    """Run PostgreSQL statements in the open transaction, and return the row of the last, if any.
+
+    They have the time limit and the errors of the project's own queries, but are not logged.
+    """
+    connection.ensure_connection()
+    with connection.wrap_database_errors, ClientCursor(connection.connection) as cursor:
+        cursor.execute(sql, params)
+        while cursor.nextset():
+            pass
+        return (cursor.fetchone() or ()) if cursor.rowcount > 0 else ()
 
 
 def roll_back_to_depth(connection: BaseDatabaseWrapper, depth: int) -> bool:

@@ -49,6 +49,8 @@ SLOW_AFTER_S = 0.5
 """Seconds a query waits before `custom_deadline` first calls its `on_slow` callback. Most waits are
 harmless, and the callback's check needs an extra connection.
 """
+SLOW_EVERY_S = 4.0
+"""The longest pause between two calls of `on_slow`."""
 CANCEL_S = 0.25
 """Seconds that the server has to accept a request to cancel a query, and again to answer it."""
 
@@ -203,7 +205,7 @@ def custom_deadline(
     """Like `statement_deadline`, with a limit of `limit_s` seconds for each query.
 
     While a query is pending, the waiting thread calls `on_slow` after `SLOW_AFTER_S` seconds, and
-    again each time the total wait has doubled. A query inside `atomic()` is cancelled at the
+    again after pauses that double in length. A query inside `atomic()` is cancelled at the
     monotonic time `until`, or `CANCEL_S` after it started if that is later. A nested
     `statement_deadline` keeps all three.
     """
@@ -248,6 +250,8 @@ def _limited(
     outer = _limit_of(connection)
     if custom_s is None and outer is not None:
         custom_s, on_slow, until = outer.custom_s, outer.on_slow, outer.until
+        if custom_s == math.inf:  # only the project's own queries may be unlimited
+            custom_s = STATEMENT_MS / 1000
     try:
         _apply(connection, _Limit(custom_s, on_slow, until, outer))
         yield
@@ -401,7 +405,7 @@ def _with_limit(
                         cancel_within(raw, CANCEL_S)
                 elif limit.on_slow is not None and now - started >= slow_after_s:
                     limit.on_slow()
-                    slow_after_s *= 2
+                    slow_after_s += min(slow_after_s, SLOW_EVERY_S)
             awaited = generator.send(ready)
     except StopIteration as stop:
         return stop.value

@@ -37,6 +37,9 @@ class DatabaseOutcomeUnknown(OutcomeUnknown, OperationalError):
 
 DatabaseUnavailable.code, DatabaseOutcomeUnknown.code = StoreUnavailable.code, OutcomeUnknown.code
 
+DeadlockDetected = psycopg.errors.DeadlockDetected
+"""PostgreSQL's own error, which retry decorators recognize by its SQLSTATE."""
+
 UNREACHABLE = (StoreUnavailable, ConnectionLost)
 """The errors for a server that did not respond, whether or not it received the statement."""
 
@@ -61,6 +64,15 @@ def ends_session(error: BaseException | None) -> bool:
         (error.sqlstate or "").startswith(CONNECTION_FAILURES)
         or error.diag.severity_nonlocalized in FATAL_SEVERITIES
     )
+
+
+def is_connection_error(error: BaseException | None) -> bool:
+    """Return whether Django's `error` reports a lost connection to PostgreSQL."""
+    if not isinstance(error, DatabaseError | InterfaceError):
+        return False
+    cause = error.__cause__
+    has_no_reply = isinstance(cause, psycopg.OperationalError) and not cause.sqlstate
+    return has_no_reply or ends_session(cause)
 
 
 def is_read_only(raw: psycopg.Connection[object]) -> bool:

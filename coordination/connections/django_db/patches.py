@@ -8,13 +8,14 @@ private names used here still exist.
 import sys
 import threading
 from collections.abc import Callable, Container, Mapping
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from typing import Any
 
 from asgiref.local import Local
 from django.apps import apps
 from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.utils import CursorWrapper
 
 from coordination import runtime
 
@@ -104,6 +105,22 @@ def _with_hook(
         return hook(method, connection, value, *args, **kwargs)
 
     return wrapper
+
+
+@cache
+def before_each_statement(check: Callable[[str, object], None]) -> None:
+    """Call `check(alias, sql)` before each statement of Django's cursors, permanently.
+
+    `execute_wrapper()` covers one thread's connection, but async code queries in another thread.
+    """
+    execute = CursorWrapper._execute_with_wrappers  # type: ignore[attr-defined]
+
+    @wraps(execute)
+    def checked(cursor: CursorWrapper, sql: object, *args: Any, **kwargs: Any) -> Any:
+        check(cursor.db.alias, sql)
+        return execute(cursor, sql, *args, **kwargs)
+
+    CursorWrapper._execute_with_wrappers = checked  # type: ignore[attr-defined]
 
 
 # Connections in pipeline mode

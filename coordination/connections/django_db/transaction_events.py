@@ -34,6 +34,12 @@ class WriteTracker(Protocol):
     def finish(self, *, committed: bool) -> None: ...
 
 
+class CommitGroup(Protocol):
+    """The databases of a `distributed_atomic()` block, which commit together."""
+
+    def database_for_messages(self, preferred: str | None) -> str: ...
+
+
 class EndCallback:
     """A callback that runs to its end only once, and the savepoints that it was registered in."""
 
@@ -56,6 +62,7 @@ class TransactionEvents:
     tracker: WriteTracker | None = None
     before_commit: set[Callable[[BaseDatabaseWrapper], None]] = field(default_factory=set)
     end_callbacks: list[EndCallback] = field(default_factory=list)
+    group: CommitGroup | None = None
     rejects_hooks: bool = False
     """Whether another process may commit the transaction, so that no `on_commit` hook can run."""
 

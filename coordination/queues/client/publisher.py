@@ -5,7 +5,7 @@ from typing import Any
 
 from django.db import connections
 
-from coordination.connections.django_db import atomic_blocks, patches, testcase
+from coordination.connections.django_db import atomic_blocks, testcase, transaction_events
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client.exactly_once import handler_database
@@ -50,8 +50,8 @@ def publish(  # noqa: PLR0913
             store, queue, batch, op=op, result_ttl_ms=result_ttl_ms, digest=digest, retry=retry
         )
     except StaleSnapshot:
-        # A participant cannot use the outbox, which needs on_commit().
-        if using is None or patches.commit_is_intercepted(using):
+        # A participant in a worker cannot use the outbox, which needs on_commit().
+        if using is None or not transaction_events.accepts_hooks(connections[using]):
             raise
         return write(name, given, batch, op=op, digest=digest, store=store, using=using)
     return [each.id for each in published]
@@ -68,15 +68,19 @@ def _joined_database(within: str | None, store: QueueStore) -> str | None:
             "be published again with each attempt. In an async handler, use `await apublish()` "
             "or `aenqueue()`."
         )
-    if within is not None:
-        if within not in open_blocks and not (within in connections and testcase.is_open(within)):
-            raise InvalidArgument(
-                f"within={short_repr(within)} names a database that has no open atomic() block in "
-                "this thread. Publish inside atomic() on that database, or omit within=."
-            )
-        return within
-    if store.database in open_blocks:
-        return store.database
+    if within is not None and within not in open_blocks:
+        if within in connections and testcase.is_open(within):
+            return within
+        raise InvalidArgument(
+            f"within={short_repr(within)} names a database that has no open atomic() block in "
+            "this thread. Publish inside atomic() on that database, or omit within=."
+        )
+    preferred = within or store.database
+    if preferred is not None and preferred in open_blocks:
+        open_blocks = [preferred]
+    groups = {transaction_events.of(connections[alias]).group for alias in open_blocks}
+    if len(groups) == 1 and (group := groups.pop()) is not None:
+        return group.database_for_messages(preferred)
     if len(open_blocks) > 1:
         raise InvalidArgument(
             f"atomic() is open on several databases ({', '.join(sorted(open_blocks))}). Pass "

@@ -10,7 +10,7 @@ participant would see uncommitted data, and could break or end the open transact
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from django.core.cache import caches
 from django.core.cache.backends.db import BaseDatabaseCache
@@ -18,23 +18,17 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination.connections.django_db import atomic_blocks, patches, tenants
+from coordination.connections.django_db import atomic_blocks, patches
 from coordination.connections.django_db.deadlines import (
     cancel_running_statement,
     close_if_streaming,
 )
-from coordination.connections.django_db.lifecycle import settings_without_pool, without_pool
 from coordination.kernel import sql_write_detection
 from coordination.runtime import deadlines
-from coordination.transactions.core.types import BranchWork, Form
-from coordination.transactions.participants import cancellation
+from coordination.transactions.core.types import BranchWork, Form, Mode
+from coordination.transactions.participants import cancellation, commit_hooks
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.registry import Participant
-
-_SPARE: Final = "concord_spare"
-"""The attribute of a Django connection that caches a second, not yet opened connection to the same
-database. A participant uses the second one while the first has a transaction open.
-"""
 
 
 def run(participant: Participant, work: BranchWork, context: Context) -> None:
@@ -52,11 +46,11 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
     # A step after the pivot cannot vote no; rejecting its write would retry it forever.
     writable = list(connections) if work.form is Form.FORWARD else participant.autonomous
     own = connections[work.using]
-    guard = _WriteGuard(context, own.alias)
+    guard = _WriteGuard(context, work)
     used: list[tuple[BaseDatabaseWrapper, BaseDatabaseWrapper]] = []
     try:
         for other in _other_connections(own):
-            substitute = _swap_in_spare(other) if other.in_atomic_block else other
+            substitute = atomic_blocks.swap_in_spare(other) if other.in_atomic_block else other
             if other.alias not in writable:
                 guard.install(substitute)
             used.append((other, substitute))
@@ -74,7 +68,7 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
             if other.alias not in writable:
                 guard.uninstall(substitute)
             if substitute is not other:
-                _swap_back(other, substitute)
+                atomic_blocks.swap_back(other, substitute)
     if work.form is not Form.FORWARD:
         cancellation.check()
 
@@ -117,30 +111,6 @@ def call(
         context.vote_no(f"the participant entered atomic() of {unclosed[0]!r} and never left it")
 
 
-def _swap_in_spare(other: BaseDatabaseWrapper) -> BaseDatabaseWrapper:
-    """Replace this thread's connection `other` with a separate one to the same database.
-
-    This keeps a participant out of the transaction that is open on `other`. Return the replacement,
-    which connects on first use.
-    """
-    # Creating a connection object takes about 30 µs and few bodies use it, so it is cached.
-    spare = getattr(other, _SPARE, None) or without_pool(other.alias)
-    spare.settings_dict = settings_without_pool(other)  # a password may have been rotated since
-    if other.alias in tenants.aliases():
-        spare.set_tenant(other.tenant, other.include_public_schema)  # type: ignore[attr-defined,union-attr]
-    patches.set_connection(other.alias, spare)
-    return spare
-
-
-def _swap_back(other: BaseDatabaseWrapper, substitute: BaseDatabaseWrapper) -> None:
-    patches.set_connection(other.alias, other)
-    if substitute.connection is None:
-        setattr(other, _SPARE, substitute)  # never connected, so it can be reused
-    else:
-        setattr(other, _SPARE, None)
-        substitute.close()
-
-
 def _other_connections(own: BaseDatabaseWrapper) -> Iterator[BaseDatabaseWrapper]:
     for alias in connections:
         if alias == own.alias:
@@ -154,11 +124,12 @@ def _other_connections(own: BaseDatabaseWrapper) -> Iterator[BaseDatabaseWrapper
 
 
 class _WriteGuard:
-    """Rejects a participant's writes and on_commit hooks on databases other than its own."""
+    """Rejects a participant's writes to other databases, and delays its on_commit hooks there."""
 
-    def __init__(self, context: Context, using: str) -> None:
+    def __init__(self, context: Context, work: BranchWork) -> None:
         self._context = context
-        self._using = using
+        self._work = work
+        self._using = work.using
         self.finished = False
 
     def install(self, connection: BaseDatabaseWrapper) -> None:
@@ -174,18 +145,26 @@ class _WriteGuard:
         if (
             not self.finished
             and sql_write_detection.writes(sql_text)
-            and not _is_cache_query(sql_text)
+            and not is_cache_query(sql_text)
         ):
             self._reject_write(context["connection"].alias)
         return execute(text, params, many, context)
 
-    def _on_commit(self, connection: BaseDatabaseWrapper, hook: Any, robust: bool = False) -> None:
-        if not (self.finished or connection.in_atomic_block):
+    def _on_commit(self, connection: BaseDatabaseWrapper, func: Any, robust: bool = False) -> None:
+        if self.finished or connection.in_atomic_block:
+            type(connection).on_commit(connection, func, robust)
+            return
+        hooks = commit_hooks.of(self._work.gid)
+        if hooks is None:
             self._context.vote_no(
                 f"the participant used transaction.on_commit() on {connection.alias!r}, where no "
                 "transaction is open, so the callback would run at once; use ctx.after_commit()"
             )
-        type(connection).on_commit(connection, hook, robust)
+        own = connections[self._using]
+        if self._work.mode is Mode.XA:
+            own.on_commit(func, robust)
+        else:  # the step's own commit comes before the decision
+            own.on_commit(lambda: hooks.append(self._work.seq, (set(), func, robust)))
 
     def _reject_write(self, alias: str) -> NoReturn:
         self._context.vote_no(
@@ -195,7 +174,7 @@ class _WriteGuard:
         )
 
 
-def _is_cache_query(text: str) -> bool:
+def is_cache_query(text: str) -> bool:
     """Return whether the SQL comes from Django's database cache, which deletes rows on reads."""
     used = caches.all(initialized_only=True)
     tables = (cache._table for cache in used if isinstance(cache, BaseDatabaseCache))  # type: ignore[attr-defined]

@@ -8,6 +8,9 @@ The pivot is the step whose commit decides the saga. A branch that comes after t
 its mode, does not vote and runs only once the saga has committed.
 """
 
+import logging
+from functools import partial
+
 from coordination.transactions.branches import tcc, xa
 from coordination.transactions.branches.idempotency_barrier import BarrierRows
 from coordination.transactions.branches.tcc import StepCaller
@@ -23,8 +26,11 @@ from coordination.transactions.core.types import (
     Vote,
 )
 from coordination.transactions.errors import BranchBusy, StepFailed
+from coordination.transactions.participants import commit_hooks
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.registry import Participant
+
+logger = logging.getLogger(__name__)
 
 
 def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
@@ -72,6 +78,22 @@ def run_forward_step(work: BranchWork, participant: Participant) -> BranchResult
 
 
 def _forward_prepared(work: BranchWork, participant: Participant) -> BranchResult:
+    if commit_hooks.of(work.gid) is not None:
+        return _prepare_and_commit(work, participant)
+    # A worker has taken the step over. It cannot vote no, so its hooks must be accepted.
+    hooks = commit_hooks.CommitHooks(work.gid)
+    try:
+        result = hooks.collect(partial(_prepare_and_commit, work, participant))
+        try:
+            hooks.run(committed=not result.actual.heuristic)
+        except Exception:
+            logger.exception("An on_commit hook of transaction %s failed.", work.gid)
+        return result
+    finally:
+        hooks.run(committed=False)
+
+
+def _prepare_and_commit(work: BranchWork, participant: Participant) -> BranchResult:
     ballot = xa.prepare(work, participant)
     if ballot.vote is Vote.READ_ONLY:
         return BranchResult(seq=work.seq, actual=ActualOutcome.READ_ONLY)

@@ -105,7 +105,7 @@ def guard(work: BranchWork, context: Context, limit_ms: int) -> Iterator[None]:
 
 
 def _holder_notes(work: BranchWork) -> list[str]:
-    row = _query_separately(work.using, lock_holders.SQL, [work.branch_gid], [""])
+    row = query_separately(work.using, lock_holders.SQL, [work.branch_gid], [""])
     with translation.override(None):
         return [lock_holders.LockHolder(*row).note] if row else []
 
@@ -122,14 +122,14 @@ def _cancel_if_deadlocked(work: BranchWork, context: Context) -> None:
     """
     sibling_prefix = f"cc:{work.gid}:"
     # Run the cheap query first: scanning all locks of a server is expensive.
-    if _query_separately(work.using, SIBLING_IS_PREPARED, sibling_prefix) != (True,):
+    if query_separately(work.using, SIBLING_IS_PREPARED, sibling_prefix) != (True,):
         return
-    cancelled = _query_separately(work.using, CANCEL, work.branch_gid, sibling_prefix)
+    cancelled = query_separately(work.using, CANCEL, work.branch_gid, sibling_prefix)
     holder = parse_branch_gid(cancelled[0]) if cancelled else None
     if holder is not None:
         name = f"branch {holder[1]} of the same transaction"
         # a peer cannot reach the coordinator's tables
-        if row := _query_separately(store().using, PARTICIPANT, *holder):
+        if row := query_separately(store().using, PARTICIPANT, *holder):
             name = f"{row[0]}, {name},"
         context.refusal = (
             f"the participant waited for a row that {name} keeps locked until the decision: "
@@ -137,7 +137,7 @@ def _cancel_if_deadlocked(work: BranchWork, context: Context) -> None:
         )
 
 
-def _query_separately(using: str, sql: str, *params: Any) -> tuple[Any, ...] | None:
+def query_separately(using: str, sql: str, *params: Any) -> tuple[Any, ...] | None:
     """Fetch one row on a separate connection. Return None if the query fails."""
     connection = without_pool(using)
     if connection.vendor != "postgresql":  # e.g. the database of a peer that only participates

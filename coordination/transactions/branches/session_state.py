@@ -18,8 +18,6 @@ COLUMNS = """current_setting('session_authorization'), current_setting('role'),
 It yields `COUNT` values. Pass them to `restore` after the participant has run.
 """
 COUNT = 4
-RESTORE_STATEMENTS = 2
-"""The number of SQL statements that `restore` returns, so that callers can skip their replies."""
 
 # Deferred triggers belong to the body, so they run with its role and search path.
 _CHECK_DEFERRED = Statement("SET CONSTRAINTS ALL IMMEDIATE")

@@ -20,7 +20,14 @@ from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import tracing
-from coordination.connections.django_db import atomic_blocks, database, isolation, patches, tenants
+from coordination.connections.django_db import (
+    atomic_blocks,
+    database,
+    isolation,
+    patches,
+    tenants,
+    transaction_events,
+)
 from coordination.connections.django_db.database import (
     UNREACHABLE,
     Statement,
@@ -42,6 +49,7 @@ from coordination.transactions.branches.hidden_errors import describe_without_va
 from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.core.types import BranchWork, Form, Vote
 from coordination.transactions.errors import BranchBusy, InDoubt, NoVoteReason
+from coordination.transactions.participants import commit_hooks
 from coordination.transactions.participants.context import Context, VotedNo
 from coordination.transactions.participants.registry import Participant
 from coordination.transactions.stores.pending_begin import PendingBegin
@@ -160,6 +168,9 @@ class XaAttempt:
         self._enter_request: StatementBatch | None = None
         self._checks_witness_first = False
         self._session_state: Sequence[str] = ()
+        self._seal_index = 0
+        # Queues and counters have `on_committed` instead, which also runs in a worker.
+        self._hooks = commit_hooks.of(work.gid) if participant.route is None else None
         self._stack = ExitStack()
         self._is_closed = False
         self._pending_begin = pending_begin
@@ -277,7 +288,8 @@ class XaAttempt:
                 f"branch {self.branch_gid} cannot be prepared, because its participant has not "
                 "run successfully"
             )
-        restore_statements = session_state.restore(self._session_state)
+        restore_statements = self._before_seal()
+        self._seal_index = len(restore_statements)
         if self.participant.name in _read_only_participants:
             return database.start(
                 self.work.using, *restore_statements, self._seal_statement(require_writes=False)
@@ -298,7 +310,7 @@ class XaAttempt:
         `final_statements`, or an empty list if nothing was prepared or committed.
         """
         try:
-            replies = seal_request.replies()[session_state.RESTORE_STATEMENTS :]
+            replies = seal_request.replies()[self._seal_index :]
             if len(replies) == 1:
                 if not replies[0].rows[0][0]:
                     return self._wrote_nothing()
@@ -385,6 +397,16 @@ class XaAttempt:
             spans.record_vote(span, Vote.YES if self.persisted else Vote.READ_ONLY)
         span.end()
 
+    def _before_seal(self) -> Sequence[Statement]:
+        """Take over the body's hooks, and return the statements that precede the seal."""
+        if self._hooks is not None:
+            connection = connections[self.work.using]
+            transaction_events.announce_commit(connection)
+            callbacks = transaction_events.DetachedCallbacks()
+            callbacks.take_from(connection)
+            self._hooks.add(self.work.seq, callbacks)
+        return session_state.restore(self._session_state)
+
     def _block_commit(self) -> None:
         connection = connections[self.work.using]
 
@@ -397,6 +419,10 @@ class XaAttempt:
 
         self._stack.callback(patches.restore_commit, connection)
         patches.intercept_commit(connection, commit)
+        if self._hooks is None:
+            events = transaction_events.of(connection)
+            self._stack.callback(setattr, events, "rejects_hooks", False)
+            events.rejects_hooks = True
 
     def _check_body_result(self) -> None:
         if self.context.refusal is not None:
@@ -405,10 +431,10 @@ class XaAttempt:
             raise MustRollBack("the participant returned after the deadline")
         connection = connections[self.work.using]
         check_can_commit(connection)
-        if connection.run_on_commit:
+        if connection.run_on_commit and self._hooks is None:
             raise MustRollBack(
                 "the participant used transaction.on_commit(), perhaps through a lock or "
-                "queue.publish(), and the hook would run before the decision; use "
+                "queue.publish(), which works only in the process of the caller; use "
                 "ctx.after_commit(), tx.publish(), or a lock around the whole transaction"
             )
 

@@ -152,13 +152,18 @@ def check_outside_atomic(using: str, what: str) -> None:
         )
 
 
+def is_in_worker() -> bool:
+    """Return whether a Celery task is running."""
+    task: Any = current_task
+    return bool(task) and not task.request.called_directly
+
+
 def check_not_in_worker(participant: str) -> None:
     """Raise InvalidArgument if `wait=True` is used inside a Celery task.
 
     The task would block its worker until `participant` has voted in another task.
     """
-    task: Any = current_task
-    if bool(task) and not task.request.called_directly:
+    if is_in_worker():
         raise InvalidArgument(
             f"wait=True inside a Celery task would block its worker until {participant!r} has "
             "voted; pass wait=False and then=<signature> to continue after the decision.",

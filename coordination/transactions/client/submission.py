@@ -29,7 +29,7 @@ def submit(begin: PendingBegin) -> InlineResult:
     if any(branch.node != new.node for branch in new.branches):
         begin.wait()
         branch_requests.send_first(new, foreign=True)
-    if not any(branch.inline for branch in new.branches):
+    if not new.inline_participants:
         begin.wait()
         return InlineResult(None)
     if new.protocol.is_ordered:
@@ -47,7 +47,7 @@ def _run_inline_steps(begin: PendingBegin) -> TransactionStatus | None:
     new = begin.new
     if not all(branch.inline for branch in new.branches):
         begin.wait()
-    inline = {branch.seq: new.first_attempt(branch) for branch in new.branches if branch.inline}
+    inline = {branch.seq: new.first_attempt(branch) for branch in new.inline_participants}
     requested = {
         SendPhase(Phase.PREPARE, branch.seq)
         for branch in new.branches

@@ -107,8 +107,11 @@ class Supervisor:
     def abort(self, error: BaseException) -> None:
         """Abort the undecided transaction of a caller that `error` has interrupted."""
         if self.aborts_if_interrupted and self.is_creator:
-            reason = f"its caller was stopped by {type(error).__name__}"
-            self._settle(partial(_abort, reason=reason))
+            self.abort_because(f"its caller was stopped by {type(error).__name__}")
+
+    def abort_because(self, reason: str) -> None:
+        """Abort the transaction unless it is decided, and finish its inline branches."""
+        self._settle(partial(_abort, reason=reason))
 
     async def aabort(self, error: BaseException) -> None:
         """Async version of `abort`. A further cancellation does not interrupt it."""

@@ -62,7 +62,12 @@ def step(snapshot: TransactionSnapshot) -> tuple[EngineEffect, ...]:
     decision = protocol.decision(snapshot)
     if decision is not None:
         return (Decide(*decision),)
-    wanted = [(Phase.PREPARE, branch) for branch in protocol.to_prepare(snapshot)]
+    # Only its caller can prepare a block. After the deadline, a worker reads whether it committed.
+    wanted = [
+        (Phase.PREPARE, branch)
+        for branch in protocol.to_prepare(snapshot)
+        if snapshot.expired or not branch.is_of_block
+    ]
     if snapshot.protocol is Protocol.THREE_PHASE:
         wanted += [(Phase.PRECOMMIT, branch) for branch in three_phase.to_precommit(snapshot)]
     return tuple(SendPhase(phase, branch.seq) for phase, branch in wanted if branch.due)

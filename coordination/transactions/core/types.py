@@ -13,6 +13,8 @@ SKIPPED_REASON = "not run, because "
 
 The SQL function `concord_vote` also checks for this prefix.
 """
+BLOCK_PARTICIPANT = "concord.atomic:"
+"""With a database's alias, the participant of the writes of a `distributed_atomic()` block."""
 
 
 class Outcome(StrEnum):
@@ -173,6 +175,10 @@ class NewBranch:
     after: tuple[int, ...] = ()
     """In a saga, the numbers of the branches that this one comes after."""
 
+    @property
+    def is_of_block(self) -> bool:
+        return self.participant.startswith(BLOCK_PARTICIPANT)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewTransaction:
@@ -204,6 +210,16 @@ class NewTransaction:
     @property
     def quorum(self) -> QuorumSpec | None:
         return quorum_spec(self.protocol, self.register, len(self.branches), self.period)
+
+    @property
+    def inline_participants(self) -> list[NewBranch]:
+        """Return the branches whose participants run in the caller's process."""
+        return [branch for branch in self.branches if branch.inline and not branch.is_of_block]
+
+    def is_prepared_locally(self, branch: NewBranch) -> bool:
+        """Return whether the branch waits for the outcome in one of the caller's databases."""
+        is_local = branch.node == self.node and bool(branch.using)
+        return is_local and branch.mode is Mode.XA and branch.form in (Form.PREPARE, Form.PIVOT)
 
     def first_attempt(self, branch: NewBranch) -> "BranchWork":
         """Return the `BranchWork` for a branch's first attempt, without reading the database."""
@@ -248,6 +264,10 @@ class BranchSnapshot:
     @property
     def finished(self) -> bool:
         return self.actual is not None
+
+    @property
+    def is_of_block(self) -> bool:
+        return self.participant.startswith(BLOCK_PARTICIPANT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,7 +66,7 @@ def commit_inline(begin: PendingBegin) -> InlineResult:
     process has made no participant's work durable.
     """
     new = begin.new
-    works = [new.first_attempt(branch) for branch in new.branches if branch.inline]
+    works = [new.first_attempt(branch) for branch in new.inline_participants]
     group, abort_reason = BranchGroup(gid=new.gid, works=works, begin=begin), ""
     try:
         group.prepare()
@@ -99,6 +99,8 @@ class BranchGroup:
     status: TransactionStatus | None = None
     attempts: list[XaAttempt] = field(default_factory=list)
     """The current attempts to run XA branches. Their Django `atomic()` blocks may still be open."""
+    adopted: dict[int, XaAttempt] = field(default_factory=dict)
+    """The first attempts, by branch number, for database transactions that are already open."""
     has_nested: bool = False
     """Whether a participant added branches by opening a nested transaction.
 
@@ -193,7 +195,9 @@ class BranchGroup:
         PREPARE is sent only once the transaction's rows are durable in the coordinator's database.
         """
         self.attempts = [
-            XaAttempt(work, lookup(work.participant), pending_begin=self.begin) for work in wave
+            self.adopted.pop(work.seq, None)
+            or XaAttempt(work, lookup(work.participant), pending_begin=self.begin)
+            for work in wave
         ]
         coordinator = store().using
         for attempt in self.attempts:

@@ -215,7 +215,7 @@ def track(work: BranchWork) -> Iterator[None]:
     try:
         yield
     except (StepFailed, ServiceNotReady):
-        _record_success(work)
+        record_success(work)
         raise
     except (InDoubt, RetryLater, StoreUnresponsive, *UNREACHABLE) as error:
         _process_breakers.record_failure(_name(work), str(error), store=_store_breaker_name(work))
@@ -224,9 +224,9 @@ def track(work: BranchWork) -> Iterator[None]:
         release_probe(work)
         raise
     except (BranchBusy, StatementError):
-        _record_success(work)
+        record_success(work)
         raise
-    _record_success(work)
+    record_success(work)
 
 
 def release_probe(work: BranchWork) -> None:
@@ -238,7 +238,8 @@ def release_probe(work: BranchWork) -> None:
         _process_breakers.release_probe(*breaker_names(work))
 
 
-def _record_success(work: BranchWork) -> None:
+def record_success(work: BranchWork) -> None:
+    """Close the circuit breakers of a branch whose participant has responded."""
     if not _process_breakers.all_closed:
         _process_breakers.record_success(*breaker_names(work))
 

@@ -63,6 +63,18 @@ class StagedEffects:
         """Return one branch for each counter and queue, sorted by name."""
         return [self._branches[key] for key in sorted(self._branches)]
 
+    def copy(self) -> "StagedEffects":
+        """Return a copy that later calls do not change."""
+        copied = StagedEffects(self.gid, check=self._check)
+        copied._args = dict(self._args)
+        copied._branches = dict(self._branches)
+        return copied
+
+    def take(self, matches: Callable[[Enlistment], bool]) -> list[Enlistment]:
+        """Remove and return the matching branches, sorted by name."""
+        keys = [key for key in sorted(self._branches) if matches(self._branches[key])]
+        return [self._branches.pop(key) for key in keys]
+
     def get(self, key: EffectKey) -> Mapping[str, Any] | None:
         """Return the arguments of the transaction's branch for the queue or counter `key`.
 

@@ -17,7 +17,7 @@ from coordination.kernel.callables import require_sync_function, signature
 from coordination.kernel.names import NAME_BYTES_MAX, validate_identifier
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice, unknown_message
-from coordination.transactions.core.types import Mode
+from coordination.transactions.core.types import BLOCK_PARTICIPANT, Mode
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 
@@ -298,6 +298,9 @@ def find(name: str) -> Participant | None:
     The name of a built-in queue or counter participant may be followed by `:` and the name of the
     queue or counter.
     """
+    if name.startswith(BLOCK_PARTICIPANT):
+        using = name.removeprefix(BLOCK_PARTICIPANT)
+        return Participant(name=name, using=using, mode=Mode.XA, body=_block_body)
     entry = _registry.get(name)
     if entry is None:
         entry = _registry.get(name.partition(":")[0])
@@ -305,6 +308,11 @@ def find(name: str) -> Participant | None:
     if entry is None or entry.route is None:
         return _http_participant(name) or entry
     return entry
+
+
+def _block_body(ctx: Any) -> None:
+    """Vote for a block's branch whose database transaction has been lost."""
+    ctx.vote_no("the block's writes were rolled back, and its code is never run again")
 
 
 def _http_participant(name: str) -> Participant | None:

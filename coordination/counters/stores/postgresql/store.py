@@ -17,7 +17,7 @@ from typing import Any
 from django.db import connections, transaction
 
 from coordination import conf
-from coordination.connections.django_db import database, patches, testcase
+from coordination.connections.django_db import database, testcase, transaction_events
 from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
 from coordination.connections.django_db.orm_isolation import raise_if_conflict
 from coordination.connections.postgresql.pool import CONNECT_MS, DEADLINE_MS, PostgreSQLPool
@@ -243,9 +243,8 @@ class PostgresCounter:
         using = self._store.using
         if random() >= CLEANUP_SHARE * changes or testcase.is_open(using):  # noqa: S311
             return
-        # Wait until the caller's transaction has released the counter. One that is to be prepared
-        # has no on_commit().
-        if connections[using].in_atomic_block and not patches.commit_is_intercepted(using):
+        # Wait until the caller's transaction has released the counter.
+        if transaction_events.accepts_hooks(connections[using]):
             transaction.on_commit(self._store.tidy, using=using, robust=True)
         else:
             self._store.tidy()

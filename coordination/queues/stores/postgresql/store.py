@@ -17,7 +17,7 @@ from typing import Any
 from django.db import connections, transaction
 
 from coordination import conf
-from coordination.connections.django_db import database, patches, testcase
+from coordination.connections.django_db import database, testcase, transaction_events
 from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
 from coordination.connections.django_db.orm_isolation import raise_if_conflict
 from coordination.connections.postgresql.listener import PostgreSQLListener
@@ -386,10 +386,9 @@ class PostgreSQLQueues(SqlQueues):
         )
 
     def _wake_after_commit(self, name: str, count: int) -> None:
-        # A prepared transaction supports neither NOTIFY nor on_commit(), because another process
-        # may commit it. Consumers find its messages by polling.
-        atomic = connections[self._using].in_atomic_block
-        if atomic and not patches.commit_is_intercepted(self._using):
+        # A transaction that sent NOTIFY cannot be prepared. If it has no hooks either, consumers
+        # find its messages by polling.
+        if transaction_events.accepts_hooks(connections[self._using]):
             # Not a partial: Django logs the `__qualname__` of a hook that raises.
             transaction.on_commit(lambda: self.wake(name, count), using=self._using, robust=True)
 

@@ -44,6 +44,7 @@ def deadline_reason(
     """
     names = ", ".join(branch.participant for branch in missing)
     reason = f"deadline {snapshot.deadline_ms / 1000:g} s passed before {names} voted"
+    requested = [branch for branch in requested if not branch.is_of_block]
     # Another node may be another project, which does not record its attempts in our rows.
     if any(branch.node == snapshot.node and not branch.begun for branch in requested):
         reason += f"; no worker had started it: is one consuming {snapshot.node}.{Phase.PREPARE}?"

@@ -1,0 +1,93 @@
+"""Prepare or commit the open transactions of a block, whose work is already done."""
+
+from collections.abc import Sequence
+
+import django.db
+
+from coordination.connections.django_db import lost_sessions
+from coordination.connections.django_db.database import Statement, StatementError
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.errors import is_connection_error
+from coordination.failpoints import hit
+from coordination.transactions.block.databases import BlockDatabase
+from coordination.transactions.branches import idempotency_barrier, tcc
+from coordination.transactions.branches.idempotency_barrier import TRY
+from coordination.transactions.branches.xa_attempt import MustRollBack, XaAttempt, describe_error
+from coordination.transactions.core.types import BranchBallot, BranchWork, Vote
+from coordination.transactions.participants.registry import lookup
+
+# If the branch was aborted before this lock, its tombstone rejects the witness.
+_LOCK_BRANCH = f"""
+SELECT set_config('lock_timeout', %s, true),
+    set_config('idle_in_transaction_session_timeout', %s, true), {lost_sessions.MARK_TRANSACTION},
+    set_config('concord.branch', %s, true), pg_advisory_xact_lock(hashtextextended(%s, 0))"""
+
+
+class AdoptedAttempt(XaAttempt):
+    """The only attempt at an XA branch that has a block's writes."""
+
+    def __init__(self, work: BranchWork, member: BlockDatabase) -> None:
+        super().__init__(work, lookup(work.participant))
+        self._member = member
+
+    def open(self) -> bool:
+        """Take over the block's `atomic()`."""
+        self._member.resume()
+        self._block_commit()
+        self._stack.push(self._member.exit)
+        return True
+
+    def enter(self) -> None:
+        """Do nothing: the branch is locked in the round trip of its seal."""
+
+    def run(self) -> None:
+        """Note that the block's code has run."""
+        self.ran = True
+
+    def _before_seal(self) -> Sequence[Statement]:
+        self._member.may_be_durable = True
+        return [Statement(_LOCK_BRANCH, (*self._timeouts(), self._attempt_id, self.branch_gid))]
+
+    def _handle_failure(self, error: Exception) -> None:
+        if isinstance(error, StatementError) and not _is_late(error) and error.__cause__:
+            try:
+                with self._member.connection.wrap_database_errors:
+                    raise error.__cause__
+            except django.db.Error as refusal:
+                self._member.refusal = refusal
+        super()._handle_failure(error)
+
+
+def _is_late(error: StatementError) -> bool:
+    """Return whether the seal failed only because the transaction was already aborted."""
+    return error.sqlstate.startswith("CC") or "concord_witness_pkey" in str(error)
+
+
+def commit_last_resource(work: BranchWork, member: BlockDatabase) -> BranchBallot:
+    """Commit the database that cannot prepare, with its barrier row, and return its vote.
+
+    Raises BranchBusy or InDoubt if the result of the commit is unknown.
+    """
+    member.resume()
+    limit_ms = max(1, work.remaining_ms)
+    try:
+        with statement_deadline(work.using):
+            rows = idempotency_barrier.lock_branch(
+                work.using,
+                work.branch_gid,
+                lock_ms=limit_ms,
+                statement_ms=limit_ms,
+                idle_ms=limit_ms,
+            )
+            if work.remaining_ms <= 0 or not rows.insert(TRY, TRY):
+                raise MustRollBack("the deadline passed before the block could commit")
+            hit("branch.commit.before")
+            member.may_be_durable = True
+            member.exit()
+    except django.db.Error as error:
+        member.finish(committed=False)
+        if not isinstance(error, MustRollBack) and not is_connection_error(error):
+            member.refusal = error
+        return tcc.abort_unless_reserved(work, describe_error(error), lookup(work.participant))
+    hit("branch.commit.after")
+    return BranchBallot(seq=work.seq, vote=Vote.YES)

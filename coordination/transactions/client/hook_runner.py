@@ -1,0 +1,138 @@
+"""Run a transaction's `on_commit` hooks, and release its locks, once the databases show its writes.
+
+The caller does so if it can wait that long. Otherwise a background thread does.
+"""
+
+import logging
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from django.db import connections
+
+from coordination import runtime
+from coordination.connections.django_db import atomic_blocks, tenants
+from coordination.exceptions import CoordinationError
+from coordination.runtime import clock, deadlines
+from coordination.transactions.branches import witness_rows, xa
+from coordination.transactions.client.outcome_waiter import OutcomeWaiter
+from coordination.transactions.core.types import NewBranch, NewTransaction, Outcome
+from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.participants.commit_hooks import CommitHooks
+from coordination.transactions.stores.backends import store
+
+logger = logging.getLogger(__name__)
+
+RETRY_PAUSE_S = 0.1
+ATTEMPT_S = 5.0
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class HookRunner:
+    """Waits until one transaction is aborted, or committed in this project's databases."""
+
+    new: NewTransaction
+    waiter: OutcomeWaiter
+    hooks: CommitHooks
+    tenant: tenants.Tenants = field(default_factory=tenants.current)
+
+    def run(self, *, until: float) -> None:
+        """Run the callbacks by the monotonic time `until`, or leave them to the background."""
+        outcome = None
+        try:
+            outcome = deadlines.run(self._wait, until=until)
+        finally:
+            if outcome is None:
+                self.defer()
+        if outcome is not None:
+            self.hooks.run(committed=outcome is Outcome.COMMITTED)
+
+    def defer(self) -> None:
+        """Leave the callbacks to the background thread."""
+        self.hooks.leave_thread()
+        _background.add(self)
+
+    def poll(self) -> Outcome | None:
+        """Commit the branches that are still prepared. Return the outcome if none is left."""
+        decision = self.waiter.known_decision() or self.waiter.poll()
+        if decision is None:
+            return None
+        if decision.outcome is Outcome.ABORTED:
+            return decision.outcome
+        for branch in unapplied(self.new, self.hooks):
+            work = self.new.first_attempt(branch)
+            with suppress(CoordinationError, *RETRYABLE):
+                with atomic_blocks.outside_transaction(work.using):
+                    if witness_rows.is_prepared(work.using, work.branch_gid):
+                        xa.finish(work, Outcome.COMMITTED)  # the sweeper records the result
+                self.hooks.applied.add(branch.seq)
+        return None if unapplied(self.new, self.hooks) else decision.outcome
+
+    def is_lost(self) -> bool:
+        """Return whether the coordinator has lost the transaction, which then has no outcome."""
+        with suppress(*RETRYABLE):
+            return self.waiter.known_decision() is None and store().status(self.new.gid) is None
+        return False
+
+    def _wait(self) -> Outcome | None:
+        while (outcome := self.poll()) is None:
+            if self.waiter.known_decision() is None or deadlines.is_over():
+                break
+            time.sleep(RETRY_PAUSE_S)
+        return outcome
+
+
+def unapplied(new: NewTransaction, hooks: CommitHooks) -> list[NewBranch]:
+    """Return the branches in this project's databases that may still be prepared."""
+    local = filter(new.is_prepared_locally, new.branches)
+    return [branch for branch in local if branch.seq not in hooks.applied]
+
+
+class _BackgroundHooks:
+    """The thread that waits for the transactions whose callers have returned."""
+
+    def __init__(self) -> None:
+        self._reset()
+        runtime.register(after_fork=self._reset, resume=self._start)
+
+    def _reset(self) -> None:
+        self._lock = runtime.mutex()
+        self._runners: list[HookRunner] = []
+        self._is_running = False
+
+    def add(self, runner: HookRunner) -> None:
+        runtime.check_fork()
+        self._runners.append(runner)
+        self._start()
+
+    def _start(self) -> None:
+        with self._lock:
+            if self._runners and not self._is_running:
+                runtime.start_thread(self._run, "concord-commit-hooks")
+                self._is_running = True
+
+    def _goes_on(self) -> bool:
+        with self._lock:
+            self._is_running = bool(self._runners) and not runtime.pausing()
+            return self._is_running
+
+    def _run(self) -> None:
+        while self._goes_on():
+            for runner in list(self._runners):
+                try:
+                    self._try(runner)
+                except Exception:
+                    logger.exception("An on_commit hook of transaction %s failed.", runner.new.gid)
+            time.sleep(RETRY_PAUSE_S)
+        connections.close_all()
+
+    def _try(self, runner: HookRunner) -> None:
+        outcome = deadlines.run(runner.poll, until=clock.monotonic() + ATTEMPT_S)
+        if outcome is None and not runner.is_lost():
+            return
+        self._runners.remove(runner)
+        with tenants.activated(runner.tenant):
+            runner.hooks.run(committed=outcome is Outcome.COMMITTED)
+
+
+_background = _BackgroundHooks()

@@ -1,0 +1,58 @@
+"""Warn about a database write in the `with` block of `distributed_transaction`."""
+
+import sys
+import warnings
+from collections.abc import Callable
+from contextvars import ContextVar
+from types import FrameType
+
+from coordination.connections.django_db import patches
+from coordination.kernel import sql_write_detection
+from coordination.transactions.branches.cross_database_guard import is_cache_query
+from coordination.transactions.participants import context
+
+_LIBRARIES = ("django.", "coordination.", "asgiref.", "contextlib")
+
+# A context variable, because the ORM runs an async caller's queries in another thread.
+_watch: "ContextVar[WriteWatch | None]" = ContextVar("concord_enlisting", default=None)
+
+
+class WriteWatch:
+    """Watches the statements of the current thread or task while `is_enlisting()` is true."""
+
+    def __init__(self, name: str, is_enlisting: Callable[[], bool]) -> None:
+        self.name = name
+        self.is_enlisting = is_enlisting
+        self._outer = _watch.get()
+        patches.before_each_statement(_check)
+        _watch.set(self)
+
+    def stop(self) -> None:
+        """Stop watching."""
+        _watch.set(self._outer)
+
+
+def _check(using: str, sql: object) -> None:
+    watch = _watch.get()
+    if watch is None or not watch.is_enlisting() or context.current() is not None:
+        return
+    if not isinstance(sql, str) or not sql_write_detection.writes(sql):
+        return
+    if "concord_" in sql or is_cache_query(sql):
+        return
+    warnings.warn(
+        f"This write to database {using!r} is not part of distributed_transaction({watch.name!r}), "
+        "whose block only enlists participants: it remains even if the transaction aborts. Use "
+        "distributed_atomic(), or move the write into a participant or out of the block.",
+        RuntimeWarning,
+        stacklevel=_project_stack_level(),
+    )
+
+
+def _project_stack_level() -> int:
+    level = 1
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
+        level += 1
+        frame = frame.f_back
+    return level

@@ -1,0 +1,68 @@
+"""Collects the `on_commit` hooks of the participants that run in the caller's process."""
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import TypeVar
+
+from coordination.connections.django_db.transaction_events import CommitHook, DetachedCallbacks
+
+T = TypeVar("T")
+
+
+class CommitHooks:
+    """The callbacks that wait for the end of one distributed transaction."""
+
+    def __init__(self, gid: str) -> None:
+        self.gid = gid
+        self.by_branch: dict[int, DetachedCallbacks] = {}
+        self.applied: set[int] = set()
+        """The branches whose commit is known to be visible."""
+
+    def collect(self, call: Callable[[], T]) -> T:
+        """Run `call`, in which the transaction's participants may register hooks."""
+        previous = _collecting.get()
+        try:
+            _collecting.set(self)
+            return call()
+        finally:
+            _collecting.set(previous)
+            self.leave_thread()
+
+    def add(self, seq: int, callbacks: DetachedCallbacks) -> None:
+        """Set a branch's callbacks. The hooks of an earlier attempt were rolled back with it."""
+        if seq in self.by_branch:
+            callbacks.end_callbacks += self.by_branch.pop(seq).end_callbacks
+        if callbacks.hooks or callbacks.end_callbacks:
+            self.by_branch[seq] = callbacks
+
+    def append(self, seq: int, hook: CommitHook) -> None:
+        """Add one hook to those of a branch."""
+        self.by_branch.setdefault(seq, DetachedCallbacks()).hooks.append(hook)
+
+    def leave_thread(self) -> None:
+        """Keep the thread's later work from sharing the locks that the transaction holds."""
+        for callbacks in self.by_branch.values():
+            for callback in callbacks.end_callbacks:
+                callback.has_left_thread = True
+
+    def take(self) -> DetachedCallbacks:
+        """Remove and return all callbacks, in the order of their branches."""
+        taken = DetachedCallbacks()
+        for seq in sorted(self.by_branch):
+            callbacks = self.by_branch.pop(seq)
+            taken.hooks += callbacks.hooks
+            taken.end_callbacks += callbacks.end_callbacks
+        return taken
+
+    def run(self, *, committed: bool) -> None:
+        """Run the callbacks as after a commit, or as after a rollback."""
+        self.take().run(committed=committed)
+
+
+_collecting: ContextVar[CommitHooks | None] = ContextVar("concord_commit_hooks", default=None)
+
+
+def of(gid: str) -> CommitHooks | None:
+    """Return the hooks of the transaction, or None if its caller is elsewhere."""
+    hooks = _collecting.get()
+    return hooks if hooks is not None and hooks.gid == gid else None

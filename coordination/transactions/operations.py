@@ -280,7 +280,7 @@ def _list_open_work() -> _OpenWork:
     """List all prepared branches and counter or queue reservations. Scans every key of every
     store.
     """
-    branches = [branch for using in orphans.aliases() for branch in orphans.prepared(using)]
+    branches = orphans.all_prepared()
     held, unreachable = open_holds.list_holds()
     for using, error in unreachable:
         logger.warning(

@@ -1,10 +1,23 @@
-"""Checks whether a database has one of Concord's tables."""
+"""Finds the databases that a project writes to, and Concord's tables in them."""
 
+from contextlib import suppress
+
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from coordination.connections.django_db.deadlines import statement_deadline
 
 _existing_tables: set[tuple[str, str, str]] = set()
+
+
+def writable_aliases() -> list[str]:
+    """Return the aliases that the project's code may write to, without connecting."""
+    aliases = []
+    for using, options in connections.settings.items():
+        with suppress(ImproperlyConfigured):  # its driver is missing, so nothing uses it
+            if connections[using].vendor and not options["TEST"].get("MIRROR"):
+                aliases.append(using)
+    return aliases
 
 
 def has_table(using: str, table: str) -> bool:

@@ -181,7 +181,7 @@ def in_doubt() -> list[dict[str, Any]]:
     Each dict includes the transaction's outcome, which is None if the transaction is undecided or
     has no row in the coordinator's database.
     """
-    branches = [branch for using in orphans.aliases() for branch in orphans.prepared(using)]
+    branches = orphans.all_prepared()
     rows = {one.gid: one for one in store().snapshots({each.gid for each in branches})}
     return [
         {

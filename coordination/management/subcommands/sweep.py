@@ -4,16 +4,14 @@ import logging
 import threading
 from argparse import ArgumentParser
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
-
-from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 
 from coordination import conf
 from coordination.caches.client import pending_deletions
 from coordination.connections.django_db import database
+from coordination.connections.django_db.introspection import writable_aliases
 from coordination.connections.postgresql.due_poller import DuePoller
 from coordination.connections.postgresql.pool import sharing_idle_connections
 from coordination.locks.continuations.scheduler import ContinuationScheduler
@@ -78,12 +76,10 @@ def handle(options: Mapping[str, Any]) -> None:
 
 def _make_pollers() -> dict[str, DuePoller | None]:
     """Return the databases to sweep. Only PostgreSQL has a poller; elsewhere each loop polls."""
-    pollers = {}
-    for using, options in connections.settings.items():
-        with suppress(ImproperlyConfigured):  # its driver is missing, so nothing uses it
-            if not options["TEST"].get("MIRROR"):
-                pollers[using] = DuePoller(using) if database.is_postgresql(using) else None
-    return pollers
+    return {
+        using: DuePoller(using) if database.is_postgresql(using) else None
+        for using in writable_aliases()
+    }
 
 
 def _make_loops(

@@ -11,7 +11,7 @@ from coordination.connections.django_db.errors import is_connection_error
 from coordination.failpoints import hit
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.branches import idempotency_barrier, tcc
-from coordination.transactions.branches.idempotency_barrier import TRY
+from coordination.transactions.branches.idempotency_barrier import CONFIRM, TRY
 from coordination.transactions.branches.xa_attempt import MustRollBack, XaAttempt, describe_error
 from coordination.transactions.core.types import BranchBallot, BranchWork, Vote
 from coordination.transactions.participants.registry import lookup
@@ -81,6 +81,7 @@ def commit_last_resource(work: BranchWork, member: BlockDatabase) -> BranchBallo
             )
             if work.remaining_ms <= 0 or not rows.insert(TRY, TRY):
                 raise MustRollBack("the deadline passed before the block could commit")
+            rows.insert(CONFIRM, CONFIRM)  # shows the outcome if the coordinator loses its rows
             hit("branch.commit.before")
             member.may_be_durable = True
             member.exit()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
@@ -22,7 +22,7 @@ from coordination.observing.guarantee_checks.comparisons import (
     resume_comparisons,
 )
 from coordination.observing.idle.rest import SAFETY_S
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.transactions.observe import audit_queries, branch_evidence, scans
 from coordination.transactions.observe.branch_evidence import EvidenceUnavailable
 from coordination.transactions.observe.checker import (
@@ -34,6 +34,8 @@ from coordination.transactions.observe.verifier import AtomicityVerifier
 from coordination.transactions.recovery import orphans, retention_loop
 from coordination.transactions.stores.tables import Barrier, Witness
 
+OTHER_DATABASE_S = 1.0
+"""How long a database that no known transaction has used may delay a round."""
 ROUND_EVERY_S = 10.0
 NEWEST = 1_000
 OLDER_PAGE, OLDER_SHARE = 250, 0.05
@@ -144,7 +146,14 @@ class Rechecker:
         self._window_ms, self._window_at = min(widened_ms, _window_ms()), now
 
     def _run_round(self, aliases: list[str], now: datetime) -> list[AtomicityFinding]:
-        self._orphans = {using: each for using, each in self._orphans.items() if using in aliases}
+        # A block may have used any database, and the rows that named it may be lost.
+        others = [using for using in orphans.aliases() if using not in aliases]
+        known = {*aliases, *others}
+        self._orphans = {using: each for using, each in self._orphans.items() if using in known}
+        for using in others:
+            with suppress(EvidenceUnavailable), branch_evidence.reading(using):
+                until = clock.monotonic() + OTHER_DATABASE_S
+                deadlines.run(partial(self._list_orphans, using, now), until=until)
         for using in aliases:
             if using not in self._errors and database.is_postgresql(using):
                 with self._reading(using):
@@ -164,6 +173,9 @@ class Rechecker:
         if self._incarnations.get(using, incarnation) != incarnation:
             self.reaudit()
         self._incarnations[using] = incarnation
+        self._list_orphans(using, now)
+
+    def _list_orphans(self, using: str, now: datetime) -> None:
         if found := orphans.without_transaction(using):
             self._orphans[using] = {
                 "count": len(found),

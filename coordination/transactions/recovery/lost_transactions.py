@@ -10,6 +10,7 @@ from dataclasses import dataclass
 import django.db
 
 from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.connections.django_db.introspection import has_table, writable_aliases
 from coordination.exceptions import CoordinationError
 from coordination.kernel.transaction_ids import parse_branch_gid, quorum_spec_of
 from coordination.transactions.branches import idempotency_barrier, witness_rows
@@ -72,7 +73,7 @@ def gather_evidence(branch_gid: str) -> OutcomeEvidence:
 
     `branch_gid` identifies any one of its branches. If the transaction's Paxos quorum holds an
     outcome, that is the result. Otherwise look for its finished branches in every database that
-    this node's participants use.
+    this node's participants use, or that a `distributed_atomic()` block may have used.
     """
     parsed, quorum = parse_branch_gid(branch_gid), quorum_spec_of(branch_gid)
     assert parsed is not None
@@ -84,8 +85,11 @@ def gather_evidence(branch_gid: str) -> OutcomeEvidence:
         except CoordinationError:
             unreachable.append("its quorum")
     databases_by_outcome: dict[Outcome, list[str]] = {Outcome.COMMITTED: [], Outcome.ABORTED: []}
-    for using in databases():
+    declared = databases()
+    for using in sorted({*declared, *writable_aliases()}):
         try:
+            if using not in declared and not has_table(using, "concord_witness"):
+                continue
             for outcome in _finished_outcomes(using, f"cc:{gid}:"):
                 databases_by_outcome[outcome].append(using)
         except (django.db.Error, CoordinationError):

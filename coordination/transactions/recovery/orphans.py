@@ -15,6 +15,7 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.connections.django_db.introspection import writable_aliases
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings.values import DATABASE
 from coordination.kernel.transaction_ids import (
@@ -58,7 +59,7 @@ all votes were yes (three-phase commit).
 # No LIMIT: branches that are left alone would hide the others. The server's own limit is low.
 PREPARED = """
 SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float FROM pg_prepared_xacts
-WHERE database = current_database() AND starts_with(gid, %s)
+WHERE database = current_database() AND starts_with(gid, %s) AND NOT pg_is_in_recovery()
     AND clock_timestamp() - prepared >= %s * interval '1 second'
 ORDER BY prepared"""
 NEXT_DUE = """
@@ -93,6 +94,26 @@ def sweep(*, min_age_s: float = MIN_AGE_S) -> int:
 
 def aliases() -> list[str]:
     """Return the database aliases in which this node's branches may be prepared."""
+    return sorted({*_declared_aliases(), *filter(database.is_postgresql, writable_aliases())})
+
+
+def all_prepared() -> list[PreparedBranch]:
+    """Return this node's prepared branches. Raises if a participant's database is unreachable."""
+    declared = _declared_aliases()
+    found: dict[str, PreparedBranch] = {}
+    for using in dict.fromkeys([*declared, *aliases()]):
+        try:
+            for branch in prepared(using):
+                found.setdefault(branch.branch_gid, branch)  # two aliases may name one database
+        except (StatementError, *UNREACHABLE) as error:
+            if using in declared:
+                raise
+            logger.warning("Cannot list the prepared branches of database %s: %s", using, error)
+    return list(found.values())
+
+
+def _declared_aliases() -> list[str]:
+    """Return the databases of participants and stores. A block may also use any other."""
     used = {entry.using for entry in registered().values() if entry.mode is Mode.XA}
     # Database stores host the queue and counter branches of transactions.
     stores = conf.current().stores.values()

@@ -1,0 +1,64 @@
+"""Writes to the ledgers as ordinary Django code, and reads them from another connection."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from django.db import connections
+
+from coordination import conf
+from coordination.observing.records import Verdict, Violation
+from coordination.transactions.observe.auditor import AtomicityAuditor
+from coordination.transactions.stores.tables import Transaction
+from tests.support.observing.till import till
+from tests.support.transactions import broker
+from tests.support.transactions.branch_modes import LITE
+from tests.support.transactions.ledger import ALIASES, amount, execute, prepared
+
+PAIRS = {
+    "last_agent": ("default", "bank_a"),
+    "both_prepared": ("bank_a", "bank_b"),
+    "last_resource": (LITE, "default"),
+}
+on_each_pair = pytest.mark.parametrize("pair", PAIRS.values(), ids=PAIRS)
+
+
+@pytest.fixture(autouse=True)
+def four_ledgers(transactional_db, tmp_path):
+    """Create a balance of 100 in three PostgreSQL databases and in SQLite."""
+    broker.clear()
+    with till(tmp_path):
+        yield
+
+
+def add(*aliases, cents=1):
+    for using in aliases:
+        execute(using, "UPDATE ledger SET amount = amount + %s WHERE id = 1", cents)
+
+
+def closing(call):
+    """Run `call`, and close the connections of this thread."""
+    try:
+        return call()
+    finally:
+        connections.close_all()
+
+
+def elsewhere(call):
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(closing, call).result()
+
+
+def visible(*aliases):
+    """Return the balances that another connection sees."""
+    return elsewhere(lambda: [amount(using) for using in aliases])
+
+
+def assert_audited():
+    """Assert that every transaction has ended, and that the auditor finds them atomic."""
+    assert not Transaction.objects.filter(ended_at=None).exists()
+    assert not any(map(prepared, ALIASES))
+    auditor = AtomicityAuditor("default", node=conf.current().node)
+    while auditor.step():
+        pass
+    assert list(Violation.objects.values_list("sentence")) == []
+    assert Verdict.objects.get(name="atomicity").checked == Transaction.objects.count()

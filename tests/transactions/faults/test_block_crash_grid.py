@@ -1,0 +1,121 @@
+"""The crash grid's rows for `distributed_atomic()`: each failpoint of each form."""
+
+import os
+import signal
+from functools import partial
+
+import pytest
+
+from coordination import distributed_atomic
+from coordination.transactions.participants import registry
+from coordination.transactions.recovery import lost_transactions, orphans
+from coordination.transactions.stores.tables import Transaction
+from tests.support.transactions.block.writes import (
+    PAIRS,
+    add,
+    assert_audited,
+    four_ledgers,
+    visible,
+)
+from tests.support.transactions.branch_modes import LITE
+from tests.support.transactions.crashes.grid_runner import (
+    _come_to,
+    _start,
+    all_ended,
+    crash_postgresql,
+)
+from tests.support.transactions.ledger import ALIASES, execute
+from tests.support.transactions.saga_runs import EXPIRED
+from tests.support.waiting import until
+
+__all__ = ["four_ledgers"]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+
+FORMS = [*PAIRS, "with_participant"]
+
+
+def commit(form):
+    pair = PAIRS.get(form, PAIRS["last_agent"])
+    with distributed_atomic(*pair) as tx:
+        add(*pair)
+        if form == "with_participant":
+            tx.enlist("test.b.add", cents=1)
+
+
+def failpoints(form, folder):
+    _, status = os.waitpid(_start(partial(commit, form), folder), 0)
+    assert status == 0
+    steps = sorted(path.stem for path in folder.glob("*.hit"))
+    assert {"tx.begin.after", "branch.prepare.after", "branch.finish.before"} <= set(steps)
+    return steps
+
+
+def commits():
+    return Transaction.objects.filter(outcome="committed").count()
+
+
+def recover(form):
+    """Recover before the deadline and after it, and assert that the databases agree."""
+    all_ended()
+    execute("default", EXPIRED)
+    until(all_ended)
+    assert {*visible(*PAIRS.get(form, ALIASES))} == {100 + commits()}
+
+
+@pytest.mark.parametrize("form", [pytest.param(FORMS[0], marks=pytest.mark.core), *FORMS[1:]])
+def test_caller_killed_before_the_decision_aborts(form, tmp_path):
+    for step in failpoints(form, tmp_path):
+        _come_to(step, signal.SIGKILL, partial(commit, form), tmp_path)
+        decided = visible(LITE)[0] - 100 if form == "last_resource" else commits()
+
+        recover(form)
+
+        assert commits() == decided, step
+    assert_audited()
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, tmp_path):
+    for step in failpoints(form, tmp_path):
+        before = commits()
+        pid = _come_to(step, signal.SIGSTOP, partial(commit, form), tmp_path)
+        try:
+            execute("default", EXPIRED)
+            execute(LITE, "PRAGMA busy_timeout = 10")  # the frozen caller has the write lock
+            all_ended()
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        _, status = os.waitpid(pid, 0)
+
+        recover(form)
+
+        assert commits() == before + (status == 0), step
+    assert_audited()
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("form", FORMS)
+def test_caller_reports_the_real_outcome_after_a_server_crash(form, tmp_path, servers):
+    for step in failpoints(form, tmp_path):
+        before = commits()
+        pid = _come_to(step, signal.SIGSTOP, partial(commit, form), tmp_path)
+        crash_postgresql(servers)
+        os.kill(pid, signal.SIGCONT)
+        _, status = os.waitpid(pid, 0)
+
+        recover(form)
+
+        assert commits() == before + (status == 0), step
+    assert_audited()
+
+
+@pytest.mark.parametrize("form", ["both_prepared", "last_resource"])
+def test_lost_transaction_is_found_in_databases_without_participants(form, tmp_path):
+    registry._registry.clear()
+    _come_to("branch.finish.before", signal.SIGKILL, partial(commit, form), tmp_path)
+    Transaction.objects.all().delete()
+    orphan, *others = orphans.all_prepared()
+    for other in others:
+        execute(other.using, f"COMMIT PREPARED '{other.branch_gid}'")
+
+    assert lost_transactions.gather_evidence(orphan.branch_gid).outcome == "committed"

@@ -1,0 +1,147 @@
+"""Participants that join a block, and writes in the block of `distributed_transaction`."""
+
+import threading
+from contextlib import contextmanager, nullcontext, suppress
+
+import pytest
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import transaction
+
+from coordination import (
+    InvalidArgument,
+    TransactionAborted,
+    counter,
+    distributed_atomic,
+    distributed_transaction,
+    participant,
+    queue,
+)
+from tests.support.transactions import broker
+from tests.support.transactions.block.writes import (
+    add,
+    assert_audited,
+    closing,
+    four_ledgers,
+    visible,
+)
+from tests.support.transactions.branch_modes import LITE
+from tests.support.transactions.ledger import amount
+from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ended, work_off
+from tests.support.waiting import until
+
+__all__ = ["four_ledgers"]
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+
+BOTH = ("default", "bank_a")
+
+
+@contextmanager
+def in_a_worker():
+    def work():
+        until(lambda: broker.messages("bank.prepare"))
+        closing(work_off)
+
+    with by_workers(participants="test.b.*"):
+        worker = threading.Thread(target=work)
+        worker.start()
+        try:
+            yield
+        finally:
+            worker.join()
+
+
+@pytest.mark.parametrize("where", [nullcontext, in_a_worker])
+@pytest.mark.parametrize("written", [(), ("default",), BOTH, (LITE,), (LITE, "default")], ids=str)
+@pytest.mark.parametrize("commits", [True, False])
+def test_participant_shares_the_outcome(where, written, commits):
+    outcome = nullcontext() if commits else pytest.raises(TransactionAborted, match="funds")
+    with where():
+        with outcome, distributed_atomic(*BOTH, LITE) as tx:
+            amount("default")
+            add(*written)
+            tx.enlist("test.b.add", cents=1 if commits else -101)
+
+        assert {*visible(*written, "bank_b")} == {100 + commits}
+    sweep_until_it_ended(tx.gid)
+    assert_audited()
+
+
+def test_tcc_and_other_stores_finish_before_the_block_returns():
+    with distributed_atomic(*BOTH) as tx:
+        add(*BOTH)
+        tx.enlist("test.b.hold", cents=5)
+        tx.publish(tx.gid, "hello")
+        tx.add(tx.gid, 2)
+
+    assert (queue(tx.gid).stats().ready, counter(tx.gid).get()) == (1, 2)
+    assert_audited()
+
+
+def test_participant_may_begin_a_nested_transaction():
+    @participant("test.nesting", using="bank_b")
+    def nesting(ctx):
+        with distributed_transaction("inner") as inner:
+            inner.enlist("test.a.add", cents=1)
+
+    with distributed_atomic("default") as tx:
+        add("default")
+        tx.enlist("test.nesting")
+
+    assert visible(*BOTH) == [101, 101]
+    assert_audited()
+
+
+@pytest.mark.parametrize("savepoint", [distributed_atomic(*BOTH), transaction.atomic("bank_a")])
+def test_savepoint_undoes_what_was_enlisted_in_it(savepoint):
+    with distributed_atomic(*BOTH) as tx:
+        with savepoint:
+            tx.add(tx.gid, 1)
+        with suppress(ValueError), savepoint:
+            tx.add(tx.gid, 10)
+            tx.enlist("test.b.add", cents=10)
+            raise ValueError
+        tx.enlist("test.b.add", cents=1)
+
+    assert (counter(tx.gid).get(), visible("bank_b")) == (1, [101])
+
+
+@pytest.mark.slow
+def test_participant_that_no_worker_runs_aborts_the_block():
+    with by_workers(participants="test.b.*"), pytest.raises(TransactionAborted, match="deadline"):
+        with distributed_atomic(*BOTH, deadline=1) as tx:
+            add(*BOTH)
+            tx.enlist("test.b.add", cents=1)
+
+    assert visible(*BOTH) == [100, 100]
+
+
+def test_last_resource_and_late_calls_are_refused():
+    with distributed_atomic(*BOTH) as tx, pytest.raises(InvalidArgument, match="Add database"):
+        tx.enlist("test.till.move", cents=1)
+    with pytest.raises(InvalidArgument, match="has ended"):
+        tx.enlist("test.b.add", cents=1)
+
+
+def write_while_enlisting():
+    with distributed_transaction("stray") as tx:
+        add("bank_a", cents=amount("bank_a"))
+        tx.enlist("test.b.add", cents=-101)
+
+
+@async_to_sync
+async def awrite_while_enlisting():
+    async with distributed_transaction("stray") as tx:
+        await sync_to_async(add)("bank_a", cents=100)
+        tx.enlist("test.b.add", cents=-101)
+
+
+@pytest.mark.parametrize("write", [write_while_enlisting, awrite_while_enlisting])
+def test_write_in_an_enlisting_block_remains_and_warns(write):
+    with pytest.warns(RuntimeWarning, match="distributed_atomic") as caught:
+        with pytest.raises(TransactionAborted):
+            write()
+    add("bank_a")  # a warning here would be an error
+
+    (warning,) = [warning for warning in caught if warning.category is RuntimeWarning]
+    assert warning.filename.endswith("ledger.py")
+    assert visible("bank_a") == [201]

@@ -16,6 +16,9 @@ FORMS: dict[str, dict[str, str]] = {
 }
 """The transaction options of each protocol and register."""
 LAST_AGENT = "Concord inline, last agent"
+BLOCK_BOTH = "distributed_atomic, both written"
+BLOCK_ONE = "distributed_atomic, one written"
+NESTED_ONE = "two nested atomic(), one written"
 CELERY_1, CELERY_32 = "Concord through Celery, 1", "Concord through Celery, 32"
 CHORDS = "naive Celery, chord + chord"
 GETS = "naive Celery, send both, get each"

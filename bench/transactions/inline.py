@@ -13,8 +13,8 @@ from bench import acceptors
 from bench.harness.chunks import Case
 from bench.harness.threaded_case import ThreadedCase
 from bench.rows import row_ids
-from bench.transactions import raw
-from bench.transactions.case_names import FORMS, IN_FLIGHT, LAST_AGENT, RAW, ZOOKEEPER
+from bench.transactions import blocks, raw
+from bench.transactions.case_names import BLOCK_BOTH, FORMS, IN_FLIGHT, LAST_AGENT, RAW, ZOOKEEPER
 from bench.transactions.concord import Concord
 from coordination import conf
 
@@ -34,6 +34,7 @@ def cases(*, chunk_s: float) -> list[Case]:
         ThreadedCase(
             LAST_AGENT, lambda *partition: Concord(last, row_ids(*partition)), chunk_s=chunk_s
         ),
+        ThreadedCase(BLOCK_BOTH, lambda *_: blocks.in_block(blocks.ALIASES), chunk_s=chunk_s),
     ]
 
 

@@ -10,7 +10,7 @@ from bench.harness.chunks import Case, CaseFailed, interleave
 from bench.harness.report import Report, Table
 from bench.harness.server_costs import Cost, cost
 from bench.servers import bench_servers, start_workers
-from bench.transactions.case_names import CHORDS, RAW
+from bench.transactions.case_names import CHORDS, NESTED_ONE, RAW
 
 SHORT_CHUNK_S, LONG_CHUNK_S = 0.05, 0.2
 AGENTS = ("through_celery", "naive", "dbos_workflow")
@@ -32,7 +32,7 @@ servers' own counts (RabbitMQ's messages are not counted).
 
 
 def measure(*, seconds: float, broker: str) -> Report:
-    """Start the servers, workers and agents, and measure two tables.
+    """Start the servers, workers and agents, and measure three tables.
 
     Args:
         seconds: the time for each table, not counting startup and the counting of costs.
@@ -42,6 +42,7 @@ def measure(*, seconds: float, broker: str) -> Report:
         load = os.getloadavg()[0]
         failures: list[str] = []
         inline_table = _measure_inline(seconds, broker, failures)
+        block_table = _measure_one_written(seconds, failures)
         start_workers(servers)
         others = _others(stack, failures)
         title = f"workers and workflows (broker: {broker})"
@@ -50,7 +51,7 @@ def measure(*, seconds: float, broker: str) -> Report:
         worker_table.costs |= inline_table.costs | _costs(known, broker)
         return Report(
             notes=" ".join(NOTES.split()),
-            tables=(inline_table, worker_table),
+            tables=(inline_table, block_table, worker_table),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )
@@ -66,6 +67,14 @@ def _measure_inline(seconds: float, broker: str, failures: list[str]) -> Table:
         inline_table = _table("inline", cases, seconds, failures)
         inline_table.costs |= _costs(cases, broker)
         return inline_table
+
+
+def _measure_one_written(seconds: float, failures: list[str]) -> Table:
+    # Django must be set up before this import.
+    from bench.transactions import blocks
+
+    cases = blocks.one_written_cases(chunk_s=SHORT_CHUNK_S)
+    return _table("one of two databases written", cases, seconds / 4, failures, base=NESTED_ONE)
 
 
 def _inline(chunk_s: float) -> list[Case]:
@@ -91,11 +100,13 @@ def _others(stack: ExitStack, failures: list[str]) -> list[Case]:
     return cases
 
 
-def _table(title: str, cases: Sequence[Case], seconds: float, failures: list[str]) -> Table:
+def _table(
+    title: str, cases: Sequence[Case], seconds: float, failures: list[str], *, base: str = RAW
+) -> Table:
     _log(f"measuring {title}")
     measured = interleave(cases, seconds=seconds)
     failures += measured.failures
-    return Table(title=title, base=RAW, series=measured.series, costs={})
+    return Table(title=title, base=base, series=measured.series, costs={})
 
 
 def _costs(cases: Sequence[Case], broker: str) -> dict[str, Cost]:

@@ -152,10 +152,8 @@ def place_orders_and_watch_them(reader, page):
 
     reader.follow(*blocks_of(5))
 
-    for outcome in ("Committed", "Aborted"):
-        row = page.locator("#rows tr", has_text="checkout").filter(has_text=outcome)
-        expect(row).to_have_count(1, timeout=WAIT_S * 1000)
-    expect(row).to_contain_text("payment.take voted no: not enough money", timeout=WAIT_S * 1000)
+    row = page.locator("#rows tr", has_text="checkout").filter(has_text="Committed")
+    expect(row).to_have_count(1, timeout=WAIT_S * 1000)
     assert page.evaluate("window.wasNotReloaded")
 
 
@@ -165,8 +163,8 @@ def test_tutorial_reaches_a_live_dashboard_and_then_workers(built, reader, chrom
     with signed_in(reader, chromium) as page:
         place_orders_and_watch_them(reader, page)
 
-    settings, restart, *order = blocks_of(6)
-    reader.follow(settings, restart)
+    participant, settings, restart, *order = blocks_of(6)
+    reader.follow(participant, settings, restart)
     until(lambda: reader.terminals().count("ready for tasks") == 3, "ready", within_s=WAIT_S)
     reader.follow(*order)
 
@@ -182,19 +180,15 @@ def test_tutorial_needs_at_most_15_lines_of_wiring():
 
 def test_example_of_the_readme_runs_in_the_tutorials_project(reader):
     readme = (ROOT / "README.md").read_text().replace("from shop.", "from orders.")
-    _settings, participants, checkout = re.findall(r"(?ms)^```python\n(.*?)^```", readme)
+    _settings, checkout, participants, enlisting = re.findall(r"(?ms)^```python\n(.*?)^```", readme)
     reader.follow(*blocks_of(5)[:2])
     (reader.folder / "orders/participants.py").write_text(participants)
-    report = (
-        "tx.result(until='applied')\n"
-        "from coordination import counter, queue\n"
-        "print(counter('sold:kettle').get(), queue('emails').stats().ready)"
-    )
+    report = "print(counter('sold:kettle').get(), queue('emails').stats().ready)"
 
-    output = reader.run("python manage.py shell", stdin=checkout + report)
+    output = reader.run("python manage.py shell", stdin=checkout + enlisting + report)
 
     assert output.endswith("1 1\n")
-    assert stock_and_money() == (3, 1002)
+    assert stock_and_money() == (2, 3)
 
 
 OWN_DASHBOARD = {

@@ -49,6 +49,7 @@ PRIVATE = {
             "self.needs_rollback"
         ),
         "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools _set_autocommit",
+        "django.db.backends.utils:CursorWrapper": "_execute_with_wrappers",
         "django.db.models:Model": "_save_table _do_update _get_pk_val",
         "django.db.models:QuerySet": "_clone self._for_write",
         "django.db.transaction:Atomic": "self._from_testcase",

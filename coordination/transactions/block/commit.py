@@ -33,7 +33,7 @@ from coordination.transactions.block.adopted_branches import AdoptedAttempt
 from coordination.transactions.block.databases import BlockDatabase, WriteStatus
 from coordination.transactions.client import hook_runner, submission
 from coordination.transactions.client.options import is_in_worker
-from coordination.transactions.core.engine import SendPhase
+from coordination.transactions.core import saga_progress
 from coordination.transactions.core.types import (
     BLOCK_PARTICIPANT,
     ROW_REGISTER,
@@ -43,7 +43,6 @@ from coordination.transactions.core.types import (
     NewBranch,
     NewTransaction,
     Outcome,
-    Phase,
     Protocol,
     TransactionStatus,
     Vote,
@@ -264,23 +263,28 @@ class BlockTransaction(DistributedTransaction):
         return []
 
     def _apply(self, new: NewTransaction) -> None:
-        """Commit the prepared branches. Those with messages go last."""
-        own = [branch for branch in new.branches if branch.is_of_block]
-        if len(own) < len(new.branches):
+        """Finish the branches. Those with messages go last, so that consumers see the rows."""
+        has_participants = not all(branch.is_of_block for branch in new.branches)
+        if has_participants:
             (snapshot,) = store().snapshots([self.gid])
-            pending = [b for b in own if not snapshot.branches[b.seq - 1].finished]
-            others = {b.seq for b in new.branches if b.inline or new.is_prepared_locally(b)}
-            others -= {branch.seq for branch in own}
-            skipped = {SendPhase(Phase.FINISH, branch.seq) for branch in own}
-            SagaRunner(gid=self.gid, local_seqs=others, recheck_all=True, handled=skipped).advance()
         else:
-            pending = [branch for branch in own if branch.form is Form.PREPARE]
-        self._hooks.applied |= {branch.seq for branch in own if branch not in pending}
-        for has_messages in (False, True):
-            batch = [b for b in pending if self._databases[b.using].has_messages == has_messages]
-            works = [new.first_attempt(branch) for branch in batch]
-            results = completion.finish_and_record(works, Outcome.COMMITTED) if works else []
+            snapshot = saga_progress.after_begin(new)
+        prepared = [
+            action_runner.work_of(snapshot, branch)
+            for branch in snapshot.branches
+            if branch.form is Form.PREPARE
+            and action_runner.can_finish_locally(branch)
+            and not branch.finished
+        ]
+        with_messages = {member.alias for member in self._written if member.has_messages}
+        first = [work for work in prepared if work.using not in with_messages]
+        second = [work for work in prepared if work.using in with_messages]
+        for works in filter(None, (first, second)):
+            results = completion.finish_and_record(works, Outcome.COMMITTED)
             self._hooks.applied |= {result.seq for result in results}
+        if has_participants:
+            inline = [branch.seq for branch in new.inline_participants]
+            SagaRunner(gid=self.gid, local_seqs=inline, recheck_all=True).advance()
 
     def _require_committed(self) -> None:
         if self._is_committed:

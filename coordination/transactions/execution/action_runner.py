@@ -123,9 +123,9 @@ def due_actions(
         if effect.seq not in skip or effect.phase is Phase.PRECOMMIT:
             branch = snapshot.branches[effect.seq - 1]
             if effect.phase is Phase.PRECOMMIT and _is_local(branch):
-                to_precommit.append(_work_of(snapshot, branch))
-            elif finish_locally and effect.phase is Phase.FINISH and _can_finish_locally(branch):
-                to_finish.append(_work_of(snapshot, branch))
+                to_precommit.append(work_of(snapshot, branch))
+            elif finish_locally and effect.phase is Phase.FINISH and can_finish_locally(branch):
+                to_finish.append(work_of(snapshot, branch))
             else:
                 to_send.append((effect.phase, branch))
     # Release the row locks before waiting for the broker.
@@ -140,7 +140,7 @@ def due_actions(
     for phase, branch in to_send if snapshot.expired else ():
         # Only this branch's database knows the outcome, and reading it needs no worker.
         if phase is Phase.PREPARE and branch.form is Form.ONE_PHASE and _is_local(branch):
-            work = _work_of(snapshot, branch)
+            work = work_of(snapshot, branch)
             yield DueAction(_databases_of([work]), partial(_expire_one_phase, work))
 
 
@@ -195,7 +195,7 @@ def apply_decision(snapshot: TransactionSnapshot, effect: Decide) -> Transaction
         raise InDoubt(str(error)) from error
 
 
-def _can_finish_locally(branch: BranchSnapshot) -> bool:
+def can_finish_locally(branch: BranchSnapshot) -> bool:
     """Return whether this process can finish the branch with COMMIT or ROLLBACK PREPARED alone."""
     return _is_local(branch) and branch.mode is Mode.XA and branch.form is not Form.FORWARD
 
@@ -221,7 +221,8 @@ def precommit_locally(works: Sequence[BranchWork]) -> bool:
     return True
 
 
-def _work_of(snapshot: TransactionSnapshot, branch: BranchSnapshot) -> BranchWork:
+def work_of(snapshot: TransactionSnapshot, branch: BranchSnapshot) -> BranchWork:
+    """Return the input for a step of the branch that needs none of its arguments."""
     return BranchWork(
         gid=snapshot.gid,
         quorum=snapshot.quorum,

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 import pytest
 from django.db import DatabaseError, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import shared_connections as sharing
 from coordination.connections.django_db import database
@@ -130,3 +131,14 @@ def test_pool_that_rarely_blocks_raises_its_lock_timeout_only_for_a_retry():
 
     assert pool.run("SHOW lock_timeout", (), deadline_ms=60_000) == [("2500ms",)]
     assert pool.run(times_out_once, (), deadline_ms=60_000) == []
+
+
+def test_later_patch_of_djangos_base_class_takes_effect(monkeypatch):
+    with shared_connections():  # wraps the backend's `connect`
+        pass
+    called = []
+    monkeypatch.setattr(BaseDatabaseWrapper, "connect", lambda self: called.append(self.alias))
+
+    connections.create_connection("default").connect()
+
+    assert called == ["default"]

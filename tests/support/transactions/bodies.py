@@ -226,13 +226,13 @@ def uses_a_temporary_table(ctx: Context, using: str) -> None:
     change(using)
 
 
-@broken("on_commit")
+@kept("yes")
 def uses_on_commit(ctx: Context, using: str) -> None:
     change(using)
     transaction.on_commit(lambda: None, using=using)
 
 
-@broken("a lock around the whole transaction")
+@kept("yes")
 def takes_a_lock(ctx: Context, using: str) -> None:
     change(using)
     with lock("test:body"):

@@ -9,6 +9,7 @@ import pytest
 from django.db import DatabaseError, IntegrityError, connections, models, transaction
 from django.test import TestCase
 
+from coordination import distributed_atomic
 from coordination.exceptions import ConflictError
 from coordination.transactions.core.types import Mode, Outcome, Vote
 from tests.support.guarded.models import Document, Letter
@@ -300,3 +301,20 @@ def test_version_loaded_with_fetch_peers_hides_no_change(using):
     assert (alone.version, overtaken.version) == (1, 2)
     with pytest.raises(ConflictError):
         overtaken.save()
+
+
+@pytest.mark.django_db(transaction=True, databases="__all__")
+@pytest.mark.usefixtures("ledgers")
+@pytest.mark.parametrize("commits", [True, False])
+def test_version_follows_the_outcome_of_a_block(using, commits):
+    document = Document.objects.using(using).create()
+    first_version = document.version
+
+    with suppress(DatabaseError), distributed_atomic(using, "bank_a"):
+        document.save()
+        execute("bank_a", "UPDATE ledger SET amount = 1")
+        if not commits:
+            execute("bank_a", "NOTIFY cannot_be_prepared")
+    document.save()
+
+    assert Document.objects.using(using).get().version == first_version + 1 + commits

@@ -129,16 +129,16 @@ def test_body_cannot_break_its_callers_open_transaction() -> None:
 
 
 @pytest.mark.parametrize("names", [["test.confined"], ["test.b.add", "test.confined"]])
-def test_on_commit_hook_on_another_database_votes_no(names: list[str]) -> None:
+def test_on_commit_hook_on_another_database_waits_for_the_commit(names: list[str]) -> None:
     ran: list[str] = []
 
     def hooks_up() -> None:
-        transaction.on_commit(lambda: ran.append("at once"), using="bank_b")
+        transaction.on_commit(lambda: ran.append("hook"), using="bank_b")
+        ran.append("body")
 
-    with pytest.raises(TransactionAborted, match=r"would run at once; use ctx.after_commit\(\)"):
-        run(hooks_up, *names)
+    run(hooks_up, *names)
 
-    assert ran == []
+    assert ran == ["body", "hook"]
 
 
 class Tells(TCC):

@@ -166,7 +166,8 @@ class BlockTransaction(DistributedTransaction):
                 member.finish(committed=True)
         new = self._new(prepares_all=bool(forms))
         branches = list(new.branches)
-        for member, form in sorted(forms.items(), key=lambda item: item[1] is not Form.PREPARE):
+        for member in sorted(forms, key=lambda m: (forms[m] is not Form.PREPARE, m.has_messages)):
+            form = forms[member]
             earlier = branches if form is Form.PIVOT else new.branches
             branch = NewBranch(
                 seq=len(branches) + 1,
@@ -281,7 +282,9 @@ class BlockTransaction(DistributedTransaction):
         second = [work for work in prepared if work.using in with_messages]
         for works in filter(None, (first, second)):
             results = completion.finish_and_record(works, Outcome.COMMITTED)
-            self._hooks.applied |= {result.seq for result in results}
+            self._hooks.applied |= {result.seq for result in results if not result.actual.heuristic}
+            if len(results) < len(works):
+                return
         if has_participants:
             inline = [branch.seq for branch in new.inline_participants]
             SagaRunner(gid=self.gid, local_seqs=inline, recheck_all=True).advance()
@@ -366,6 +369,7 @@ def _cannot_prepare_error(members: Sequence[BlockDatabase], register: str) -> No
         f"distributed_atomic() committed nothing: it wrote to {aliases}, which cannot prepare a "
         f"transaction. {rule} such database may take part. Use PostgreSQL with "
         "max_prepared_transactions above 0, which needs a restart, or use a saga or TCC "
-        "participant for a database that cannot prepare.",
+        "participant for a database that cannot prepare. A message or task counts as a write; "
+        "within= chooses a message's database.",
         store=members[-1].alias,
     )

@@ -13,6 +13,7 @@ import django.db
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.connections.django_db.errors import DeadlockDetected
+from coordination.runtime import clock
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.branches.self_deadlock import CHECK_TIMEOUT_S, query_separately
 from coordination.transactions.core.block_deadlocks import is_victim
@@ -60,6 +61,8 @@ class _SessionGraph:
 
 def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
     """Raise the driver's deadlock error if the slow statement in `waiting` must give up."""
+    if not waiting.connection.in_atomic_block:
+        return  # a COMMIT must not be cancelled
     others = [member for member in members if member is not waiting]
     idle = [member for member in others if atomic_blocks.is_idle_in_transaction(member.connection)]
     blocked_s = max((_query(member, _BLOCKED_FOR) or 0 for member in idle), default=0)
@@ -77,7 +80,7 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
         graph.read(member.alias)
     if is_victim(own, graph.blockers, graph.links):
         finding = "deadlock detected"
-    elif min(waited_s, blocked_s) >= SUSPECT_AFTER_S:
+    elif min(waited_s, blocked_s, clock.monotonic() - waiting.statement_started) >= SUSPECT_AFTER_S:
         finding = f"deadlock suspected after {SUSPECT_AFTER_S:g} s"
     else:
         return

@@ -50,11 +50,13 @@ class OpenBlock:
         self._callbacks = DetachedCallbacks()
         self._trackers: list[WriteTracker] = []
         self.handle = AtomicTransaction(name, self._databases)
-        for alias in atomic_blocks.open_aliases():
-            raise _inside_atomic_error(alias)
 
     def enter(self, aliases: Sequence[str], *, savepoint: bool) -> None:
         """Open one level. A database that is new stays in the block until the outermost ends."""
+        for alias in atomic_blocks.open_aliases():
+            # A rollback of that atomic() would undo only one database's part of this level.
+            if alias not in self._databases or self._databases[alias].has_inner_savepoint:
+                raise _inside_atomic_error(alias)
         deadlines.run(partial(self._enter, aliases, savepoint), until=self._cleanup_due)
 
     def exit(self, error: BaseException | None) -> None:
@@ -71,7 +73,7 @@ class OpenBlock:
         """Return the database whose commit publishes a message: `preferred`, if it takes part."""
         member = self._databases.get(preferred or "") or max(
             self._databases.values(),
-            key=lambda member: (member.has_inner_atomic, member.has_seen_write, member.is_used),
+            key=lambda member: (member.has_inner_savepoint, member.has_seen_write, member.is_used),
         )
         member.has_messages = True
         return member.alias
@@ -250,7 +252,7 @@ def _close_database(member: BlockDatabase, *, committed: bool) -> None:
 def _inside_atomic_error(alias: str) -> InvalidArgument:
     return InvalidArgument(
         f"distributed_atomic() cannot begin inside atomic() of database {alias!r}, or with its "
-        "autocommit off, because that transaction would commit separately. Replace the outer "
+        "autocommit off, because that transaction could end by itself. Replace the outer "
         f"atomic() with distributed_atomic({alias!r}, ...). With ATOMIC_REQUESTS, decorate the "
         f"view with @distributed_atomic({alias!r}, ...) or @transaction.non_atomic_requests.",
         store=alias,

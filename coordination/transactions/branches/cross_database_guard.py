@@ -43,8 +43,8 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
     if participant.external_store:
         context.call(participant.body, work.require_args())
         return
-    # A step after the pivot cannot vote no; rejecting its write would retry it forever.
-    writable = list(connections) if work.form is Form.FORWARD else participant.autonomous
+    is_unguarded = work.form is Form.FORWARD and work.mode is not Mode.XA
+    writable = list(connections) if is_unguarded else participant.autonomous
     own = connections[work.using]
     guard = _WriteGuard(context, work)
     used: list[tuple[BaseDatabaseWrapper, BaseDatabaseWrapper]] = []
@@ -144,6 +144,8 @@ class _WriteGuard:
         sql_text = _sql_text(text)
         if (
             not self.finished
+            # A step after the pivot cannot vote no; rejecting its write would retry it forever.
+            and self._work.form is not Form.FORWARD
             and sql_write_detection.writes(sql_text)
             and not is_cache_query(sql_text)
         ):

@@ -8,9 +8,9 @@ The pivot is the step whose commit decides the saga. A branch that comes after t
 its mode, does not vote and runs only once the saga has committed.
 """
 
-import logging
 from functools import partial
 
+from coordination.runtime.deadlines import run_project_code
 from coordination.transactions.branches import tcc, xa
 from coordination.transactions.branches.idempotency_barrier import BarrierRows
 from coordination.transactions.branches.tcc import StepCaller
@@ -29,8 +29,6 @@ from coordination.transactions.errors import BranchBusy, StepFailed
 from coordination.transactions.participants import commit_hooks
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.registry import Participant
-
-logger = logging.getLogger(__name__)
 
 
 def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
@@ -78,16 +76,11 @@ def run_forward_step(work: BranchWork, participant: Participant) -> BranchResult
 
 
 def _forward_prepared(work: BranchWork, participant: Participant) -> BranchResult:
-    if commit_hooks.of(work.gid) is not None:
-        return _prepare_and_commit(work, participant)
-    # A worker has taken the step over. It cannot vote no, so its hooks must be accepted.
+    # This step commits at once, so its hooks can run here, even in a worker.
     hooks = commit_hooks.CommitHooks(work.gid)
     try:
         result = hooks.collect(partial(_prepare_and_commit, work, participant))
-        try:
-            hooks.run(committed=not result.actual.heuristic)
-        except Exception:
-            logger.exception("An on_commit hook of transaction %s failed.", work.gid)
+        run_project_code(partial(hooks.run_and_log, committed=not result.actual.heuristic))
         return result
     finally:
         hooks.run(committed=False)

@@ -7,12 +7,13 @@ import logging
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from django.db import connections
 
 from coordination import runtime
 from coordination.connections.django_db import atomic_blocks, tenants
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import CoordinationError, OutcomeUnknown
 from coordination.runtime import clock, deadlines
 from coordination.transactions.branches import witness_rows, xa
 from coordination.transactions.client.outcome_waiter import OutcomeWaiter
@@ -35,6 +36,8 @@ class HookRunner:
     waiter: OutcomeWaiter
     hooks: CommitHooks
     tenant: tenants.Tenants = field(default_factory=tenants.current)
+    lost_database: str | None = None
+    """A database whose prepared branch was rolled back against the outcome."""
 
     def run(self, *, until: float) -> None:
         """Run the callbacks by the monotonic time `until`, or leave them to the background."""
@@ -46,6 +49,14 @@ class HookRunner:
                 self.defer()
         if outcome is not None:
             self.hooks.run(committed=outcome is Outcome.COMMITTED)
+        if self.lost_database is not None:
+            raise OutcomeUnknown(
+                f"Transaction {self.new.gid} was committed, but database {self.lost_database!r} "
+                "has lost its part. Do not repeat the work: an operator must repair it. See "
+                f"`manage.py concord resolve {self.new.gid} --explain`.",
+                name=self.new.name,
+                store=self.lost_database,
+            )
 
     def defer(self) -> None:
         """Leave the callbacks to the background thread."""
@@ -60,13 +71,22 @@ class HookRunner:
         if decision.outcome is Outcome.ABORTED:
             return decision.outcome
         for branch in unapplied(self.new, self.hooks):
-            work = self.new.first_attempt(branch)
             with suppress(CoordinationError, *RETRYABLE):
-                with atomic_blocks.outside_transaction(work.using):
-                    if witness_rows.is_prepared(work.using, work.branch_gid):
-                        xa.finish(work, Outcome.COMMITTED)  # the sweeper records the result
-                self.hooks.applied.add(branch.seq)
+                self._apply(branch)
+        if self.lost_database is not None:
+            return Outcome.ABORTED  # as far as the hooks are concerned
         return None if unapplied(self.new, self.hooks) else decision.outcome
+
+    def _apply(self, branch: NewBranch) -> None:
+        work = self.new.first_attempt(branch)
+        with atomic_blocks.outside_transaction(work.using):
+            if witness_rows.is_prepared(work.using, work.branch_gid):
+                xa.finish(work, Outcome.COMMITTED)  # the sweeper records the result
+            # A participant may have written nothing, but a block's branch always has a witness.
+            if branch.is_of_block and not witness_rows.read(work.using, work.branch_gid):
+                self.lost_database = work.using
+                return
+        self.hooks.applied.add(branch.seq)
 
     def is_lost(self) -> bool:
         """Return whether the coordinator has lost the transaction, which then has no outcome."""
@@ -122,7 +142,9 @@ class _BackgroundHooks:
                 try:
                     self._try(runner)
                 except Exception:
-                    logger.exception("An on_commit hook of transaction %s failed.", runner.new.gid)
+                    logger.exception(
+                        "Could not read the outcome of transaction %s.", runner.new.gid
+                    )
             time.sleep(RETRY_PAUSE_S)
         connections.close_all()
 
@@ -131,8 +153,17 @@ class _BackgroundHooks:
         if outcome is None and not runner.is_lost():
             return
         self._runners.remove(runner)
+        # A hook may wait for a lock that a later transaction in the list has to release.
+        run = partial(_run_hooks, runner, committed=outcome is Outcome.COMMITTED)
+        runtime.start_thread(run, "concord-commit-hook")
+
+
+def _run_hooks(runner: HookRunner, *, committed: bool) -> None:
+    try:
         with tenants.activated(runner.tenant):
-            runner.hooks.run(committed=outcome is Outcome.COMMITTED)
+            runner.hooks.run_and_log(committed=committed)
+    finally:
+        connections.close_all()
 
 
 _background = _BackgroundHooks()

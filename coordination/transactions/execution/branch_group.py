@@ -194,11 +194,7 @@ class BranchGroup:
 
         PREPARE is sent only once the transaction's rows are durable in the coordinator's database.
         """
-        self.attempts = [
-            self.adopted.pop(work.seq, None)
-            or XaAttempt(work, lookup(work.participant), pending_begin=self.begin)
-            for work in wave
-        ]
+        self.attempts = [self._next_attempt(work) for work in wave]
         coordinator = store().using
         for attempt in self.attempts:
             if attempt.work.using != coordinator:
@@ -225,6 +221,11 @@ class BranchGroup:
         for attempt, request in in_flight:
             xa.read_prepare_reply(attempt, request)
         self._collect_votes()
+
+    def _next_attempt(self, work: BranchWork) -> XaAttempt:
+        if work.seq in self.adopted:
+            return self.adopted.pop(work.seq)
+        return XaAttempt(work, lookup(work.participant), pending_begin=self.begin)
 
     def _start_prepares(self, attempts: list[XaAttempt]) -> list[tuple[XaAttempt, StatementBatch]]:
         """Send PREPARE for each XA branch in `attempts`, without waiting for the replies.

@@ -1,10 +1,13 @@
 """Collects the `on_commit` hooks of the participants that run in the caller's process."""
 
+import logging
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TypeVar
 
 from coordination.connections.django_db.transaction_events import CommitHook, DetachedCallbacks
+
+logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -57,6 +60,13 @@ class CommitHooks:
     def run(self, *, committed: bool) -> None:
         """Run the callbacks as after a commit, or as after a rollback."""
         self.take().run(committed=committed)
+
+    def run_and_log(self, *, committed: bool) -> None:
+        """Like `run`, where no caller can receive a hook's exception."""
+        try:
+            self.run(committed=committed)
+        except Exception:
+            logger.exception("An on_commit hook of transaction %s failed.", self.gid)
 
 
 _collecting: ContextVar[CommitHooks | None] = ContextVar("concord_commit_hooks", default=None)

@@ -3,9 +3,9 @@
 from django.db import Error
 
 import coordination as concord
+from coordination.connections.django_db import database
 from tests.support.interruptions.rows.transactions import Transfer
 from tests.support.interruptions.table import rows
-from tests.support.transactions import ledger
 from tests.support.transactions.block.writes import add
 from tests.support.transactions.saga_runs import EXPIRED
 
@@ -14,7 +14,7 @@ class Block(Transfer):
     label = "distributed_atomic"
 
     def recover(self):
-        ledger.execute("default", EXPIRED)
+        database.run("default", database.Statement(EXPIRED))  # this also ends lost sessions
         return super().recover()
 
     def write(self, *aliases, participant=None):

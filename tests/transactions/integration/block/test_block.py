@@ -11,7 +11,8 @@ from django.test import TestCase
 from django.utils.decorators import method_decorator
 from django.views import View
 
-from coordination import InvalidArgument, TransactionAborted, distributed_atomic
+from coordination import InvalidArgument, OutcomeUnknown, TransactionAborted, distributed_atomic
+from coordination.transactions.execution import completion
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.transactions.block.writes import (
     add,
@@ -22,7 +23,7 @@ from tests.support.transactions.block.writes import (
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
-from tests.support.transactions.ledger import amount, execute
+from tests.support.transactions.ledger import amount, execute, sweep_prepared
 from tests.support.waiting import pass_time, until
 
 __all__ = ["four_ledgers"]
@@ -272,3 +273,45 @@ def test_default_deadline_does_not_limit_the_blocks_code(settings):
         execute("bank_a", "SELECT pg_sleep(3.6)")
 
     assert visible(*BOTH, "bank_b") == [101, 101, 101]
+
+
+def test_nested_block_inside_a_savepoint_of_one_database_is_refused():
+    with distributed_atomic(*BOTH):
+        with transaction.atomic(), pytest.raises(InvalidArgument), distributed_atomic(*BOTH):
+            pytest.fail("the block ran")
+        with transaction.atomic(savepoint=False), distributed_atomic(*BOTH):
+            add(*BOTH)
+
+    assert visible(*BOTH) == [101, 101]
+
+
+def test_sqlite_write_that_bypasses_djangos_cursor_takes_part():
+    with distributed_atomic("default", LITE):
+        add("default")
+        connections[LITE].connection.execute("UPDATE ledger SET amount = 5")
+
+    assert Branch.objects.get(using=LITE).actual == "committed"
+
+
+def test_branch_is_prepared_by_the_sessions_usual_role(monkeypatch):
+    owners = []
+    read_owners = partial(execute, "default", "SELECT owner = current_user FROM pg_prepared_xacts")
+    monkeypatch.setattr(completion, "hit", lambda _: owners.extend(elsewhere(read_owners)))
+
+    with distributed_atomic(*BOTH):
+        add(*BOTH)
+        execute("bank_a", "GRANT INSERT ON concord_witness TO pg_database_owner")
+        execute("bank_a", "SET LOCAL ROLE pg_database_owner")
+    execute("bank_a", "REVOKE INSERT ON concord_witness FROM pg_database_owner")
+
+    assert owners == [(True,)]
+
+
+def test_branch_that_its_database_has_lost_is_not_reported_as_applied(monkeypatch):
+    monkeypatch.setattr(completion, "hit", lambda _: elsewhere(partial(sweep_prepared, "bank_a")))
+
+    with pytest.raises(OutcomeUnknown, match="has lost its part"), distributed_atomic(*BOTH):
+        add(*BOTH)
+        transaction.on_commit(pytest.fail)
+
+    assert Transaction.objects.get().heuristic == "mixed"

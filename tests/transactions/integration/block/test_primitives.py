@@ -22,7 +22,8 @@ from coordination.transactions.stores.tables import Transaction
 from tests.support.caches.backends import entry
 from tests.support.queues.stores import postgresql_queues, redis_queues
 from tests.support.transactions.block.writes import add, elsewhere, four_ledgers, visible
-from tests.support.transactions.saga_runs import by_workers, work_off
+from tests.support.transactions.ledger import execute
+from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ended, work_off
 from tests.support.waiting import until
 
 __all__ = ["four_ledgers", "postgresql_queues", "redis_queues"]
@@ -192,3 +193,20 @@ def test_hook_in_a_worker_votes_no():
 
     assert tx.result() == "aborted"
     assert "ctx.after_commit()" in Transaction.objects.get().reason
+
+
+def test_hook_of_a_step_after_the_pivot_runs_once_with_the_attempt_that_commits():
+    seen = []
+    statements = iter(["NOTIFY cannot_be_prepared", "SELECT 1"])
+
+    def code():
+        transaction.on_commit(lambda: seen.append(visible("bank_a")))
+        execute("bank_a", next(statements))
+
+    register(code)
+    with distributed_transaction("forward", protocol="saga") as tx:
+        tx.enlist("test.b.pay", cents=1, pivot=True)
+        tx.enlist("test.ordinary")
+    sweep_until_it_ended(tx.gid)
+
+    assert seen == [[101]]

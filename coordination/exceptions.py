@@ -200,6 +200,11 @@ class UnknownParticipant(CoordinationError, LookupError):
 class TransactionAborted(CoordinationError, RuntimeError):
     """The distributed transaction was aborted; no participant's work has any lasting effect."""
 
+    participant: str | None = None
+    """The name of the participant whose no vote caused the abort."""
+    exception_class: str | None = None
+    """The class name of that participant's exception, such as "ValidationError"."""
+
     def __init__(
         self,
         message: str | None = None,
@@ -208,6 +213,16 @@ class TransactionAborted(CoordinationError, RuntimeError):
         name: str | None = None,
         store: str | None = None,
         reason: str | None = None,
+        participant: str | None = None,
+        exception_class: str | None = None,
     ) -> None:
         super().__init__(message, name=name, store=store, reason=reason)
         self.gid = gid
+        self.participant = participant
+        self.exception_class = exception_class
+
+
+class ResultUnavailable(CoordinationError, LookupError):
+    """A step's result could not be stored, or lacks the requested item."""
+
+    applied = None

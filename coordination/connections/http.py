@@ -23,7 +23,7 @@ from coordination import runtime
 from coordination.runtime import clock, deadlines
 from coordination.runtime.wakeup import Wakeup
 
-REPLY_BYTES_MAX = 64 * 1024
+REPLY_BYTES_MAX = 1024 * 1024
 IDLE_MAX = 8
 """The most idle connections kept for one server."""
 IDLE_S = 30.0

@@ -24,6 +24,7 @@ from coordination.kernel.transaction_ids import branch_gid, is_gid, node_of, par
 from coordination.transactions import spans
 from coordination.transactions.branches import step_failures, tcc, witness_rows
 from coordination.transactions.branches.http import CANCEL, COMMIT, PREPARE, VERSION
+from coordination.transactions.core.results import Returned
 from coordination.transactions.core.types import (
     ActualOutcome,
     BranchBallot,
@@ -37,7 +38,7 @@ from coordination.transactions.core.types import (
 from coordination.transactions.errors import RETRYABLE, InDoubt
 from coordination.transactions.execution import action_runner, completion
 from coordination.transactions.participants import tenancy
-from coordination.transactions.participants.http_client import DONE, NOT_YET, REFUSED
+from coordination.transactions.participants.http_client import DONE, NOT_YET, REFUSED, result_fields
 from coordination.transactions.participants.registry import Participant, registered
 
 logger = logging.getLogger(__name__)
@@ -63,6 +64,8 @@ class BranchRequest:
     work: BranchWork
     attempt: int
     """The caller's count, which only labels a traceback."""
+    wants_result: bool
+    """Older callers do not, and would reject a large response."""
 
 
 class MalformedRequest(Exception):
@@ -109,14 +112,22 @@ def _run_phase(call: BranchRequest, caller: HttpCaller) -> BranchResponse:
         return _handle_unknown_participant(call)
     work = replace(call.work, using=participant.using, mode=participant.mode)
     if call.phase == PREPARE:
-        return _vote_response(action_runner.prepare_branch(work))
+        ballot = action_runner.prepare_branch(work)
+        return _with_result(call, _vote_response(ballot), ballot.returned)
     if call.phase == COMMIT:
         # Always check for after-commit tasks. Only the branch's own database records whether it has
         # any.
-        return _finish_response(
-            completion.finish_branch(replace(work, after_commit=True), Outcome.COMMITTED)
-        )
+        result = completion.finish_branch(replace(work, after_commit=True), Outcome.COMMITTED)
+        return _with_result(call, _finish_response(result), result.returned)
     return _finish_response(completion.finish_branch(work, Outcome.ABORTED))
+
+
+def _with_result(
+    call: BranchRequest, response: BranchResponse, returned: Returned | None
+) -> BranchResponse:
+    if not call.wants_result:
+        return response
+    return replace(response, body={**response.body, **result_fields(returned)})
 
 
 def _find_participant(name: str, caller: HttpCaller) -> Participant | None:
@@ -233,4 +244,6 @@ def _parse_body(body: bytes) -> BranchRequest:
     )
     attempt = payload.get("attempt")
     attempt = attempt if type(attempt) is int and 0 < attempt < 2**31 else 1
-    return BranchRequest(phase=phase, work=work, attempt=attempt)
+    return BranchRequest(
+        phase=phase, work=work, attempt=attempt, wants_result=payload.get("wants_result") is True
+    )

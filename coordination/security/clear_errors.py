@@ -55,7 +55,7 @@ def hide(change: ValueRewrite, text: str, site: FailureSite | None = None) -> st
 
 def hide_all(change: ValueRewrite, value: Any, key: str = "") -> Any:
     """Apply `hide` to the reasons in a transaction's event, record or violation."""
-    if isinstance(value, dict) and key != "args":
+    if isinstance(value, dict) and key not in ("args", "result"):
         return {name: hide_all(change, each, name) for name, each in value.items()}
     if isinstance(value, list):
         return [hide_all(change, each) for each in value]

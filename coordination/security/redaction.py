@@ -15,7 +15,9 @@ from coordination.kernel.settings.security import DEFAULT_REDACT
 from coordination.security.secret_text import secret_spans
 
 MASK: Final = "[redacted]"
-_USER_FIELDS: Final = frozenset({"args", "body", "headers", "kwargs", "metadata", "then_signature"})
+_USER_FIELDS: Final = frozenset(
+    {"args", "body", "headers", "kwargs", "metadata", "result", "then_signature"}
+)
 """The fields of Concord's events and records whose keys the application chooses."""
 _DEPTH_MAX: Final = 200
 

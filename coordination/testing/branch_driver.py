@@ -15,12 +15,14 @@ from typing import Any, TypeVar
 from coordination import conf
 from coordination.kernel.transaction_ids import make_gid
 from coordination.runtime import clock
+from coordination.transactions.core import results
 from coordination.transactions.core.types import (
     BranchBallot,
     BranchResult,
     BranchWork,
     Form,
     Outcome,
+    Vote,
 )
 from coordination.transactions.errors import RETRYABLE
 from coordination.transactions.execution import action_runner, completion
@@ -50,9 +52,16 @@ class DrivenBranch:
     def prepare(self, *, remaining_ms: int = REMAINING_MS) -> BranchBallot:
         """Prepare the branch and return its vote."""
         self.open = True
-        return self._retry(
+        ballot = self._retry(
             lambda work: action_runner.prepare_branch(replace(work, remaining_ms=remaining_ms))
         )
+        if ballot.vote is not Vote.NO and ballot.returned is not None:
+            self.work = replace(self.work, returned=ballot.returned)
+        return ballot
+
+    def result(self) -> Any:
+        """Return what the participant returned when it prepared. Raises ResultUnavailable."""
+        return results.decode(self.work.returned, step=self.work.participant)
 
     def commit(self) -> BranchResult:
         """Commit the branch and return the result."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from coordination.transactions.block.api import distributed_atomic
     from coordination.transactions.block.handle import AtomicTransaction
     from coordination.transactions.client.read_fence import aread_fence, read_fence
-    from coordination.transactions.core.saga_order import Step
+    from coordination.transactions.core.steps import Step
     from coordination.transactions.logs import TransactionFilter
     from coordination.transactions.participants.context import Context
     from coordination.transactions.participants.registry import TCC, Saga, participant
@@ -38,7 +38,7 @@ _MODULES = {
     "Context": "participants.context",
     "DistributedTransaction": "api",
     "Saga": "participants.registry",
-    "Step": "core.saga_order",
+    "Step": "core.steps",
     "TCC": "participants.registry",
     "TransactionFilter": "logs",
     "aread_fence": "client.read_fence",

@@ -15,7 +15,7 @@ from coordination import conf
 from coordination.connections.django_db import atomic_blocks
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.thread_pools import require_no_event_loop
-from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.exceptions import CoordinationError, InvalidArgument, InvalidName
 from coordination.kernel import durations, names, transaction_ids
 from coordination.kernel.durations import Seconds
 from coordination.kernel.names import Name
@@ -25,6 +25,7 @@ from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches.nested_enlistment import BRANCHES_MAX
 from coordination.transactions.client import aio, group_commit, submission
+from coordination.transactions.client.enlisting import Enlisting
 from coordination.transactions.client.hook_runner import HookRunner
 from coordination.transactions.client.options import (
     check_not_in_worker,
@@ -38,9 +39,12 @@ from coordination.transactions.client.options import (
     validate_wait,
 )
 from coordination.transactions.client.outcome_waiter import OutcomeWaiter
+from coordination.transactions.client.step_results import StepReader
 from coordination.transactions.client.stray_writes import WriteWatch
 from coordination.transactions.client.supervision import Supervisor, is_interruption
-from coordination.transactions.core.saga_order import Rank, SagaOrder, Step, last_resource_ranks
+from coordination.transactions.core.results import ItemPath
+from coordination.transactions.core.saga_order import Rank, SagaOrder, last_resource_ranks
+from coordination.transactions.core.steps import Step, StepItem, extract_steps
 from coordination.transactions.core.types import (
     ROW_REGISTER,
     NewTransaction,
@@ -62,6 +66,7 @@ from coordination.transactions.participants.effect_providers import (
     load_clients,
     provider_of,
 )
+from coordination.transactions.participants.registry import find
 from coordination.transactions.stores.backends import identity, store
 from coordination.transactions.stores.pending_begin import PendingBegin
 
@@ -71,7 +76,7 @@ T = TypeVar("T")
 Until = Literal["decided", "applied"]
 
 
-class DistributedTransaction:
+class DistributedTransaction(Enlisting):
     """A transaction that is being built, or has been submitted. Use `distributed_transaction`."""
 
     def __init__(
@@ -99,6 +104,7 @@ class DistributedTransaction:
         self._enlisted: list[Enlistment] = []
         self._open = True
         self._sent = False
+        self._is_key_misused = False
         self.gid = (
             transaction_ids.make_gid(
                 self._node, clock.time_ns() // 1_000_000_000, secrets.token_bytes(8)
@@ -120,29 +126,11 @@ class DistributedTransaction:
 
     # Building
 
-    def enlist(
-        self,
-        participant: str,
-        /,
-        *,
-        after: Iterable[Step] | None = None,
-        pivot: bool = False,
-        **args: Any,
+    def _enlist(
+        self, participant: str, args: dict[str, Any], *, after: Iterable[Step] | None, pivot: bool
     ) -> Step:
-        """Add a branch that runs `participant` with `args` (at most 64 KiB as JSON).
-
-        Besides JSON values, `args` may hold UUID, Decimal, datetime, date and time values. Every
-        step receives them with their types, but an HTTP participant receives strings.
-
-        In a saga the branch is a step. `after` lists the steps that it depends on, as returned by
-        `enlist`: by default the previous step, and none with `[]`. `pivot` marks the point of no
-        return. The pivot runs when every step that does not depend on it is done, its yes vote
-        commits the saga, and the steps after it are retried until they succeed.
-
-        Raises InvalidArgument or UnknownParticipant before anything is sent.
-        """
         self._require_open()
-        enlistment = branch_plan.make_enlistment(participant, args)
+        enlistment = self._make_enlistment(participant, args)
         predecessors = branch_plan.predecessors(enlistment, self._order, after, pivot=pivot)
         if self._order is None:
             self._check_last_resource(enlistment)
@@ -158,8 +146,15 @@ class DistributedTransaction:
         self._check_outside_atomic(enlistment.using, f"participant {participant!r}")
         self._enlisted.append(enlistment)
         if self._order is not None:
-            return self._order.add(predecessors, pivot=pivot)
-        return Step(self.gid, len(self._enlisted))
+            self._order.add(predecessors, pivot=pivot)
+        reader = StepReader(
+            number=len(self._enlisted),
+            enlistment=enlistment,
+            enlisted=self._enlisted,
+            waiter=self._waiter,
+            deadline_of=self._result_deadline,
+        )
+        return Step(self.gid, reader.number, _source=reader)
 
     def publish(
         self, queue: Name | QueueLike, body: Any, *, using: str | None = None, **options: Any
@@ -175,7 +170,7 @@ class DistributedTransaction:
         """
         self._require_open()
         options["using"] = using
-        message_id: str = provider_of(QUEUE).stage(self._effects, queue, body, options)
+        message_id: str = self._stage(QUEUE, queue, body, options)
         return message_id
 
     def add(self, counter: Name | CounterLike, amount: int = 1, **options: Any) -> None:
@@ -189,7 +184,7 @@ class DistributedTransaction:
         Raises the same errors as `Counter.add` for bad input. Nothing is sent before `submit`.
         """
         self._require_open()
-        provider_of(COUNTER).stage(self._effects, counter, amount, options)
+        self._stage(COUNTER, counter, amount, options)
 
     def submit(self) -> str:
         """Store and start the transaction, and return its gid without waiting for workers.
@@ -285,12 +280,12 @@ class DistributedTransaction:
         elif self._open and self._wait:
             self._supervisor.start(self._deadline_ms)
             with spans.caller_span(self.gid, self.name, self._protocol, waits=True):
-                self._waiter.require_committed(await self._arun(self._asend_and_wait()))
+                await self._waiter.arequire_committed(await self._arun(self._asend_and_wait()))
         elif self._open:
             await self.asubmit()
         elif self._sent and self._wait:  # asubmit() was called inside the block
             wait = self._waiter.await_decided(self._supervisor.due)
-            self._waiter.require_committed(await self._supervisor.arun(wait))
+            await self._waiter.arequire_committed(await self._supervisor.arun(wait))
 
     async def asubmit(self) -> str:
         """Submit the transaction from async code, and return its gid. See `submit`.
@@ -308,6 +303,59 @@ class DistributedTransaction:
         return await self._waiter.aresult(parse_until(until), self._wait_deadline(wait))
 
     # Internals
+
+    def _make_enlistment(self, participant: str, args: dict[str, Any]) -> Enlistment:
+        try:
+            return branch_plan.make_enlistment(participant, args)
+        except InvalidArgument:  # a step is not JSON, so valid arguments need no search
+            labelled, found = _extract_steps(args)
+            if not found:
+                raise
+        if (registered := find(participant)) is not None and registered.route is not None:
+            raise _reference_in_effect_error()
+        for _, item in found:
+            self._check_reference(item.step)
+        return branch_plan.with_references(
+            branch_plan.make_enlistment(participant, labelled), found
+        )
+
+    def _check_reference(self, step: Step) -> None:
+        """Raise InvalidArgument unless a new step can use the result of `step`."""
+        if self._protocol not in (Protocol.TWO_PHASE, Protocol.SAGA):
+            raise InvalidArgument(
+                f"protocol {self._protocol.value!r} prepares all steps at once, so a step cannot "
+                'use the result of another. Use protocol="2pc" or "saga".',
+                name=self.name,
+            )
+        reader = step._source
+        if not isinstance(reader, StepReader) or reader.waiter is not self._waiter:
+            raise InvalidArgument(
+                f"{step!r} is a step of another transaction. Pass its result() instead.",
+                name=self.name,
+            )
+        reader.require_enlisted()
+        if self._order is None and not reader.enlistment.undoable:
+            raise InvalidArgument(
+                f"participant {reader.enlistment.participant!r} commits last, so no step can use "
+                'its result. Use protocol="saga", and enlist it with pivot=True.',
+                name=self.name,
+            )
+
+    def _stage(self, kind: str, target: object, value: object, options: dict[str, Any]) -> Any:
+        try:
+            return provider_of(kind).stage(self._effects, target, value, options)
+        except (InvalidArgument, InvalidName):
+            _, found = _extract_steps({"call": [target, value, options]})
+            if found:
+                raise _reference_in_effect_error() from None
+            raise
+
+    def _result_deadline(self, wait: Seconds) -> float:
+        """Like `_wait_deadline`. Only submitting shows that a key stands for these steps."""
+        due = self._wait_deadline(wait)
+        if not self._sent or self._is_key_misused:
+            raise self._waiter.not_submitted_error()
+        return due
 
     def _stop_watching_writes(self) -> None:
         if self._write_watch is not None:
@@ -406,6 +454,7 @@ class DistributedTransaction:
         self._supervisor.is_creator = result.created
         if not result.created:
             if not self._is_same_work(new, result.digest):
+                self._is_key_misused = True
                 raise InvalidArgument(
                     f"key {self._key!r} of transaction {self.name!r} was used with other branches "
                     "or arguments. An idempotency key identifies one set of participants and "
@@ -441,6 +490,7 @@ class DistributedTransaction:
             coordinator=using,
             ranks=self._ranks,
             all_phases=all_phases or prepares_all,
+            used_steps=[step.sources for step in self._enlisted] if self._order is None else (),
         )
         inline_only = all(branch.inline for branch in branches)
         protocol = self._protocol
@@ -461,6 +511,7 @@ class DistributedTransaction:
             by=identity(),
             register=self._register,
             period=None if self._register == ROW_REGISTER else store().today(),
+            local=self._waiter.local,
         )
         self._waiter.quorum = new.quorum
         return new
@@ -583,6 +634,13 @@ class NestedTransaction(DistributedTransaction):
             "waited for", "wait for the outer transaction, outside the participant's function"
         )
 
+    def _check_reference(self, step: Step) -> None:
+        raise InvalidArgument(
+            f"transaction {self.name!r} is nested in a participant's function, so its steps cannot "
+            "use results. Enlist both steps in the outer transaction.",
+            name=self.name,
+        )
+
     def _reject(self, verb: str, advice: str) -> NoReturn:
         raise InvalidArgument(
             f"transaction {self.name!r} cannot be {verb} here. It was started inside a "
@@ -612,6 +670,17 @@ class NestedTransaction(DistributedTransaction):
         The participant that begins a nested transaction always runs inside `atomic()`. The nested
         branches start only after that participant has been prepared.
         """
+
+
+def _extract_steps(args: dict[str, Any]) -> tuple[dict[str, Any], list[tuple[ItemPath, StepItem]]]:
+    return extract_steps(args, values_max=conf.current().transactions.arguments_bytes_max)
+
+
+def _reference_in_effect_error() -> InvalidArgument:
+    return InvalidArgument(
+        "publish() and add() validate their values at once, so they cannot take a step's result. "
+        "Pass the result to a participant that publishes or adds, or use distributed_atomic()."
+    )
 
 
 class _Default:

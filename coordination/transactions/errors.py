@@ -73,3 +73,4 @@ class NoVoteReason:
 
     reason: str
     committed_by_itself: bool = False
+    exception: Exception | None = None

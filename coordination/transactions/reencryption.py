@@ -9,6 +9,7 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
+from coordination.kernel.transaction_ids import parse_branch_gid
 from coordination.observing.records import Violation
 from coordination.observing.tables import Event
 from coordination.runtime import clock
@@ -17,6 +18,8 @@ from coordination.security.column_scan import EncryptedColumn, Row
 from coordination.security.failures import FailureSite
 from coordination.security.reencryption import ScannedBatch, ValueLocation
 from coordination.security.value_visits import ValueRewrite
+from coordination.transactions.branches import result_rows
+from coordination.transactions.core.results import REFERENCES
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.recovery import retention_loop
 from coordination.transactions.stores import encrypted_values
@@ -42,9 +45,12 @@ def locations() -> list[ValueLocation]:
             )
         found += [
             EncryptedColumn(
-                rows=rows, column="after_commit", context_fields=("branch_gid",), convert=_tasks
+                rows=rows, column="after_commit", context_fields=fields, convert=_tasks_or_result
             ).location()
-            for rows in (Witness.objects.using(using), Barrier.objects.using(using))
+            for rows, fields in (
+                (Witness.objects.using(using), ("branch_gid",)),
+                (Barrier.objects.using(using), ("branch_gid", "op")),
+            )
         ]
     return found
 
@@ -78,6 +84,8 @@ def reason_locations() -> list[ValueLocation]:
 def event_data(change: ValueRewrite, event: Row) -> Any:
     """Return the "data" of an event, which also has a "name" and a "kind", converted."""
     data = event["data"]
+    if "result" in data:
+        data["result"] = _result(change, data | {"transaction_id": event["name"]})
     if event["kind"] not in ("transaction.begun", "branch.enlisted"):
         is_by_operator = event["kind"] == "transaction.resolved"
         return data if is_by_operator else hide_all(change, data)
@@ -93,6 +101,12 @@ def _coordinator_locations(using: str) -> list[ValueLocation]:
             column="args",
             context_fields=("transaction_id", "participant"),
             convert=_arguments,
+        ),
+        EncryptedColumn(
+            rows=Branch.objects.using(using),
+            column="result",
+            context_fields=("transaction_id", "seq"),
+            convert=_result,
         ),
         EncryptedColumn(
             rows=Transaction.objects.using(using), column="then_signature", convert=_then
@@ -127,14 +141,23 @@ def _prepared(using: str) -> set[str]:
 
 def _arguments(change: ValueRewrite, row: Row) -> Any:
     context = encrypted_values.arguments_context(row["transaction_id"], row["participant"])
-    return change.json(row["args"], context)
+    args = encrypted_values.without_marker(row["args"])
+    converted = change.json(args, context)
+    return converted if args is row["args"] else [REFERENCES, converted]
 
 
 def _then(change: ValueRewrite, row: Row) -> Any:
     return change.json(row["then_signature"], encrypted_values.then_context(row["pk"]))
 
 
-def _tasks(change: ValueRewrite, row: Row) -> Any:
+def _result(change: ValueRewrite, row: Row) -> Any:
+    context = encrypted_values.result_context(row["transaction_id"], row["seq"])
+    return row["result"] and change.json(row["result"], context)
+
+
+def _tasks_or_result(change: ValueRewrite, row: Row) -> Any:
+    if row.get("op") in result_rows.OPS and (branch := parse_branch_gid(row["branch_gid"])):
+        return change.json(row["after_commit"], encrypted_values.result_context(*branch[:2]))
     return change.json(
         row["after_commit"], encrypted_values.after_commit_context(row["branch_gid"])
     )

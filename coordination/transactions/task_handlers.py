@@ -13,7 +13,7 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import is_gid
 from coordination.security.redaction import redact
 from coordination.transactions.api import distributed_transaction
-from coordination.transactions.core.saga_order import Step
+from coordination.transactions.core.steps import Step
 from coordination.transactions.core.types import TransactionStatus
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation

@@ -18,6 +18,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination import conf
 from coordination.connections.django_db import atomic_blocks, patches
 from coordination.connections.django_db.deadlines import (
     cancel_running_statement,
@@ -25,6 +26,7 @@ from coordination.connections.django_db.deadlines import (
 )
 from coordination.kernel import sql_write_detection
 from coordination.runtime import deadlines
+from coordination.transactions.core import results
 from coordination.transactions.core.types import BranchWork, Form, Mode
 from coordination.transactions.participants import cancellation, commit_hooks
 from coordination.transactions.participants.context import Context
@@ -54,7 +56,7 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
             if other.alias not in writable:
                 guard.install(substitute)
             used.append((other, substitute))
-        call(
+        value = call(
             participant,
             context,
             participant.body,
@@ -69,6 +71,9 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
                 guard.uninstall(substitute)
             if substitute is not other:
                 atomic_blocks.swap_back(other, substitute)
+    if value is not None and participant.route is None:
+        bytes_max = conf.current().transactions.arguments_bytes_max
+        context._returned = results.encode(value, bytes_max=bytes_max)
     if work.form is not Form.FORWARD:
         cancellation.check()
 
@@ -79,7 +84,7 @@ def call(
     code: Callable[..., Any],
     args: Mapping[str, Any],
     *used: BaseDatabaseWrapper,
-) -> None:
+) -> Any:
     """Run a participant's code, and check that it cleaned up the database connections in `used`.
 
     The branch votes no if the code never exited an `atomic()` block, or left a psycopg `copy()` or
@@ -88,9 +93,9 @@ def call(
     depths = [len(connection.atomic_blocks) for connection in used]
     try:
         if participant.route is None:
-            deadlines.run_project_code(partial(context.call, code, args))
+            value = deadlines.run_project_code(partial(context.call, code, args))
         else:  # Concord's own code for a queue or counter
-            context.call(code, args)
+            value = context.call(code, args)
     except BaseException:
         for connection in used:
             cancel_running_statement(connection)
@@ -109,6 +114,7 @@ def call(
         )
     if unclosed:
         context.vote_no(f"the participant entered atomic() of {unclosed[0]!r} and never left it")
+    return value
 
 
 def _other_connections(own: BaseDatabaseWrapper) -> Iterator[BaseDatabaseWrapper]:

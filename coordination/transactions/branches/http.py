@@ -61,14 +61,16 @@ def prepare(work: BranchWork) -> BranchBallot:
         reason = response.reason[:REASON_CHARS_MAX] or f"{work.participant} refused"
         # A cancel is still sent, because a call that timed out may still be running in the service.
         actual = ActualOutcome.HEURISTIC_COMMIT if response.committed else None
-        return BranchBallot(seq=work.seq, vote=Vote.NO, actual=actual, reason=reason)
+        return BranchBallot(
+            seq=work.seq, vote=Vote.NO, actual=actual, reason=reason, returned=response.returned
+        )
     vote = _VOTES.get(response.vote)
     if vote is None:
         raise RetryLater(
             f"{work.participant} answered 200 with the unknown vote {short_repr(response.vote, 40)}"
         )
     actual = ActualOutcome.READ_ONLY if vote is Vote.READ_ONLY else None
-    return BranchBallot(seq=work.seq, vote=vote, actual=actual)
+    return BranchBallot(seq=work.seq, vote=vote, actual=actual, returned=response.returned)
 
 
 def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
@@ -77,7 +79,8 @@ def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
     phase = COMMIT if committed else CANCEL
     response = _call(work, phase, None)
     if response.accepted:
-        return BranchResult(seq=work.seq, actual=ActualOutcome(outcome.value))
+        returned = response.returned if committed else None
+        return BranchResult(seq=work.seq, actual=ActualOutcome(outcome.value), returned=returned)
     actual = ActualOutcome.HEURISTIC_ROLLBACK if committed else ActualOutcome.HEURISTIC_COMMIT
     reason = (
         f"the service answered {phase} with 409: "
@@ -134,6 +137,8 @@ def _call_concurrently(
 
 def request_body(work: BranchWork, phase: str) -> dict[str, object]:
     """Build the JSON body that asks an HTTP participant to run one `phase` of its branch."""
+    returned = work.returned if work.local is None else work.local.returned.get(work.seq)
+    has_result = phase != PREPARE and returned is not None and "value" in returned
     return {
         "version": VERSION,
         "phase": phase,
@@ -143,4 +148,6 @@ def request_body(work: BranchWork, phase: str) -> dict[str, object]:
         "args": typed_values.without_types(work.require_args()),
         "remaining_ms": work.remaining_ms if phase == PREPARE else None,
         "attempt": work.attempt,
+        "wants_result": True,
+        **http_client.result_fields(returned if has_result else None),
     }

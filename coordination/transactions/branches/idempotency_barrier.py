@@ -13,11 +13,11 @@ from typing import Any
 from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
 from django.utils import timezone
 
-from coordination.connections.django_db import database, deadlines
-from coordination.connections.django_db.database import UNREACHABLE
+from coordination.connections.django_db import atomic_blocks, database, deadlines, patches
+from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
 from coordination.connections.django_db.errors import SQLITE_BUSY, sqlite_code
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
-from coordination.transactions.branches import session_state, xa_attempt
+from coordination.transactions.branches import result_rows, self_deadlock, session_state, xa_attempt
 from coordination.transactions.branches.xa_attempt import (
     TIMEOUT_MS_MAX,
     MustRollBack,
@@ -49,6 +49,21 @@ RESERVED = """
 SELECT reason, after_commit FROM concord_barrier AS b WHERE branch_gid = %s AND op = 'try'
 AND NOT EXISTS (SELECT 1 FROM concord_barrier AS c
                 WHERE c.branch_gid = b.branch_gid AND c.op = 'cancel')"""
+PAYLOADS = f"""
+SELECT (SELECT after_commit FROM concord_barrier WHERE branch_gid = %s AND op = 'try'),
+    ({result_rows.SELECT})"""  # noqa: S608
+INSERT_IF_LOCKED = """
+INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
+SELECT %s, 'try', 'try', NULL, CURRENT_TIMESTAMP
+WHERE pg_try_advisory_xact_lock(hashtextextended(%s, 0))
+ON CONFLICT (branch_gid, op) DO NOTHING RETURNING 1"""
+# `concord_seal` only serves to raise ENDED_ITSELF, so that the COMMIT behind it is skipped.
+REQUIRE_ROW = """
+SELECT concord_seal('', 'ended', NULL, false)
+WHERE CASE WHEN current_setting('concord.step', true) = %s THEN false
+    ELSE NOT EXISTS (SELECT FROM concord_barrier WHERE branch_gid = %s AND op = 'try') END"""
+ENDED_ITSELF = "CC003"
+ENDED_REASON = "the participant ended the database transaction by itself"
 # These are upserts because an upsert finds its row without the predicate lock that a read takes.
 SAVE_SIGNATURES = """
 INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
@@ -57,7 +72,8 @@ ON CONFLICT (branch_gid, op) DO UPDATE SET after_commit = excluded.after_commit"
 PROBE = """
 INSERT INTO concord_barrier AS b (branch_gid, op, reason, after_commit, at)
 VALUES (%s, %s, '', NULL, now())
-ON CONFLICT (branch_gid, op) DO UPDATE SET reason = b.reason RETURNING nullif(reason, '')"""
+ON CONFLICT (branch_gid, op) DO UPDATE SET reason = b.reason
+RETURNING nullif(reason, ''), after_commit"""
 AFTER_BODY = f"SELECT current_setting('concord.step', true), {session_state.COLUMNS}"
 
 
@@ -77,6 +93,8 @@ class BarrierRows:
     """The PostgreSQL session settings from before the step, which are restored if the participant
     changes them. Empty on other databases.
     """
+    is_new: bool = False
+    """Whether `lock_branch` has inserted the row of the reserve step."""
 
     def insert(self, op: str, reason: str) -> bool:
         """Insert the barrier row that stops the branch's step `op` from running again.
@@ -94,13 +112,20 @@ class BarrierRows:
         A step normally inserts its own row, so that it cannot run twice. But a cancel step inserts
         the reserve step's row, to block a reserve request that arrives late.
         """
+        return self._row(op)[0]
+
+    def stored_result(self) -> Any:
+        """Return the result of the branch's reserve step as it is stored, or None."""
+        return self._row(result_rows.RESULT)[1]
+
+    def _row(self, op: str) -> tuple[str | None, Any]:
         if self.serializable:
             with transaction.atomic(using=self.using):
                 row = fetch_one(self.using, PROBE, self.gid, op)
                 transaction.set_rollback(True, using=self.using)
         else:
             row = fetch_one(self.using, REASON, self.gid, op)
-        return row[0] if row else None
+        return row or (None, None)
 
     def forbid_reserve(self) -> bool:
         """Stop any later TCC reserve step from running. Return False if one has already
@@ -115,9 +140,38 @@ class BarrierRows:
         row = fetch_one(self.using, RESERVED, self.gid)
         return row is not None and row[0] == TRY
 
-    def save_signatures(self, signatures: str) -> None:
-        """Store the Celery signatures (as JSON) to send after the transaction commits."""
-        execute(self.using, SAVE_SIGNATURES, self.gid, signatures, local_time(self.using))
+    def save_signatures(self, signatures: str) -> Statement:
+        """Return the statement that stores the Celery signatures to send after the commit."""
+        return Statement(SAVE_SIGNATURES, (self.gid, signatures, local_time(self.using)))
+
+    def seal_reserve(self, writes: Sequence[Statement]) -> None:
+        """Check the reserve step as `check_will_commit` does, and run `writes` before its commit.
+
+        On PostgreSQL, both are sent with the COMMIT when `atomic()` ends. The caller must call
+        `patches.restore_commit` afterwards.
+        """
+        connection = connections[self.using]
+        if not atomic_blocks.is_idle_in_transaction(connection):
+            self.check_will_commit(TRY)
+            for statement in writes:
+                execute(self.using, statement.sql, *statement.params)
+            return
+        check_can_commit(connection)
+        check = Statement(REQUIRE_ROW, (self.gid, self.gid))
+        batch = [*session_state.restore(self.saved_state), check, *writes, Statement("COMMIT")]
+
+        def commit() -> None:
+            patches.restore_commit(connection)  # the `on_commit` hooks may use the connection
+            sql = ";".join(statement.sql for statement in batch)
+            params = [param for statement in batch for param in statement.params]
+            try:
+                atomic_blocks.run_unobserved(connection, sql, *params)
+            except DatabaseError as error:
+                if getattr(error.__cause__, "sqlstate", "") == ENDED_ITSELF:
+                    raise MustRollBack(ENDED_REASON) from error
+                raise
+
+        patches.intercept_commit(connection, commit)
 
     def check_will_commit(self, op: str) -> None:
         """Check that the participant's step `op` can commit together with the row that records it.
@@ -135,26 +189,30 @@ class BarrierRows:
             if step == self.gid:  # still in the transaction that inserted the row
                 return
         if fetch_one(self.using, REASON, self.gid, op) is None:
-            raise MustRollBack("the participant ended the database transaction by itself")
+            raise MustRollBack(ENDED_REASON)
 
 
-def after_commit(using: str, gid: str) -> Any:
-    """Return the Celery signatures that the branch passed to `ctx.after_commit()`.
+def signatures_and_result(using: str, gid: str) -> tuple[Any, ...]:
+    """Return a branch's `ctx.after_commit()` signatures and its result, as stored.
 
-    They may be encrypted. Raises InDoubt if the database does not respond.
+    Raises InDoubt if the database does not respond.
     """
-    row = read(using, REASON, gid, TRY)
-    stored = row[1] if row else None
-    return database.load_json(stored) or []
+    return read(using, PAYLOADS, gid, gid) or (None, None)
 
 
 def lock_branch(
-    using: str, gid: str, *, lock_ms: int, statement_ms: int, idle_ms: int | None = None
+    using: str,
+    gid: str,
+    *,
+    lock_ms: int,
+    statement_ms: int,
+    idle_ms: int | None = None,
+    reserves: bool = False,
 ) -> BarrierRows:
     """Lock a branch for the current database transaction, and return its `BarrierRows`.
 
     The lock stops two attempts to run the branch's steps from overlapping. Raises BranchBusy if
-    another attempt holds the lock.
+    another attempt holds the lock. With `reserves`, also insert the row of the reserve step.
 
     On PostgreSQL, this also sets the transaction's timeouts. `idle_ms` is how long the transaction
     may stay idle; None selects the limit for steps that run after the outcome is decided. On
@@ -169,16 +227,28 @@ def lock_branch(
                 raise
             raise BranchBusy(gid) from error
     if connections[using].vendor != "postgresql":
-        return BarrierRows(using, gid)
+        is_new = reserves and BarrierRows(using, gid).insert(TRY, TRY)
+        return BarrierRows(using, gid, is_new=is_new)
     lock, statement = (f"{min(limit, TIMEOUT_MS_MAX)}ms" for limit in (lock_ms, statement_ms))
     idle = None if idle_ms is None else f"{min(idle_ms, TIMEOUT_MS_MAX)}ms"
-    row = fetch_one(
-        using, LOCK_BRANCH, gid, gid, lock, statement, idle, f"{xa_attempt.DECIDED_IDLE_MS}ms"
-    )
+    params = (gid, gid, lock, statement, idle, f"{xa_attempt.DECIDED_IDLE_MS}ms")
+    row: tuple[Any, ...] | None
+    if reserves:  # BEGIN, the lock and the row share one round trip
+        batch = (Statement(LOCK_BRANCH, params), Statement(INSERT_IF_LOCKED, (gid, gid)))
+        deadline_ms = statement_ms + self_deadlock.SERVER_GRACE_MS
+        try:
+            locked, inserted = database.run(using, *batch, deadline_ms=deadline_ms)
+        except (StatementError, *UNREACHABLE) as error:
+            raise xa_attempt.as_django_error(using, error) from error.__cause__
+        row = locked.rows[0]
+        is_new = bool(inserted.rows)
+    else:
+        row = fetch_one(using, LOCK_BRANCH, *params)
+        is_new = False
     if row is None or not row[0]:
         raise BranchBusy(gid)
     return BarrierRows(
-        using, gid, serializable=row[1], saved_state=row[2 : 2 + session_state.COUNT]
+        using, gid, serializable=row[1], saved_state=row[2 : 2 + session_state.COUNT], is_new=is_new
     )
 
 

@@ -13,6 +13,7 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementBatch
 from coordination.failpoints import hit
 from coordination.transactions.branches.xa_attempt import XaAttempt
+from coordination.transactions.core.results import Returned
 from coordination.transactions.core.types import (
     ActualOutcome,
     BranchBallot,
@@ -38,14 +39,18 @@ class LastAgentCommit(NamedTuple):
     vote: Statement
 
 
-def committed_by_vote(work: BranchWork, *, has_signatures: bool) -> BranchBallot:
+def committed_by_vote(
+    work: BranchWork, *, has_signatures: bool, returned: Returned
+) -> BranchBallot:
     """Return the yes vote of a branch that has already committed its work.
 
     The vote also marks the branch as finished, unless `has_signatures` says that the branch still
     has Celery tasks from `ctx.after_commit()` to send.
     """
     actual = None if has_signatures else ActualOutcome.COMMITTED
-    return BranchBallot(seq=work.seq, vote=Vote.YES, actual=actual, after_commit=has_signatures)
+    return BranchBallot(
+        seq=work.seq, vote=Vote.YES, actual=actual, after_commit=has_signatures, returned=returned
+    )
 
 
 def start_commit(attempt: XaAttempt, others: Sequence[BranchBallot]) -> LastAgentCommit:
@@ -54,7 +59,11 @@ def start_commit(attempt: XaAttempt, others: Sequence[BranchBallot]) -> LastAgen
     One round trip inserts the row that proves this branch's commit (its witness row), records all
     votes and runs COMMIT.
     """
-    ballot = committed_by_vote(attempt.work, has_signatures=bool(attempt.context.signatures))
+    ballot = committed_by_vote(
+        attempt.work,
+        has_signatures=bool(attempt.context.signatures),
+        returned=attempt.context._returned,
+    )
     vote = store().vote_statement(
         attempt.work.gid, (*others, ballot), must_decide=True, by=identity()
     )
@@ -78,5 +87,6 @@ def finish_commit(attempt: XaAttempt, commit: LastAgentCommit) -> TransactionSta
     attempt.close()
     hit("branch.commit.after")
     if attempt.persisted:
+        attempt.work.remember(attempt.context._returned)
         attempt.participant.notify_committed(attempt.work.args)
     return status_of(replies[0].rows) if attempt.persisted else None

@@ -9,7 +9,7 @@ that time, and the sweeper has to query the branch.
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.failpoints import hit
-from coordination.transactions.branches import witness_rows, xa
+from coordination.transactions.branches import result_rows, witness_rows, xa
 from coordination.transactions.branches.last_agent import COMMIT, committed_by_vote
 from coordination.transactions.branches.xa_attempt import PREPARED, XaAttempt
 from coordination.transactions.core.types import ActualOutcome, BranchBallot, BranchWork, Vote
@@ -44,13 +44,18 @@ def _commit_and_vote(attempt: XaAttempt) -> BranchBallot:
     attempt.close()
     if attempt.persisted:
         attempt.participant.notify_committed(work.args)
-        return committed_by_vote(work, has_signatures=bool(attempt.context.signatures))
+        return committed_by_vote(
+            work,
+            has_signatures=bool(attempt.context.signatures),
+            returned=attempt.context._returned,
+        )
     if attempt.prior_state is not None:
         return _vote_from_witness(work, attempt.prior_state, "it was already aborted")
     ballot = xa.vote_of(attempt)
     if ballot.actual is ActualOutcome.ABORTED:
         # Without a tombstone, a redelivered message could commit the work that this vote aborts.
-        return abort_unless_committed(work, ballot.reason)
+        final = abort_unless_committed(work, ballot.reason)
+        return ballot if final.vote is Vote.NO else final
     return ballot
 
 
@@ -79,5 +84,5 @@ def _commit(attempt: XaAttempt, commit: Statement) -> None:
 def _vote_from_witness(work: BranchWork, kind: str, reason: str) -> BranchBallot:
     if kind == witness_rows.COMMITTED:
         # Committed by an attempt whose vote was lost. It may have stored after-commit signatures.
-        return committed_by_vote(work, has_signatures=True)
+        return committed_by_vote(work, has_signatures=True, returned=result_rows.read(work) or {})
     return BranchBallot(seq=work.seq, vote=Vote.NO, actual=ActualOutcome.ABORTED, reason=reason)

@@ -89,7 +89,7 @@ def _forward_prepared(work: BranchWork, participant: Participant) -> BranchResul
 def _prepare_and_commit(work: BranchWork, participant: Participant) -> BranchResult:
     ballot = xa.prepare(work, participant)
     if ballot.vote is Vote.READ_ONLY:
-        return BranchResult(seq=work.seq, actual=ActualOutcome.READ_ONLY)
+        return BranchResult(seq=work.seq, actual=ActualOutcome.READ_ONLY, returned=ballot.returned)
     if ballot.actual is ActualOutcome.HEURISTIC_COMMIT:
         # A retry would apply the work twice.
         return BranchResult(

@@ -12,14 +12,22 @@ Source: the sub-transaction barrier of dtm (Ye Dongfu, 2021). Here the row is ch
 participant's code runs.
 """
 
+import math
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial, wraps
 from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 
-from coordination.connections.django_db import atomic_blocks, database, deadlines, lost_sessions
+from coordination.connections.django_db import (
+    atomic_blocks,
+    database,
+    deadlines,
+    lost_sessions,
+    patches,
+)
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.runtime.deadlines import run_project_code
@@ -27,13 +35,16 @@ from coordination.transactions import spans
 from coordination.transactions.branches import (
     cross_database_guard,
     idempotency_barrier,
+    result_rows,
     self_deadlock,
 )
 from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, TRY, BarrierRows
 from coordination.transactions.branches.nested_enlistment import enlist
+from coordination.transactions.branches.retries import BodyRetries
 from coordination.transactions.branches.xa_attempt import (
     MustRollBack,
     capture_failure,
+    cause_of,
     decided_timeout_ms,
     describe_error,
 )
@@ -82,26 +93,55 @@ def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
             return abort_unless_reserved(work, reason, participant)
         return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
     context = Context(gid=work.gid, branch=gid, remaining_ms=work.remaining_ms)
-    try:
-        reserved_now = reserve(work, context, participant, limit_ms=work.remaining_ms)
-    except BranchBusy:
-        raise
-    except Exception as error:
-        if idempotency_barrier.is_connection_lost(work.using, error):
-            raise InDoubt(str(error)) from error
-        capture_failure(work, "action" if work.mode is Mode.SAGA else "reserve", error)
-        reason = context.refusal or describe_error(error) + self_deadlock.timeout_hint(work, error)
-        ballot = _vote_after_failure(work, gid, reason, participant)
-        if isinstance(error, STORE_ERRORS) and ballot.vote is Vote.NO:
-            raise StoreUnresponsive(describe_error(error), ballot) from error
-        return ballot
+    retries = BodyRetries(work, participant)
+    while True:
+        try:
+            limit_ms = max(1, math.ceil((context.remaining or 0) * 1000))
+            reserved_now = reserve(work, context, participant, limit_ms=limit_ms)
+            break
+        except BranchBusy:
+            raise
+        except Exception as error:  # noqa: BLE001 - any exception is a retry or a no vote
+            retry_or_vote = _handle_failure(retries, context, error)
+        if isinstance(retry_or_vote, BranchBallot):
+            return retry_or_vote
+        context = retry_or_vote
     if not reserved_now:
         return _vote_from_barrier(work, gid, participant)
     hit("branch.prepare.after")
     has_signatures = bool(context.signatures)
     return BranchBallot(
-        seq=work.seq, vote=Vote.YES, after_commit=has_signatures, enlisted=context.joined
+        seq=work.seq,
+        vote=Vote.YES,
+        after_commit=has_signatures,
+        enlisted=context.joined,
+        returned=context._returned,
     )
+
+
+def _handle_failure(
+    retries: BodyRetries, context: Context, error: Exception
+) -> Context | BranchBallot:
+    """Return the context for a retry of a failed `reserve`, or else the branch's vote."""
+    work = retries.current
+    gid = work.branch_gid
+    if idempotency_barrier.is_connection_lost(work.using, error):
+        raise InDoubt(str(error)) from error
+    capture_failure(work, "action" if work.mode is Mode.SAGA else "reserve", error)
+    reason = context.refusal or describe_error(error) + self_deadlock.timeout_hint(work, error)
+    cause = cause_of(work, error)
+    if retries.covers(cause, context):
+        # An `on_commit` hook fails after the commit, which cannot be repeated.
+        row = idempotency_barrier.read(work.using, idempotency_barrier.REASON, gid, TRY)
+        if row is None and (next_context := retries.pause(context, reason)) is not None:
+            return next_context
+    ballot = _vote_after_failure(work, gid, reason, retries.participant)
+    if ballot.vote is not Vote.NO:
+        return ballot
+    ballot = replace(ballot, returned=work.note_refusal(cause))
+    if isinstance(error, STORE_ERRORS):
+        raise StoreUnresponsive(describe_error(error), ballot) from error
+    return ballot
 
 
 def reserve(
@@ -114,8 +154,8 @@ def reserve(
     VotedNo or MustRollBack if the work must not commit, and BranchBusy if another attempt is
     running. Everything is rolled back in those cases.
     """
-    with _transaction(work, context, limit_ms, idle_ms=limit_ms) as rows:
-        if not rows.insert(TRY, TRY):
+    with _transaction(work, context, limit_ms, idle_ms=limit_ms, reserves=True) as rows:
+        if not rows.is_new:
             return False
         hit("branch.prepare.before")
         cross_database_guard.run(participant, work, context)
@@ -126,15 +166,23 @@ def reserve(
                 "the participant returned after the deadline, so its reserve step is rolled back"
             )
         enlist(work, context)
-        rows.check_will_commit(TRY)
+        writes = []
         if context.signatures:
-            rows.save_signatures(context.stored_signatures())
+            writes.append(rows.save_signatures(context.stored_signatures()))
+        if context._returned:
+            writes.append(result_rows.save(work, context._returned))
+        rows.seal_reserve(writes)
     return True
 
 
 @contextmanager
 def _transaction(
-    work: BranchWork, context: Context, limit_ms: int | None = None, *, idle_ms: int | None
+    work: BranchWork,
+    context: Context,
+    limit_ms: int | None = None,
+    *,
+    idle_ms: int | None,
+    reserves: bool = False,
 ) -> Iterator[BarrierRows]:
     """Open the database transaction of one TCC step, and lock the branch against other attempts.
 
@@ -145,9 +193,15 @@ def _transaction(
     lock_ms = idempotency_barrier.FINISH_LOCK_MS if limit_ms is None else limit_ms
     guard = self_deadlock.guard(work, context, statement_ms)
     atomic = transaction.atomic(using=work.using, durable=True)
-    with atomic_blocks.close_if_left_open(work.using), guard, atomic:
+    with atomic_blocks.close_if_left_open(work.using), ExitStack() as cleanup, guard, atomic:
+        cleanup.callback(patches.restore_commit, connections[work.using])
         yield idempotency_barrier.lock_branch(
-            work.using, context.branch, lock_ms=lock_ms, statement_ms=statement_ms, idle_ms=idle_ms
+            work.using,
+            context.branch,
+            lock_ms=lock_ms,
+            statement_ms=statement_ms,
+            idle_ms=idle_ms,
+            reserves=reserves,
         )
         connection: Any = connections[work.using]
         connection.run_on_commit[:] = [
@@ -229,6 +283,7 @@ def run_finish_step(
     idle_ms = None if participant.route is None else lost_sessions.SILENCE_MS
     try:
         with _transaction(work, context, idle_ms=idle_ms) as rows:
+            context._read_result = lambda: result_rows.load(work, rows.stored_result())
             actual = step(work, rows, partial(_call, work, context, participant), participant)
         if actual is ActualOutcome.COMMITTED and participant.on_finished is not None:
             hit("branch.ended.before")
@@ -355,7 +410,11 @@ def _vote_after_failure(
 def _vote_from_barrier(work: BranchWork, gid: str, participant: Participant | None) -> BranchBallot:
     row = idempotency_barrier.read(work.using, idempotency_barrier.RESERVED, gid)
     if row is not None and row[0] == TRY:
-        return BranchBallot(seq=work.seq, vote=Vote.YES, after_commit=bool(row[1]))
+        _, stored = idempotency_barrier.signatures_and_result(work.using, gid)
+        returned = result_rows.load(work, stored)
+        return BranchBallot(
+            seq=work.seq, vote=Vote.YES, after_commit=bool(row[1]), returned=returned
+        )
     return _no_vote(work, "it was already cancelled", participant)
 
 

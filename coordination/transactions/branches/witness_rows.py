@@ -18,11 +18,15 @@ from coordination.connections.django_db.database import (
     Statement,
     StatementError,
 )
+from coordination.transactions.branches import result_rows
 from coordination.transactions.errors import BranchBusy, InDoubt
 
 COMMITTED, TOMBSTONE = "W", "A"
 
 READ = "SELECT kind, after_commit FROM concord_witness WHERE branch_gid = %s"
+PAYLOADS = f"""
+SELECT (SELECT after_commit FROM concord_witness WHERE branch_gid = %s), ({result_rows.SELECT})
+"""  # noqa: S608
 IS_PREPARED = """
 SELECT EXISTS (SELECT FROM pg_prepared_xacts WHERE gid = %s AND database = current_database())"""
 WRITE_TOMBSTONE = """
@@ -42,14 +46,9 @@ def read(using: str, branch_gid: str) -> str | None:
     return rows[0][0] if rows else None
 
 
-def after_commit(using: str, branch_gid: str) -> Any:
-    """Return the Celery signatures that a committed branch passed to `ctx.after_commit()`.
-
-    They are returned as stored, so they may be encrypted.
-    """
-    rows = database.run(using, Statement(READ, (branch_gid,)))[0].rows
-    stored = rows[0][1] if rows else None
-    return database.load_json(stored) or []
+def signatures_and_result(using: str, branch_gid: str) -> tuple[Any, ...]:
+    """Return a committed branch's `ctx.after_commit()` signatures and its result, as stored."""
+    return database.run(using, Statement(PAYLOADS, (branch_gid, branch_gid)))[0].rows[0]
 
 
 def is_prepared(using: str, branch_gid: str) -> bool:

@@ -20,8 +20,8 @@ from coordination.connections.django_db.database import (
     StatementError,
 )
 from coordination.failpoints import hit
-from coordination.transactions.branches import role_ownership, witness_rows
-from coordination.transactions.branches.xa_attempt import PREPARED, XaAttempt
+from coordination.transactions.branches import result_rows, role_ownership, witness_rows
+from coordination.transactions.branches.xa_attempt import PREPARED, PREPARED_TAG, XaAttempt
 from coordination.transactions.core.types import (
     ActualOutcome,
     BranchBallot,
@@ -34,7 +34,6 @@ from coordination.transactions.core.types import (
 from coordination.transactions.errors import BranchBusy, InDoubt, NoVoteReason
 from coordination.transactions.participants.registry import Participant
 
-PREPARED_TAG = "PREPARE TRANSACTION"
 LITERAL = re.compile(r"cc:[a-z0-9_-]{1,64}:[0-9]{1,5}(?::[0-9]{1,5}:[0-9]{1,7})?")
 
 
@@ -72,7 +71,7 @@ def start_prepare(attempt: XaAttempt) -> StatementBatch:
     PREPARE TRANSACTION.
     """
     hit("branch.prepare.before")
-    return attempt.start_seal(_prepare_statement(attempt))
+    return attempt.start_seal(*_prepare_statements(attempt))
 
 
 def read_prepare_reply(attempt: XaAttempt, request: StatementBatch) -> None:
@@ -81,7 +80,7 @@ def read_prepare_reply(attempt: XaAttempt, request: StatementBatch) -> None:
     The result is stored on `attempt`. If PostgreSQL rolled back instead of preparing, the branch
     votes no.
     """
-    replies = attempt.finish_seal(request, _prepare_statement(attempt))
+    replies = attempt.finish_seal(request, *_prepare_statements(attempt))
     if replies and replies[0].status != PREPARED_TAG:
         # PostgreSQL turns PREPARE of a failed transaction into ROLLBACK and reports success.
         attempt.persisted = False
@@ -92,8 +91,11 @@ def read_prepare_reply(attempt: XaAttempt, request: StatementBatch) -> None:
         hit("branch.prepare.after")
 
 
-def _prepare_statement(attempt: XaAttempt) -> Statement:
-    return Statement(f"PREPARE TRANSACTION {literal(attempt.branch_gid)}")
+def _prepare_statements(attempt: XaAttempt) -> list[Statement]:
+    statements = [Statement(f"PREPARE TRANSACTION {literal(attempt.branch_gid)}")]
+    if "value" in (returned := attempt.context._returned):
+        statements.append(result_rows.save(attempt.work, returned, op=result_rows.COPY))
+    return statements
 
 
 def vote_of(attempt: XaAttempt) -> BranchBallot:
@@ -107,12 +109,19 @@ def vote_of(attempt: XaAttempt) -> BranchBallot:
     if attempt.refusal is not None:
         return _no_vote(attempt.work, attempt.refusal)
     seq, joined = attempt.work.seq, attempt.context.joined
+    returned = attempt.context._returned
     if not attempt.wrote:
         return BranchBallot(
-            seq=seq, vote=Vote.READ_ONLY, actual=ActualOutcome.READ_ONLY, enlisted=joined
+            seq=seq,
+            vote=Vote.READ_ONLY,
+            actual=ActualOutcome.READ_ONLY,
+            enlisted=joined,
+            returned=returned,
         )
     has_signatures = bool(attempt.context.signatures)
-    return BranchBallot(seq=seq, vote=Vote.YES, after_commit=has_signatures, enlisted=joined)
+    return BranchBallot(
+        seq=seq, vote=Vote.YES, after_commit=has_signatures, enlisted=joined, returned=returned
+    )
 
 
 def _no_vote(work: BranchWork, refusal: NoVoteReason) -> BranchBallot:
@@ -124,7 +133,10 @@ def _no_vote(work: BranchWork, refusal: NoVoteReason) -> BranchBallot:
     actual = (
         ActualOutcome.HEURISTIC_COMMIT if refusal.committed_by_itself else ActualOutcome.ABORTED
     )
-    return BranchBallot(seq=work.seq, vote=Vote.NO, actual=actual, reason=refusal.reason)
+    raised = work.note_refusal(refusal.exception)
+    return BranchBallot(
+        seq=work.seq, vote=Vote.NO, actual=actual, reason=refusal.reason, returned=raised
+    )
 
 
 def vote_from_prior_state(work: BranchWork, kind: str) -> BranchBallot:
@@ -144,7 +156,9 @@ def vote_from_prior_state(work: BranchWork, kind: str) -> BranchBallot:
     if kind == PREPARED:
         witness_rows.wait_for_standbys(work.using)
     # An earlier attempt prepared or committed and its vote was lost. It may have stored signatures.
-    return BranchBallot(seq=work.seq, vote=Vote.YES, after_commit=True)
+    return BranchBallot(
+        seq=work.seq, vote=Vote.YES, after_commit=True, returned=result_rows.read(work)
+    )
 
 
 def _vote_after_deadline(work: BranchWork) -> BranchBallot:

@@ -41,12 +41,14 @@ from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches import (
     cross_database_guard,
+    result_rows,
     self_deadlock,
     session_state,
     step_failures,
 )
 from coordination.transactions.branches.hidden_errors import describe_without_values
 from coordination.transactions.branches.nested_enlistment import enlist
+from coordination.transactions.branches.retries import BodyRetries
 from coordination.transactions.core.types import BranchWork, Form, Vote
 from coordination.transactions.errors import BranchBusy, InDoubt, NoVoteReason
 from coordination.transactions.participants import commit_hooks
@@ -81,6 +83,7 @@ SELECT CASE WHEN NOT pg_try_advisory_xact_lock(hashtextextended(%s, 0)) THEN 'B'
 SEAL = "SELECT concord_seal(%s, %s, %s::jsonb, %s)"
 COMMITTED_ITSELF = "SELECT current_setting('concord.committed', true) = %s"
 
+PREPARED_TAG = "PREPARE TRANSACTION"
 WROTE_NOTHING = "CC004"
 PREPARED, BUSY = "P", "B"
 TIMEOUT_MS_MAX = 2**31 - 1
@@ -169,6 +172,7 @@ class XaAttempt:
         self._checks_witness_first = False
         self._session_state: Sequence[str] = ()
         self._seal_index = 0
+        self._retries = BodyRetries(work, participant)
         # Queues and counters have `on_committed` instead, which also runs in a worker.
         self._hooks = commit_hooks.of(work.gid) if participant.route is None else None
         self._stack = ExitStack()
@@ -229,6 +233,29 @@ class XaAttempt:
         The function is skipped if another attempt holds the branch's lock, or has already prepared,
         committed or aborted the branch.
         """
+        self._run_once()
+        while self.refusal is not None and self._reopen_for_retry(self.refusal):
+            self._run_once()
+
+    def _reopen_for_retry(self, refusal: NoVoteReason) -> bool:
+        """Pause and open a new database transaction, if `retry_on` covers the failure."""
+        if not self._retries.covers(refusal.exception, self.context):
+            return False
+        if self._pending_begin is not None:
+            self._pending_begin.wait()
+        context = self._retries.pause(self.context, refusal.reason)
+        if context is None:
+            return False
+        self.context = context
+        self.refusal = None
+        self.ran = False
+        self._enter_request = None
+        self._checks_witness_first = False
+        if self.open():
+            self.enter()
+        return True
+
+    def _run_once(self) -> None:
         if self._enter_request is None:
             return
         database.wait(self._enter_request)
@@ -288,7 +315,7 @@ class XaAttempt:
                 f"branch {self.branch_gid} cannot be prepared, because its participant has not "
                 "run successfully"
             )
-        restore_statements = self._before_seal()
+        restore_statements = [*self._before_seal(), *self._save_result()]
         self._seal_index = len(restore_statements)
         if self.participant.name in _read_only_participants:
             return database.start(
@@ -310,12 +337,13 @@ class XaAttempt:
         `final_statements`, or an empty list if nothing was prepared or committed.
         """
         try:
-            replies = seal_request.replies()[self._seal_index :]
+            replies = _replies(seal_request)[self._seal_index :]
             if len(replies) == 1:
                 if not replies[0].rows[0][0]:
                     return self._wrote_nothing()
                 _read_only_participants.discard(self.participant.name)
-                replies += database.run(self.work.using, *final_statements)
+                request = database.start(self.work.using, *final_statements)
+                replies += _replies(database.wait_for(request))
         except StatementError as error:
             if error.sqlstate == WROTE_NOTHING:
                 return self._wrote_nothing()
@@ -407,6 +435,12 @@ class XaAttempt:
             self._hooks.add(self.work.seq, callbacks)
         return session_state.restore(self._session_state)
 
+    def _save_result(self) -> Sequence[Statement]:
+        if not (returned := self.context._returned):
+            return ()
+        has_signatures = bool(self.context.signatures)
+        return [result_rows.save_if_written(self.work, returned, has_signatures=has_signatures)]
+
     def _block_commit(self) -> None:
         connection = connections[self.work.using]
 
@@ -454,13 +488,15 @@ class XaAttempt:
         for such a commit. If the database is unreachable or that query fails, some work may have
         committed. The branch then does not vote, and the attempt is marked as in doubt.
         """
-        if isinstance(error, UNREACHABLE) or self._disconnected(error):
+        is_of_other_store = self.ran and getattr(error, "store", self.work.using) != self.work.using
+        is_retried = is_of_other_store and isinstance(error, self.participant.retry_on)
+        if (isinstance(error, UNREACHABLE) and not is_retried) or self._disconnected(error):
             self._mark_in_doubt(error)
-            if self.ran and getattr(error, "store", self.work.using) != self.work.using:
-                capture_failure(self.work, "prepare", error)  # the participant used another store
+            if is_of_other_store:
+                capture_failure(self.work, "prepare", error)
             return
         self.roll_back()
-        capture_failure(self.work, "prepare", error)
+        capture_failure(self._retries.current, "prepare", error)
         try:
             query = Statement(COMMITTED_ITSELF, (self._attempt_id,))
             rows = database.run(self.work.using, query)[0].rows
@@ -476,7 +512,7 @@ class XaAttempt:
                 committed_by_itself=True,
             )
         else:
-            self.refusal = NoVoteReason(reason)
+            self.refusal = NoVoteReason(reason, exception=cause_of(self.work, error))
 
     def _mark_in_doubt(self, error: Exception) -> None:
         self.roll_back()
@@ -488,6 +524,30 @@ class XaAttempt:
             return False
         connection = connections[self.work.using]
         return isinstance(database.translate_error(error, connection=connection), UNREACHABLE)
+
+
+def _replies(request: StatementBatch) -> list[database.StatementResult]:
+    """Return a seal's replies. A branch is prepared even if the copy of its result has failed."""
+    is_prepared = request.results and request.results[-1].status == PREPARED_TAG
+    if is_prepared and isinstance(request.error, StatementError):
+        return request.results
+    return request.replies()
+
+
+def cause_of(work: BranchWork, error: Exception) -> Exception | None:
+    """Return the exception that the caller sees behind a no vote, or None if it is Concord's."""
+    if isinstance(error, StatementError):  # such as a deferred constraint
+        return None if error.sqlstate.startswith("CC") else as_django_error(work.using, error)
+    return None if isinstance(error, VotedNo | MustRollBack) else error
+
+
+def as_django_error(using: str, error: Exception) -> Exception:
+    """Return the error that a Django cursor would have raised in place of that of a batch."""
+    try:
+        with connections[using].wrap_database_errors:
+            raise error.__cause__ or error
+    except Exception as translated:  # noqa: BLE001
+        return translated
 
 
 def _limit_if_connecting(using: str) -> AbstractContextManager[None]:

@@ -5,14 +5,15 @@ the Paxos quorum.
 """
 
 import math
+import re
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
-from coordination.connections.django_db import database
+from coordination.connections.django_db import atomic_blocks, database
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -24,14 +25,19 @@ from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.runtime import clock, deadlines, timeouts
 from coordination.transactions.client import group_commit
 from coordination.transactions.client.aio import in_thread
-from coordination.transactions.core.types import Outcome, TransactionStatus
+from coordination.transactions.core.results import LocalResults
+from coordination.transactions.core.types import Outcome, TransactionStatus, Vote
 from coordination.transactions.messaging.outcome_mailbox import Decision, process_mailbox
 from coordination.transactions.registers import quorum_recovery
 from coordination.transactions.stores.backends import store
+from coordination.transactions.stores.encrypted_values import decrypt_result
 
 APPLIED_POLL_MS = (10, 250)
 ROWS_TIMEOUT_S = 1.0
 """How long a poll waits for the coordinator's database if the Paxos quorum can answer instead."""
+CLASS_TIMEOUT_S = 1.0
+"""How long an abort's error waits for the class of an exception in another process."""
+_NO_VOTE = re.compile(r"(?!resolved by )(.+?) voted no(?::|$)")
 
 T = TypeVar("T")
 
@@ -58,12 +64,15 @@ class OutcomeWaiter:
 
     The quorum stores no reasons, so this one comes from a no vote in the caller's own process.
     """
+    local: LocalResults = field(default_factory=LocalResults)
+    seen: Decision | None = None
+    """The decision that `require_committed` was given."""
 
     def known_decision(self) -> Decision | None:
         """Return the decision if it is already known, without any I/O."""
         status = self.status
         if status is None or status.outcome is None:
-            return None
+            return self.seen
         return Decision(outcome=status.outcome, reason=status.reason)
 
     def wait_decided(self, due: float, *, overtime_s: float = 0) -> Decision | None:
@@ -166,19 +175,11 @@ class OutcomeWaiter:
 
     def wait_applied(self, due: float) -> str:
         """Wait until every branch has finished, and return the outcome. Raises OutcomeUnknown."""
-        for pause_s in self._poll_pauses(due):
-            if (outcome := _read(self._applied_outcome, due)) is not None:
-                return outcome
-            time.sleep(pause_s)
-        raise self.timeout_error()
+        return self.wait_for(self._applied_outcome, due)
 
     async def await_applied(self, due: float) -> str:
         """Async version of `wait_applied`. It does not occupy a thread."""
-        for pause_s in self._poll_pauses(due):
-            if (outcome := await _aread(self._applied_outcome, due)) is not None:
-                return outcome
-            await timeouts.sleep(pause_s)
-        raise self.timeout_error()
+        return await self.await_for(self._applied_outcome, due)
 
     def _poll_pauses(self, due: float) -> Iterator[float]:
         """Yield the seconds to sleep after each check of whether all branches have finished.
@@ -203,16 +204,72 @@ class OutcomeWaiter:
 
     def require_committed(self, decision: Decision | None) -> None:
         """Raise TransactionAborted for an abort, or OutcomeUnknown if there is no decision."""
-        decision = decision or self.known_decision()
-        if decision is None:
-            raise self.timeout_error()
+        decision = self._require_decided(decision)
         if decision.outcome is Outcome.ABORTED:
-            raise TransactionAborted(
-                f"transaction {self.name!r} ({self.gid}) was aborted: {decision.reason}",
-                gid=self.gid,
-                name=self.name,
-                reason=decision.reason,
-            )
+            voter = self._remote_voter(decision)
+            read = partial(self._read_exception_class, voter)
+            self._raise_aborted(decision, _read(read, 0, CLASS_TIMEOUT_S) if voter else None)
+
+    async def arequire_committed(self, decision: Decision | None) -> None:
+        """Async version of `require_committed`."""
+        decision = self._require_decided(decision)
+        if decision.outcome is Outcome.ABORTED:
+            voter = self._remote_voter(decision)
+            read = partial(self._read_exception_class, voter)
+            self._raise_aborted(decision, await _aread(read, 0, CLASS_TIMEOUT_S) if voter else None)
+
+    def _require_decided(self, decision: Decision | None) -> Decision:
+        self.seen = decision or self.known_decision()
+        if self.seen is None:
+            raise self.timeout_error()
+        return self.seen
+
+    def _remote_voter(self, decision: Decision) -> str | None:
+        """Return the participant that caused the abort, unless it ran in this process."""
+        voter = _no_voter(decision)
+        return None if voter in self.local.refusals else voter
+
+    def _read_exception_class(self, participant: str | None) -> str | None:
+        """Return the class name that was recorded with a no vote, if it can be read."""
+        with (
+            suppress(CoordinationError, database.StatementError),
+            atomic_blocks.outside_transaction(store().using),
+        ):
+            for seq, row in store().results(self.gid).items():
+                if row.participant == participant and row.vote == Vote.NO and row.stored:
+                    return (decrypt_result(self.gid, seq, row.stored) or {}).get("raised")
+        return None
+
+    def _raise_aborted(self, decision: Decision, recorded_class: str | None) -> NoReturn:
+        voter = _no_voter(decision)
+        cause = self.local.refusals.get(voter or "")
+        error = TransactionAborted(
+            f"transaction {self.name!r} ({self.gid}) was aborted: {decision.reason}",
+            gid=self.gid,
+            name=self.name,
+            reason=decision.reason,
+            participant=voter,
+            exception_class=recorded_class if cause is None else type(cause).__name__,
+        )
+        if cause is not None:
+            raise error from cause
+        raise error
+
+    def wait_for(self, read: Callable[[], T | None], due: float) -> T:
+        """Poll `read` until it returns a value. Raises OutcomeUnknown at `due`."""
+        for pause_s in self._poll_pauses(due):
+            if (value := _read(read, due)) is not None:
+                return value
+            time.sleep(pause_s)
+        raise self.timeout_error()
+
+    async def await_for(self, read: Callable[[], T | None], due: float) -> T:
+        """Async version of `wait_for`. It does not occupy a thread."""
+        for pause_s in self._poll_pauses(due):
+            if (value := await _aread(read, due)) is not None:
+                return value
+            await timeouts.sleep(pause_s)
+        raise self.timeout_error()
 
     def not_submitted_error(self) -> InvalidArgument:
         """Return the error for waiting on a transaction that was never submitted."""
@@ -230,6 +287,12 @@ class OutcomeWaiter:
             f"{self.gid} --explain` to see what it waits for.",
             name=self.name,
         )
+
+
+def _no_voter(decision: Decision) -> str | None:
+    """Return the participant that an abort's reason names, as `concord_vote` words it."""
+    found = _NO_VOTE.match(decision.reason)
+    return found[1] if found else None
 
 
 def _read(read: Callable[[], T], due: float, overtime_s: float = deadlines.CLEANUP_S) -> T:

@@ -32,7 +32,7 @@ def submit(begin: PendingBegin) -> InlineResult:
     if not new.inline_participants:
         begin.wait()
         return InlineResult(None)
-    if new.protocol.is_ordered:
+    if new.protocol.is_ordered or new.has_references:
         return InlineResult(_run_inline_steps(begin))
     return branch_group.commit_inline(begin)
 

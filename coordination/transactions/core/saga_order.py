@@ -4,20 +4,14 @@ A step can depend only on steps that were enlisted before it, so there are no cy
 does no I/O.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
+from coordination.transactions.core.steps import Step as Step  # noqa: PLC0414 - its first home
+from coordination.transactions.core.steps import StepItem
 from coordination.transactions.core.types import Form
-
-
-@dataclass(frozen=True, slots=True)
-class Step:
-    """A handle to an enlisted branch, for use in `after=`. Branches are numbered from 1."""
-
-    gid: str
-    number: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +37,27 @@ def last_resource_ranks(number: int, last: int) -> list[Rank]:
     others = tuple(seq for seq in range(1, number + 1) if seq != last + 1)
     ranks = [Rank((), Form.PREPARE)] * number
     ranks[last] = Rank(others, Form.PIVOT)
+    return ranks
+
+
+def reference_ranks(forms: Sequence[Form], sources: Sequence[tuple[int, ...]]) -> list[Rank]:
+    """Order the branches of a two-phase commit in which steps use the results of others.
+
+    `sources` has the steps that each enlisted step uses. The remaining `forms` are those of queues
+    and counters, which lock shared rows and therefore run late.
+    """
+    used = {number for numbers in sources for number in numbers}
+    by_number = {n: Form.PREPARE if n in used else form for n, form in enumerate(forms, start=1)}
+    ordinary = tuple(number for number, form in by_number.items() if form is Form.PREPARE)
+    ranks = []
+    for number, form in by_number.items():
+        if form is not Form.PREPARE:  # its commit decides
+            after = ordinary
+        elif number <= len(sources):
+            after = sources[number - 1]
+        else:
+            after = tuple(other for other in ordinary if other <= len(sources))
+        ranks.append(Rank(after, form))
     return ranks
 
 
@@ -121,7 +136,7 @@ class SagaOrder:
     def _numbers(self, after: Iterable[Step] | None) -> tuple[int, ...]:
         if after is None:
             return (len(self._after),) if self._after else ()
-        if isinstance(after, Step | str) or not isinstance(after, Iterable):
+        if isinstance(after, Step | StepItem | str) or not isinstance(after, Iterable):
             raise InvalidArgument(
                 "`after` takes a list of the steps that enlist() returned, not "
                 f"{short_repr(after)}; pass [] to start the step immediately."

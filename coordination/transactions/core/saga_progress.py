@@ -71,6 +71,8 @@ def after_votes(
     # With an external register, the status does not reveal another process's earlier no vote.
     if before.register != ROW_REGISTER or status.outcome is Outcome.ABORTED or remaining_ms <= 0:
         return None
+    if any(ballot.enlisted is not None for ballot in ballots):
+        return None
     branches = list(before.branches)
     for ballot in ballots:
         branches[ballot.seq - 1] = replace(

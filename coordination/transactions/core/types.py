@@ -4,9 +4,10 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
-from coordination.exceptions import DecryptionFailed
+from coordination.exceptions import DecryptionFailed, ResultUnavailable
 from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.kernel.transaction_ids import branch_gid as gid_of_branch
+from coordination.transactions.core.results import REFERENCES, LocalResults, Returned
 
 SKIPPED_REASON = "not run, because "
 """The prefix of the no-vote reason of a branch that was skipped because another branch voted no.
@@ -206,6 +207,12 @@ class NewTransaction:
     It applies only if the outcome is stored outside the coordinator's database, for example in the
     Paxos quorum. Outcomes there are grouped by day, and deleted one whole day at a time.
     """
+    local: LocalResults = field(default_factory=LocalResults, repr=False, compare=False)
+
+    @property
+    def has_references(self) -> bool:
+        """Return whether any branch uses the result of another."""
+        return any(REFERENCES in branch.args for branch in self.branches)
 
     @property
     def quorum(self) -> QuorumSpec | None:
@@ -234,6 +241,8 @@ class NewTransaction:
             remaining_ms=self.deadline_ms,
             protocol=self.protocol,
             quorum=self.quorum,
+            local=self.local,
+            has_row=True,
         )
 
 
@@ -310,6 +319,7 @@ class BranchBallot:
     Only the branches that run in the participant's process are listed. None if this attempt added
     no branches.
     """
+    returned: Returned | None = field(default=None, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -322,6 +332,8 @@ class BranchResult:
     seq: int
     actual: ActualOutcome
     reason: str = ""
+    returned: Returned | None = field(default=None, repr=False, compare=False)
+    """The participant's result, in case no vote has carried it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -388,6 +400,16 @@ class BranchWork:
     actual: ActualOutcome | None = None
     after_commit: bool = False
     quorum: QuorumSpec | None = None
+    has_row: bool = False
+    """Whether the branch is in this project's coordinator tables."""
+    has_references: bool = False
+    """Whether any branch of a claimed transaction uses the result of another."""
+    reference_error: str = ""
+    """Why a result in the arguments is unusable. No process can then have run the branch."""
+    returned: Returned | None = field(default=None, repr=False)
+    """The recorded result of a claimed HTTP branch."""
+    local: LocalResults | None = field(default=None, repr=False, compare=False)
+    """Set in the process of the transaction's caller."""
 
     @property
     def branch_gid(self) -> str:
@@ -401,7 +423,20 @@ class BranchWork:
         """
         if self.decryption_error:
             raise DecryptionFailed(self.decryption_error)
+        if REFERENCES in self.args:
+            raise ResultUnavailable(self.reference_error or "a reference was not resolved")
         return self.args
+
+    def remember(self, returned: Returned | None) -> None:
+        """Pass the branch's durable result to the caller, if that is this process."""
+        if self.local is not None and returned is not None:
+            self.local.returned.setdefault(self.seq, returned)
+
+    def note_refusal(self, error: Exception | None) -> Returned | None:
+        """Pass the cause of a no vote to a caller in this process, and return its stored form."""
+        if self.local is not None:
+            self.local.refusals[self.participant] = error
+        return None if error is None else {"raised": type(error).__name__}
 
     def after_ms(self, elapsed_ms: int) -> "BranchWork":
         """Return a copy with `elapsed_ms` less time until the deadline."""

@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementBatch
+from coordination.exceptions import ResultUnavailable
 from coordination.failpoints import hit
 from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.runtime import clock
@@ -28,6 +29,7 @@ from coordination.transactions.branches import last_agent, xa
 from coordination.transactions.branches.xa_attempt import XaAttempt
 from coordination.transactions.core.types import (
     SKIPPED_REASON,
+    ActualOutcome,
     BranchBallot,
     BranchWork,
     Form,
@@ -134,6 +136,7 @@ class BranchGroup:
     def _try_prepare(self, *, record_votes: bool) -> None:
         try:
             works: Sequence[BranchWork] = self.works
+            self._vote_no_for_unresolved()
             while works and self.status is None and self.no_vote is None:
                 self._run_waves(works)
                 works = self._claim_nested()
@@ -156,6 +159,29 @@ class BranchGroup:
             raise
         finally:
             self._close_all()
+            self._remember_results()
+
+    def _vote_no_for_unresolved(self) -> None:
+        """Add a no vote for each branch whose arguments refer to an unusable result."""
+        self.ballots += [
+            BranchBallot(
+                seq=work.seq,
+                vote=Vote.NO,
+                actual=ActualOutcome.ABORTED,
+                reason=f"ResultUnavailable: {work.reference_error}",
+                returned=work.note_refusal(ResultUnavailable(work.reference_error)),
+            )
+            for work in self.works
+            if work.reference_error
+        ]
+
+    def _remember_results(self) -> None:
+        # A read-only branch may run twice with two results, of which the recorded one counts.
+        durable = {
+            ballot.seq: ballot.returned for ballot in self.ballots if ballot.vote is Vote.YES
+        }
+        for work in self.works:
+            work.remember(durable.get(work.seq))
 
     # Steps 1 and 2: run the branches
 
@@ -285,7 +311,7 @@ class BranchGroup:
         claimed = store().claim(self.gid, seqs) if seqs else []
         # Their remaining time counts from now, but the group's counts from `started`.
         elapsed_ms = self._elapsed_ms
-        works = [work.after_ms(-elapsed_ms) for work in claimed]
+        works = [replace(work.after_ms(-elapsed_ms), local=self.works[0].local) for work in claimed]
         self.works += works
         return [work for work in works if work.vote is None and work.outcome is None]
 

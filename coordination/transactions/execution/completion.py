@@ -6,13 +6,14 @@ the sweeper retries it.
 
 import logging
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 
 from django.db import connections
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import StatementBatch
-from coordination.exceptions import DecryptionFailed, UnknownParticipant
+from coordination.exceptions import DecryptionFailed, ResultUnavailable, UnknownParticipant
 from coordination.failpoints import hit
 from coordination.kernel.backoff import backoff_ms
 from coordination.runtime import clock, deadlines
@@ -21,11 +22,13 @@ from coordination.transactions import spans
 from coordination.transactions.branches import (
     http,
     idempotency_barrier,
+    result_rows,
     saga,
     tcc,
     witness_rows,
     xa,
 )
+from coordination.transactions.core.results import Returned
 from coordination.transactions.core.types import (
     ActualOutcome,
     BranchResult,
@@ -57,6 +60,8 @@ def finish_and_record(works: Sequence[BranchWork], outcome: Outcome) -> list[Bra
     finished = [*_finish_all(works, outcome)]
     results: dict[str, list[BranchResult]] = {}
     for work, result in finished:
+        if result.actual is ActualOutcome.COMMITTED:
+            work.remember(result.returned)
         results.setdefault(work.gid, []).append(result)
     if results:
         hit("branch.ack.before")
@@ -74,6 +79,11 @@ def _finish_all(
     XA branches are finished concurrently, and HTTP services last. For each branch that fails,
     record the reason and when it will be retried.
     """
+    if outcome is Outcome.ABORTED:
+        for work in works:
+            if work.reference_error:  # it never ran
+                yield work, BranchResult(seq=work.seq, actual=ActualOutcome.ABORTED)
+        works = [work for work in works if not work.reference_error]
     # A silent database has lost its connection, and connecting may use up the deadline.
     ready = sorted(filter(_can_try, works), key=_must_connect)
     sent_ns = clock.time_ns()
@@ -125,6 +135,9 @@ def _can_try(work: BranchWork) -> bool:
     cannot be tried, record the reason and when it will be retried.
     """
     if deadlines.is_over():  # left to the sweeper, without counting as the participant's failure
+        return False
+    if work.reference_error:
+        record_delay(work, Phase.FINISH, ResultUnavailable(work.reference_error))
         return False
     if work.mode is Mode.HTTP and work.decryption_error:
         record_delay(work, Phase.FINISH, DecryptionFailed(work.decryption_error))
@@ -194,7 +207,7 @@ def _complete(work: BranchWork, outcome: Outcome, request: StatementBatch | None
     if result.actual is ActualOutcome.COMMITTED and (
         work.after_commit or _is_forward(work, outcome)
     ):
-        send_after_commit(work)
+        return replace(result, returned=send_after_commit(work))
     return result
 
 
@@ -215,22 +228,28 @@ def _finish_with_participant(
     return finish(work, outcome, participant)
 
 
-def send_after_commit(work: BranchWork) -> None:
+def send_after_commit(work: BranchWork) -> Returned:
     """Send the Celery tasks that the branch registered with `ctx.after_commit()`.
 
     They are sent before the branch's result is recorded, so each is sent at least once. Raises
     StepFailed if they cannot be decrypted or the broker does not confirm one, so that finishing the
     branch, and with it the sending, is retried.
+
+    Return what the participant returned, which the same query reads.
     """
     gid = work.branch_gid
-    read = witness_rows.after_commit if work.mode is Mode.XA else idempotency_barrier.after_commit
+    rows = witness_rows if work.mode is Mode.XA else idempotency_barrier
+    signatures, result = rows.signatures_and_result(work.using, gid)
+    returned = result_rows.load(work, result)
     try:
-        payloads = encryption.decrypt_json(read(work.using, gid), after_commit_context(gid))
+        stored = database.load_json(signatures) or []
+        payloads = encryption.decrypt_json(stored, after_commit_context(gid))
     except DecryptionFailed as error:
         raise StepFailed(f"DecryptionFailed: {error}") from error
     for index, payload in enumerate(payloads):
         if not dispatch.send_signature(payload, task_id=f"{gid}-{index}"):
             raise StepFailed("the broker did not confirm an after_commit task")
+    return returned
 
 
 def record_delay(work: BranchWork, phase: Phase, error: Exception, *, wait_ms: int = 0) -> None:

@@ -23,7 +23,7 @@ from coordination.transactions.core.types import (
 from coordination.transactions.errors import InDoubt
 from coordination.transactions.execution import action_runner
 from coordination.transactions.execution.saga_runner import SagaRunner
-from coordination.transactions.messaging import peer_signatures
+from coordination.transactions.messaging import peer_encryption, peer_signatures
 from coordination.transactions.messaging.dispatch import VOTE_TASK
 from coordination.transactions.stores.backends import identity, store
 
@@ -63,7 +63,9 @@ def receive(message: object) -> dict[str, Any]:
     spans.remember({gid: arguments.get("traceparent")})
     try:
         status = _record(snapshot, seq, str(arguments.get("kind")), facts)
-        if status is not None and snapshot.protocol.is_ordered:
+        has_successor = any(seq in branch.after for branch in snapshot.branches)
+        is_voting = status is not None and status.outcome is None and status.pending > 0
+        if status is not None and (snapshot.protocol.is_ordered or (is_voting and has_successor)):
             SagaRunner(
                 gid=gid, local_seqs=(), changed={seq}, recheck_all=status.decided_now
             ).advance()
@@ -103,9 +105,13 @@ def _record(
     gid = snapshot.gid
     actual = ActualOutcome(facts["actual"]) if facts.get("actual") else None
     reason = str(facts.get("reason", ""))
+    peer = snapshot.branches[seq - 1].node
+    returned = peer_encryption.reported_result(facts, gid=gid, seq=seq, peer=peer)
     if kind == "result" and actual is not None:
         return store().finish(
-            gid, [BranchResult(seq=seq, actual=actual, reason=reason)], by=identity()
+            gid,
+            [BranchResult(seq=seq, actual=actual, reason=reason, returned=returned)],
+            by=identity(),
         )
     if kind == "precommitted":
         return store().precommitted(gid, [seq], by=identity())
@@ -120,6 +126,7 @@ def _record(
         actual=actual,
         reason=reason,
         after_commit=bool(facts.get("after_commit")),
+        returned=returned,
     )
     if ballot.vote is Vote.NO and actual is ActualOutcome.ABORTED:
         # The peer wrote no tombstone, so another attempt may still prepare. Request a finish,

@@ -2,6 +2,8 @@
 
 `core.engine` determines the order. Each process runs or requests only the steps that its own work
 has unblocked, so a step is normally requested once. The sweeper resends lost requests.
+
+A two-phase commit also runs here if some of its steps use the results of others.
 """
 
 import logging
@@ -161,9 +163,10 @@ class SagaRunner:
                 args=deepcopy(work.args),  # the action may change what the compensation needs
                 remaining_ms=work.remaining_ms - elapsed_ms,
                 outcome=snapshot.outcome,
+                form=snapshot.branches[work.seq - 1].form,  # a nested transaction may change it
                 after_commit=snapshot.branches[work.seq - 1].after_commit,
             )
-            for work in (self.first_attempts[seq] for seq in seqs)
+            for work in (store().resolve(self.first_attempts[seq]) for seq in seqs)
         ]
 
     def prepare(self, works: Sequence[BranchWork]) -> Sequence[BranchBallot]:
@@ -182,6 +185,8 @@ class SagaRunner:
             if self.begin is not None and self.begin.result is None:
                 raise
             logger.warning("Could not run the steps of %s; will retry: %s", self.gid, error)
+        if group.has_nested and self.local_seqs is not None:
+            self.local_seqs = {*self.local_seqs, *(work.seq for work in group.works)}
         if group.status is None:
             return ()
         self.status = group.status

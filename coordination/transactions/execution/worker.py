@@ -122,7 +122,7 @@ def _run_phase(
             return "unknown"
         for gid in seqs_by_gid:
             for work in _works_from_brief(gid, brief):
-                handle_peer(work)
+                handle_peer(work, brief)
     except RETRYABLE as error:
         logger.info(
             "Could not process the branches of %s now; they will be retried: %s",
@@ -157,7 +157,7 @@ def _is_seq(value: object) -> bool:
 def _prepare_local(works: Sequence[BranchWork]) -> None:
     groups = []
     for branches in _by_transaction(works):
-        if branches[0].protocol.is_ordered:
+        if branches[0].protocol.is_ordered or branches[0].has_references:
             _step(branches[0].gid, partial(SagaRunner.prepare, works=branches))
             continue
         _finish_local(branches)  # branches that were decided before this message arrived
@@ -192,7 +192,7 @@ def _precommit_local(works: Sequence[BranchWork]) -> None:
         action_runner.advance(works[0].gid, finish_locally=True)
 
 
-def _precommit_for_peer(work: BranchWork) -> None:
+def _precommit_for_peer(work: BranchWork, brief: Brief) -> None:
     precommit.record([work])
     dispatch.report("precommitted", gid=work.gid, seq=work.seq, node=node_of(work.gid), facts={})
 
@@ -228,9 +228,9 @@ def _works_from_brief(gid: str, brief: Brief) -> Iterator[BranchWork]:
         yield with_local_route(work)
 
 
-def _prepare_for_peer(work: BranchWork) -> None:
+def _prepare_for_peer(work: BranchWork, brief: Brief) -> None:
     if work.outcome is not None:
-        _finish_for_peer(work)
+        _finish_for_peer(work, brief)
         return
     ballot = action_runner.prepare_branch(work)
     facts = {
@@ -238,21 +238,26 @@ def _prepare_for_peer(work: BranchWork) -> None:
         "actual": ballot.actual,
         "reason": ballot.reason,
         "after_commit": ballot.after_commit,
+        **peer_encryption.result_facts(work, ballot.returned, brief),
     }
     dispatch.report("vote", gid=work.gid, seq=work.seq, node=node_of(work.gid), facts=facts)
     logger.info("branch %s:%s voted %s", work.gid, work.seq, Vote(ballot.vote))
 
 
-def _finish_for_peer(work: BranchWork) -> None:
+def _finish_for_peer(work: BranchWork, brief: Brief) -> None:
     if work.outcome is None:
         return
     result = completion.finish_branch(work, work.outcome)
-    facts = {"actual": result.actual, "reason": result.reason}
+    facts = {
+        "actual": result.actual,
+        "reason": result.reason,
+        **peer_encryption.result_facts(work, result.returned, brief),
+    }
     dispatch.report("result", gid=work.gid, seq=work.seq, node=node_of(work.gid), facts=facts)
 
 
 _HANDLERS: Mapping[
-    Phase, tuple[Callable[[Sequence[BranchWork]], None], Callable[[BranchWork], None]]
+    Phase, tuple[Callable[[Sequence[BranchWork]], None], Callable[[BranchWork, Brief], None]]
 ] = {
     Phase.PREPARE: (_prepare_local, _prepare_for_peer),
     Phase.PRECOMMIT: (_precommit_local, _precommit_for_peer),

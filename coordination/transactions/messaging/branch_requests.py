@@ -6,10 +6,11 @@ carry a signed *brief*: everything that its worker needs to run any phase of the
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from coordination import conf
-from coordination.exceptions import DecryptionFailed
+from coordination.exceptions import DecryptionFailed, ResultUnavailable
 from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.transactions.core.batching import pack_messages
 from coordination.transactions.core.types import (
@@ -71,7 +72,10 @@ def send(
     for phase, branch in wanted:
         try:
             if peer_signatures.is_peer(branch.node):
-                args |= store().arguments(snapshot.gid, [branch.seq])
+                for seq, stored in store().arguments(snapshot.gid, [branch.seq]).items():
+                    args[seq] = store().resolve_arguments(snapshot.gid, stored)
+        except ResultUnavailable:  # one of this project's workers records the failure instead
+            requests.append((phase, snapshot.gid, replace(branch, node=snapshot.node)))
         except DecryptionFailed as error:
             _record_unreadable(snapshot.gid, branch.seq, phase, error)
         else:

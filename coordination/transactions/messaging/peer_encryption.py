@@ -1,4 +1,4 @@
-"""Encrypt the participant arguments in messages to the peers that `ENCRYPTION["PEERS"]` lists.
+"""Encrypt arguments and results in messages to the peers that `ENCRYPTION["PEERS"]` lists.
 
 A peer does not have this project's encryption keys, so the key is derived with HKDF-SHA256 from the
 secret that signs the message. The signature covers the ciphertext.
@@ -11,12 +11,16 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from coordination import conf
+from coordination.kernel.transaction_ids import node_of
+from coordination.transactions.core.results import Returned, from_remote
+from coordination.transactions.core.types import BranchWork
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 
 FIELD = "encrypted_branches"
 """Replaces "branches", so that an older release fails instead of running them without arguments."""
+RESULT_FIELD = "encrypted_result"
 HKDF_INFO = b"concord peer arguments 1"
 KEY_BYTES, NONCE_BYTES = 32, 12
 
@@ -29,11 +33,9 @@ def encrypt_brief(brief: Mapping[str, Any], *, gid: str, peer: str) -> Mapping[s
     settings = conf.current()
     if peer not in settings.encryption.peers:
         return brief
-    key_id, secret = next(iter(settings.peers[peer].items()))
-    rest, nonce = dict(brief), os.urandom(NONCE_BYTES)
-    branches = json.dumps(rest.pop("branches")).encode()
-    encrypted = nonce + _cipher(secret).encrypt(nonce, branches, gid.encode())
-    return rest | {FIELD: {"key": key_id, "data": b64encode(encrypted).decode()}}
+    rest = dict(brief)
+    branches = rest.pop("branches")
+    return rest | {FIELD: _encrypt(branches, context=gid, peer=peer)}
 
 
 def decrypt_brief(brief: Mapping[str, Any], *, gid: str, peer: str) -> Mapping[str, Any]:
@@ -43,11 +45,39 @@ def decrypt_brief(brief: Mapping[str, Any], *, gid: str, peer: str) -> Mapping[s
     """
     if FIELD not in brief:
         return brief
-    secret = conf.current().peers[peer][brief[FIELD]["key"]]
-    encrypted = b64decode(brief[FIELD]["data"])
-    nonce, ciphertext = encrypted[:NONCE_BYTES], encrypted[NONCE_BYTES:]
-    branches = _cipher(secret).decrypt(nonce, ciphertext, gid.encode())
-    return {**brief, "branches": json.loads(branches)}
+    return {**brief, "branches": _decrypt(brief[FIELD], context=gid, peer=peer)}
+
+
+def result_facts(
+    work: BranchWork, returned: Returned | None, brief: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the fields that report a result, encrypted if either project encrypts arguments."""
+    peer = node_of(work.gid)
+    if returned and (FIELD in brief or peer in conf.current().encryption.peers):
+        return {RESULT_FIELD: _encrypt(returned, context=f"{work.gid}:{work.seq}", peer=peer)}
+    return {} if returned is None else {"returned": returned}
+
+
+def reported_result(facts: Mapping[str, Any], *, gid: str, seq: int, peer: str) -> Returned | None:
+    """Reverse `result_facts`. The caller must verify the message's signature first."""
+    reported = facts.get("returned")
+    if RESULT_FIELD in facts:
+        reported = _decrypt(facts[RESULT_FIELD], context=f"{gid}:{seq}", peer=peer)
+    return from_remote(reported, bytes_max=conf.current().transactions.arguments_bytes_max)
+
+
+def _encrypt(value: object, *, context: str, peer: str) -> dict[str, str]:
+    key_id, secret = next(iter(conf.current().peers[peer].items()))
+    nonce = os.urandom(NONCE_BYTES)
+    ciphertext = _cipher(secret).encrypt(nonce, json.dumps(value).encode(), context.encode())
+    return {"key": key_id, "data": b64encode(nonce + ciphertext).decode()}
+
+
+def _decrypt(field: Mapping[str, str], *, context: str, peer: str) -> Any:
+    secret = conf.current().peers[peer][field["key"]]
+    encrypted = b64decode(field["data"])
+    nonce = encrypted[:NONCE_BYTES]
+    return json.loads(_cipher(secret).decrypt(nonce, encrypted[NONCE_BYTES:], context.encode()))
 
 
 def _cipher(secret: str) -> "AESGCMSIV":

@@ -18,7 +18,9 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel.json_values import json_arguments
 from coordination.kernel.names import validate_identifier
 from coordination.kernel.suggestions import unknown_message
-from coordination.transactions.core.saga_order import Rank, SagaOrder, Step
+from coordination.transactions.core.results import REFERENCES, ItemPath, sources
+from coordination.transactions.core.saga_order import Rank, SagaOrder, reference_ranks
+from coordination.transactions.core.steps import Step, StepItem
 from coordination.transactions.core.types import ROW_REGISTER, Form, Mode, NewBranch, Protocol
 from coordination.transactions.participants import tenancy
 from coordination.transactions.participants.registry import (
@@ -50,6 +52,8 @@ class Enlistment:
     If it cannot, the branch's own commit must decide the outcome, as for a last resource or a
     saga's pivot. In a saga, the branch may also run after the pivot.
     """
+    sources: tuple[int, ...] = ()
+    """The numbers of the steps whose results the arguments refer to."""
 
 
 def make_enlistment(participant: str, args: Mapping[str, Any]) -> Enlistment:
@@ -63,6 +67,11 @@ def make_enlistment(participant: str, args: Mapping[str, Any]) -> Enlistment:
     if registered is not None and registered.route is not None:
         return _routed_enlistment(registered, args)
     tenancy.reject_key(args, participant=participant)
+    if REFERENCES in args:
+        raise InvalidArgument(
+            f"participant {participant!r}: the argument name {REFERENCES!r} is reserved.",
+            name=participant,
+        )
     args_json = json_arguments(
         args,
         what=f"participant {participant!r}",
@@ -88,6 +97,21 @@ def make_enlistment(participant: str, args: Mapping[str, Any]) -> Enlistment:
         or registered.cancel is not None,
     )
     return in_current_tenant(enlistment)
+
+
+def with_references(
+    enlistment: Enlistment, found: Sequence[tuple[ItemPath, StepItem]]
+) -> Enlistment:
+    """Add the references that `extract_steps` found to a branch's arguments."""
+    references = [{"at": at, "step": item.step.number, "item": item.path} for at, item in found]
+    references.sort(key=lambda reference: json.dumps(reference["at"]))  # as canonical as the rest
+    encoded = json_arguments(
+        {REFERENCES: references},
+        what=f"participant {enlistment.participant!r}",
+        bytes_max=conf.current().transactions.arguments_bytes_max,
+    )
+    args = json.loads(enlistment.args_json) | json.loads(encoded)
+    return replace(enlistment, args_json=json.dumps(args, sort_keys=True), sources=sources(args))
 
 
 def in_current_tenant(enlistment: Enlistment) -> Enlistment:
@@ -173,7 +197,7 @@ def predecessors(
             )
         numbers: tuple[int, ...] = ()
     else:
-        numbers = order.check(after, pivot=pivot)
+        numbers = tuple(sorted({*order.check(after, pivot=pivot), *enlistment.sources}))
     if (
         order is not None
         and not enlistment.undoable
@@ -230,6 +254,7 @@ def build_branches(
     coordinator: str,
     ranks: Sequence[Rank] | None = None,
     all_phases: bool = False,
+    used_steps: Sequence[tuple[int, ...]] = (),
 ) -> tuple[NewBranch, ...]:
     """Build a branch for each enlisted participant, numbered from 1.
 
@@ -240,12 +265,15 @@ def build_branches(
         coordinator: the alias of the coordinator's database.
         ranks: for a saga, each branch's `Form` and the steps that must run before that branch.
         all_phases: make every branch prepare and then wait for the outcome. Ignored for a saga.
+        used_steps: outside a saga, the `sources` of each enlisted step.
     """
     if ranks is None:
         forms = (
             [Form.PREPARE] * len(enlistments) if all_phases else _forms(enlistments, coordinator)
         )
         ranks = [Rank((), form) for form in forms]
+    if any(used_steps):
+        ranks = reference_ranks([rank.form for rank in ranks], used_steps)
     return tuple(
         NewBranch(
             seq=index + 1,

@@ -15,6 +15,8 @@ from coordination.kernel import typed_values
 from coordination.kernel.callables import require_eager_result
 from coordination.runtime import clock
 from coordination.security import encryption
+from coordination.transactions.core import results
+from coordination.transactions.core.results import Returned
 from coordination.transactions.participants import tenancy
 from coordination.transactions.stores.encrypted_values import after_commit_context
 
@@ -51,6 +53,19 @@ class Context:
     the coordinator's database.
     """
     started: float = field(default_factory=clock.monotonic)
+    _returned: Returned = field(default_factory=dict, repr=False)
+    _read_result: Callable[[], Returned] | None = field(default=None, repr=False)
+
+    @property
+    def result(self) -> Any:
+        """Return what `reserve` or `action` returned, in `confirm`, `cancel` and `compensate`.
+
+        It is None in other steps. Raises ResultUnavailable if the value could not be stored.
+        """
+        if self._read_result is not None:
+            self._returned = self._read_result()
+            self._read_result = None
+        return results.decode(self._returned, step="this step")
 
     @property
     def remaining(self) -> float | None:
@@ -59,11 +74,11 @@ class Context:
             return None
         return max(0.0, self.remaining_ms / 1000 - (clock.monotonic() - self.started))
 
-    def call(self, body: Callable[..., Any], args: Mapping[str, Any]) -> None:
+    def call(self, body: Callable[..., Any], args: Mapping[str, Any]) -> Any:
         """Run a participant's code (`body`). While it runs, `current()` returns this context."""
         token = _current.set(self)
         try:
-            require_eager_result(
+            return require_eager_result(
                 tenancy.call(body, self, typed_values.unwrap(args)), what="its code"
             )
         except asyncio.CancelledError as error:

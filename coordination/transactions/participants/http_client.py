@@ -18,7 +18,10 @@ from coordination.connections.http import HttpReply, NoHttpReply
 from coordination.exceptions import UnknownParticipant
 from coordination.kernel.http_signatures import SIGNATURE, TTL_MS, SignedRequest, is_valid_response
 from coordination.kernel.settings.values import HttpService
+from coordination.kernel.typed_values import without_types
 from coordination.runtime import clock, deadlines
+from coordination.transactions.core import results
+from coordination.transactions.core.results import Returned
 from coordination.transactions.errors import RetryLater, ServiceNotReady
 
 logger = logging.getLogger(__name__)
@@ -29,6 +32,8 @@ DONE, REFUSED, NOT_YET = 200, 409, 425
 
 Any other status counts as no response.
 """
+RESULT_FIELDS = {"value": "result", "error": "result_error", "raised": "exception_class"}
+RESULT_BYTES_MAX = http.REPLY_BYTES_MAX // 2
 RETRY_AFTER_S_MAX = 60
 """The upper limit applied to a service's Retry-After header."""
 
@@ -45,6 +50,7 @@ class ServiceResponse:
 
     That violates the protocol.
     """
+    returned: Returned | None = None
 
 
 def call(
@@ -128,7 +134,25 @@ def _parse_response(response: HttpReply, participant: str) -> ServiceResponse:
         vote=str(fields.get("vote", "")),
         reason=str(fields.get("reason", "")),
         committed=fields.get("committed") is True,
+        returned=_parse_result(fields, accepted=response.status == DONE),
     )
+
+
+def _parse_result(fields: Mapping[str, Any], *, accepted: bool) -> Returned | None:
+    keys = ("value", "error") if accepted else ("raised",)
+    reported = {key: fields[RESULT_FIELDS[key]] for key in keys if RESULT_FIELDS[key] in fields}
+    bytes_max = conf.current().transactions.arguments_bytes_max
+    return results.from_remote(reported or None, bytes_max=bytes_max)
+
+
+def result_fields(returned: Returned | None) -> dict[str, Any]:
+    """Return the fields that carry a result in an HTTP request or response."""
+    if returned is None:
+        return {}
+    fields = {RESULT_FIELDS[key]: without_types(value) for key, value in returned.items()}
+    if len(json.dumps(fields)) > RESULT_BYTES_MAX:
+        return {"result_error": f"a result over HTTP may take at most {RESULT_BYTES_MAX} bytes."}
+    return fields or {"result": None}
 
 
 def _parse_body(body: bytes, participant: str) -> dict[str, Any]:

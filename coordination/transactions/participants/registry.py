@@ -23,6 +23,8 @@ Body = TypeVar("Body", bound=Callable[..., Any])
 
 LAST = "last"
 
+RetryOn = type[Exception] | tuple[type[Exception], ...]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParticipantRoute:
@@ -65,6 +67,8 @@ class Participant:
 
     Those writes commit immediately, whatever the transaction's outcome.
     """
+    retry_on: RetryOn = ()
+    """The exceptions of `body` after which it is rolled back and run again."""
     external_store: bool = False
     """Whether the steps write to a store outside the Django database, such as Redis.
 
@@ -119,7 +123,12 @@ _registry: dict[str, Participant] = {}
 
 
 def participant(
-    name: str, *, using: str = "default", mode: str = "xa", autonomous: Collection[str] = ()
+    name: str,
+    *,
+    using: str = "default",
+    mode: str = "xa",
+    autonomous: Collection[str] = (),
+    retry_on: RetryOn = (),
 ) -> Callable[[Body], Body]:
     """Register a function `body(ctx, **args)` as a transaction participant called `name`.
 
@@ -133,6 +142,8 @@ def participant(
         autonomous: other aliases that the body may write to. Those writes commit at once,
             whatever the outcome, and are repeated if the body runs again. A write to any
             other database is a no vote.
+        retry_on: the exception classes after which the attempt is rolled back and repeated, with
+            backoff, until the transaction's deadline.
 
     Raises InvalidArgument for any other mode, or for a name that is already registered.
     """
@@ -149,7 +160,16 @@ def participant(
     def decorate(body: Body) -> Body:
         # A last resource is a saga step that has no compensation.
         kind = Mode.SAGA if choice == LAST else Mode.XA
-        register(Participant(name=name, using=using, mode=kind, body=body, autonomous=autonomous))
+        register(
+            Participant(
+                name=name,
+                using=using,
+                mode=kind,
+                body=body,
+                autonomous=autonomous,
+                retry_on=retry_on,
+            )
+        )
         return body
 
     return decorate
@@ -168,6 +188,7 @@ class TCC:
     name: ClassVar[str]
     using: ClassVar[str] = "default"
     autonomous: ClassVar[Collection[str]] = ()
+    retry_on: ClassVar[RetryOn] = ()
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -191,6 +212,7 @@ class TCC:
                 confirm=instance.confirm,  # type: ignore[attr-defined]
                 cancel=instance.cancel,  # type: ignore[attr-defined]
                 autonomous=cls.autonomous,
+                retry_on=cls.retry_on,
             )
         )
 
@@ -208,6 +230,7 @@ class Saga:
     name: ClassVar[str]
     using: ClassVar[str] = "default"
     autonomous: ClassVar[Collection[str]] = ()
+    retry_on: ClassVar[RetryOn] = ()
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -234,6 +257,7 @@ class Saga:
                 body=instance.action,  # type: ignore[attr-defined]
                 cancel=getattr(instance, "compensate", None),
                 autonomous=cls.autonomous,
+                retry_on=cls.retry_on,
             )
         )
 
@@ -249,6 +273,15 @@ def register(new: Participant) -> None:
         raise InvalidArgument(
             f"participant {new.name!r}: `autonomous` takes a list of database aliases, not "
             f"{new.autonomous!r}.",
+            name=new.name,
+        )
+    retried: tuple[object, ...] = (
+        new.retry_on if isinstance(new.retry_on, tuple) else (new.retry_on,)
+    )
+    if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in retried):
+        raise InvalidArgument(
+            f"participant {new.name!r}: `retry_on` takes a tuple of exception classes, such as "
+            f"(ConnectionError,), not {short_repr(new.retry_on)}.",
             name=new.name,
         )
     for step in (new.body, new.confirm, new.cancel):
@@ -281,6 +314,26 @@ def _dotted_name(step: Callable[..., Any]) -> str:
 def registered() -> Mapping[str, Participant]:
     """Return every participant registered in this process, by name."""
     return MappingProxyType(_registry)
+
+
+def of_code(code: Callable[..., Any]) -> Participant:
+    """Return the participant that a function or a TCC or Saga class was registered as.
+
+    Raises UnknownParticipant if there is none, and InvalidArgument if there are several.
+    """
+    if isinstance(code, type) and issubclass(code, TCC | Saga) and "name" in vars(code):
+        return lookup(code.name)
+    names = [name for name, entry in list(_registry.items()) if entry.body == code]
+    if not names:
+        raise UnknownParticipant(
+            f"{short_repr(code)} is not a participant. Make @participant its outermost decorator, "
+            "or subclass TCC or Saga and set `name`."
+        )
+    if len(names) > 1:
+        raise InvalidArgument(
+            f"{_dotted_name(code)} is registered as {' and '.join(names)}. Enlist it by name."
+        )
+    return _registry[names[0]]
 
 
 def name_with_subject(name: str, subject: str) -> str:

@@ -24,6 +24,7 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.kernel.transaction_ids import node_of, parse_branch_gid
+from coordination.transactions.branches import result_rows
 from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, TRY
 from coordination.transactions.branches.precommit import OP as PRECOMMIT
 from coordination.transactions.recovery.pruner import RETAIN_REASON
@@ -122,10 +123,10 @@ def has_finished(barrier: Mapping[str, str]) -> bool:
     inserts the "try" row itself, so that a late "try" does nothing.
 
     A branch has finished if it was confirmed or cancelled, but not if it has only reserved. A
-    branch with only a three-phase pre-commit row counts as finished, because that row is of no
+    branch with only pre-commit or result rows counts as finished, because those rows are of no
     further use after the retention period.
     """
-    if set(barrier) == {PRECOMMIT}:
+    if barrier and set(barrier) <= {PRECOMMIT, *result_rows.OPS}:
         return True
     return CONFIRM in barrier or CANCEL in barrier or barrier.get(TRY) == CANCEL
 

@@ -119,6 +119,8 @@ class Branch(models.Model):
     form = models.CharField(max_length=9, choices=_choices(Form))
     args = models.JSONField(default=dict)
     after = models.JSONField(default=list)
+    result = models.JSONField(null=True)
+    """What the participant returned (see `core.results.Returned`), or null while unknown."""
     parent = models.SmallIntegerField(null=True)
     """The number of the branch whose participant added this branch in a nested transaction, if any.
     """
@@ -175,6 +177,8 @@ class Barrier(models.Model):
 
     `reason` names the step that inserted the row. It differs from `op` when a cancel inserts the
     row of the reserve step ("try"), to stop a late reserve from running.
+
+    The rows of `branches.result_rows` hold a branch's result in the column `after_commit`.
     """
 
     branch_gid = models.CharField(max_length=80)

@@ -28,6 +28,7 @@ EVENT_MIGRATIONS = [
     for name in ("0033_event_batches", "0035_event_cap")
 ]
 FUNCTIONS = Path(coordination.__file__).parent / "migrations/sql/0002_transactions.sql"
+RESULTS_MIGRATION = import_module("coordination.migrations.0049_step_results")
 KEYS = {"2026": "s" * 32}
 NO_FUNCTIONS: str = import_module(
     "coordination.migrations.0002_transaction_functions"
@@ -82,10 +83,12 @@ def far_tables(transactional_db: None) -> Iterator[None]:
         with connections["bank_b"].schema_editor() as editor:
             for migration in EVENT_MIGRATIONS:
                 migration.create(None, editor)
+            RESULTS_MIGRATION.create(None, editor)
         try:
             yield
         finally:
             with connections["bank_b"].schema_editor() as editor:
+                RESULTS_MIGRATION.restore(None, editor)
                 for migration in reversed(EVENT_MIGRATIONS):
                     migration.drop(None, editor)
             ledger.execute("bank_b", NO_FUNCTIONS)

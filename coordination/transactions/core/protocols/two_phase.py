@@ -52,13 +52,14 @@ def deadline_reason(
 
 
 def to_prepare(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
-    """Return the branches to prepare now: all that have not voted.
+    """Return the branches to prepare now: those without a vote whose predecessors have voted.
 
     A `Form.LAST` branch waits for all other votes, because its commit decides the outcome.
     """
     missing = tuple(branch for branch in snapshot.branches if branch.vote is None)
     others = tuple(branch for branch in missing if branch.form is not Form.LAST)
-    return others or missing
+    waiting = {branch.seq for branch in missing}
+    return tuple(branch for branch in others or missing if waiting.isdisjoint(branch.after))
 
 
 def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:

@@ -17,6 +17,8 @@
 -- Names (`Form` in transactions/core/types.py describes the roles of branches):
 --   seq            a branch's number within its transaction
 --   after          the branches whose votes a branch waits for, as in a saga
+--   args           an object, or an array if the arguments refer to the results of other branches
+--   result         what the participant returned; NULL while unknown, and {} for nothing
 --   actual         how a branch really finished; NULL until then
 --   pending        the number of votes that are missing
 --   unfinished     the number of unfinished branches, plus one for an unsent `then` task
@@ -162,6 +164,41 @@ END $$;
 -- outcome and the time left. Unknown branches are omitted. The claim excludes no other worker. It
 -- commits without waiting for the disk, because only the count could be lost.
 -- Called by CoordinatorStore.claim_many().
+CREATE OR REPLACE FUNCTION concord_claim_branches(p_gid text, p_seqs int[]) RETURNS TABLE (
+    seq int, participant text, "using" text, mode text, form text, args jsonb, vote text,
+    actual text, after_commit boolean, attempt int, outcome text, remaining_ms bigint,
+    electorate int, period int, protocol text, result jsonb, has_references boolean
+) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    v_has_references boolean;
+BEGIN
+    PERFORM set_config('synchronous_commit', 'off', true);
+    -- concord_vote locks branches in no fixed order, so lock the transaction to avoid a deadlock.
+    PERFORM FROM concord_transaction t WHERE t.gid = p_gid FOR NO KEY UPDATE;
+    v_has_references := EXISTS (SELECT FROM concord_branch r
+            WHERE r.transaction_id = p_gid AND jsonb_typeof(r.args) = 'array');
+    RETURN QUERY
+    WITH claimed AS (
+        UPDATE concord_branch b SET attempts = b.attempts + 1
+        WHERE b.transaction_id = p_gid AND b.seq = ANY(p_seqs)
+            -- An older sweeper requests all branches of a two-phase commit at once.
+            AND (b.after = '[]' OR NOT v_has_references OR NOT EXISTS (
+                SELECT FROM concord_branch before
+                WHERE before.transaction_id = p_gid AND b.after @> to_jsonb(before.seq)
+                    AND before.vote IS NULL AND before.actual IS NULL))
+        RETURNING b.*
+    )
+    SELECT c.seq::int, c.participant::text, c."using"::text, c.mode::text, c.form::text, c.args,
+        c.vote::text, c.actual::text, c.after_commit, c.attempts, t.outcome::text,
+        (extract(epoch FROM t.deadline_at - clock_timestamp()) * 1000)::bigint,
+        concord_electorate(t), t.period, t.protocol::text, c.result, v_has_references
+    FROM claimed c JOIN concord_transaction t ON t.gid = c.transaction_id ORDER BY c.seq;
+END $$;
+
+
+-- concord_claim_branches for releases up to 0.3.0. They neither record results nor resolve
+-- references, so they get no branch of a transaction that has references.
 CREATE OR REPLACE FUNCTION concord_claim(p_gid text, p_seqs int[]) RETURNS TABLE (
     seq int, participant text, "using" text, mode text, form text, args jsonb, vote text,
     actual text, after_commit boolean, attempt int, outcome text, remaining_ms bigint,
@@ -175,7 +212,9 @@ BEGIN
     RETURN QUERY
     WITH claimed AS (
         UPDATE concord_branch b SET attempts = b.attempts + 1
-        WHERE b.transaction_id = p_gid AND b.seq = ANY(p_seqs) RETURNING b.*
+        WHERE b.transaction_id = p_gid AND b.seq = ANY(p_seqs) AND NOT EXISTS (SELECT FROM concord_branch r
+            WHERE r.transaction_id = p_gid AND jsonb_typeof(r.args) = 'array')
+        RETURNING b.*
     )
     SELECT c.seq::int, c.participant::text, c."using"::text, c.mode::text, c.form::text, c.args,
         c.vote::text, c.actual::text, c.after_commit, c.attempts, t.outcome::text,
@@ -186,7 +225,7 @@ END $$;
 
 
 -- Record votes, and the outcome if they decide it. p_ballots is [{seq, vote, actual, reason,
--- after_commit}]. Only a branch's first vote counts.
+-- after_commit, result}]. Only a branch's first vote counts.
 -- Called by CoordinatorStore.vote() and vote_many(), and by a last agent in its own transaction.
 --
 -- With an external register, the outcome is returned in `due` instead of being written. Paxos
@@ -224,23 +263,25 @@ BEGIN
     WITH voted AS (
         UPDATE concord_branch b SET
             vote = x.vote, reason = x.reason, after_commit = x.after_commit,
-            voted_at = clock_timestamp(), last_error = '',
+            voted_at = clock_timestamp(), last_error = '', result = x.result, next_at = NULL,
             -- A one-phase branch has already committed, so an abort was forced by an operator.
             actual = CASE WHEN b.form = 'one_phase' AND x.actual = 'committed'
                                AND v_was = 'aborted' THEN 'heuristic_commit'
                           ELSE x.actual END,
             finished_at = CASE WHEN x.actual IS NOT NULL THEN clock_timestamp() END
         FROM jsonb_to_recordset(p_ballots) AS x(
-            seq smallint, vote text, actual text, reason text, after_commit boolean)
+            seq smallint, vote text, actual text, reason text, after_commit boolean, result jsonb)
         -- A vote on a branch that was finished meanwhile would count as finishing it again.
         WHERE b.transaction_id = p_gid AND b.seq = x.seq AND b.vote IS NULL AND b.actual IS NULL
             AND b.form <> 'forward'
-        RETURNING b.seq, b.participant, b.form, b.vote, b.reason, b.actual
+        RETURNING b.seq, b.participant, b.form, b.vote, b.reason, b.actual, b.result
     ), events AS (
         INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
         SELECT 'branch.voted', 'transaction', p_gid, v_version + row_number() OVER (ORDER BY v.seq),
             clock_timestamp(), v_node, p_by, jsonb_build_object('seq', v.seq, 'vote', v.vote,
                 'reason', v.reason, 'actual', v.actual, 'by', p_by)
+                || CASE WHEN v.result <> '{}' THEN jsonb_build_object('result', v.result)
+                        ELSE '{}' END
         FROM voted v
     )
     SELECT count(*), count(v.actual), coalesce(bool_or(v.form = 'last' AND v.vote = 'yes'), false),
@@ -280,7 +321,9 @@ BEGIN
         -- A vote that a power cut loses is cast again from the prepared branch, and the deciding
         -- vote flushes all earlier ones. Paxos votes are durable in their registers. Votes of saga
         -- steps, and votes before a last resource, let other work start, so they must be durable.
-        PERFORM set_config('synchronous_commit', 'off', true);
+        -- So must the votes whose results other branches may use.
+        PERFORM set_config('synchronous_commit', 'off', true) WHERE NOT EXISTS (SELECT FROM concord_branch r
+            WHERE r.transaction_id = p_gid AND jsonb_typeof(r.args) = 'array');
     END IF;
     IF v_fresh > 0 THEN
         unfinished := concord_settle(p_gid, v_was, outcome, reason, pending, unfinished,
@@ -412,7 +455,7 @@ END $$;
 
 
 -- Record how branches finished after the decision, and end the transaction after the last one.
--- p_results is [{seq, actual, reason}], where seq 0 means that the `then` task was sent. Raises
+-- p_results is [{seq, actual, reason, result}], where seq 0 means the `then` task was sent. Raises
 -- CC002 if there is no outcome yet.
 -- Called by CoordinatorStore.finish(), post_finish() and mark_continued().
 --
@@ -443,16 +486,21 @@ BEGIN
     WITH done AS (
         UPDATE concord_branch b SET
             actual = x.actual, finished_at = clock_timestamp(), last_error = '', next_at = NULL,
+            result = coalesce(b.result, x.result),
             reason = CASE WHEN coalesce(x.reason, '') = '' THEN b.reason ELSE x.reason END
-        FROM jsonb_to_recordset(p_results) AS x(seq smallint, actual text, reason text)
+        FROM jsonb_to_recordset(p_results) AS x(
+            seq smallint, actual text, reason text, result jsonb)
         WHERE b.transaction_id = p_gid AND b.seq = x.seq AND b.actual IS NULL
-        RETURNING b.seq, b.actual, b.reason
+        RETURNING b.seq, b.actual, b.reason,
+            CASE WHEN x.result IS NOT NULL THEN b.result END AS result
     ), told AS (
         INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
         SELECT 'branch.finished', 'transaction', p_gid,
             v_version + row_number() OVER (ORDER BY d.seq),
             clock_timestamp(), v_node, p_by, jsonb_build_object('seq', d.seq, 'actual', d.actual,
                 'reason', d.reason, 'by', p_by)
+                || CASE WHEN d.result <> '{}' THEN jsonb_build_object('result', d.result)
+                        ELSE '{}' END
         FROM done d
     )
     SELECT count(*) INTO v_fresh FROM done;

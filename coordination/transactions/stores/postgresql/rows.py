@@ -1,6 +1,6 @@
 """Convert the rows that the coordinator's SQL functions return into value objects."""
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from coordination.connections.django_db import database
 from coordination.exceptions import DecryptionFailed
@@ -19,7 +19,21 @@ from coordination.transactions.core.types import (
     TransactionStatus,
     Vote,
 )
-from coordination.transactions.stores.encrypted_values import arguments_context
+from coordination.transactions.stores.encrypted_values import (
+    arguments_context,
+    decrypt_result,
+    without_marker,
+)
+
+
+class RecordedResult(NamedTuple):
+    """A branch's result as it is stored, and how far the branch has come."""
+
+    participant: str
+    mode: str
+    vote: str | None
+    is_finished: bool
+    stored: Any
 
 
 def status_of(rows: list[tuple[Any, ...]]) -> TransactionStatus | None:
@@ -65,15 +79,18 @@ def begin_result_of(rows: list[tuple[Any, ...]]) -> BeginResult:
 def arguments_of(gid: str, participant: str, column: Any) -> dict[str, Any]:
     """Return the decrypted value of a branch's `args` column. Raises DecryptionFailed."""
     args: dict[str, Any] = encryption.decrypt_json(
-        database.load_json(column), arguments_context(gid, participant)
+        without_marker(database.load_json(column)), arguments_context(gid, participant)
     )
     return args
 
 
 def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
     seq, participant, using, mode, form, args, vote, actual, after_commit, *rest = row
-    attempt, outcome, remaining_ms, voters, period, _ = rest
+    attempt, outcome, remaining_ms, voters, period, protocol, result, has_references = rest
+    returned = None
     try:
+        if mode == Mode.HTTP:
+            returned = decrypt_result(gid, seq, database.load_json(result))
         args, decryption_error = arguments_of(gid, participant, args), ""
     except DecryptionFailed as error:
         args, decryption_error = {}, str(error)
@@ -88,7 +105,10 @@ def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
         decryption_error=decryption_error,
         remaining_ms=remaining_ms,
         attempt=attempt,
-        protocol=Protocol(row[-1]),
+        protocol=Protocol(protocol),
+        has_row=True,
+        has_references=has_references,
+        returned=returned,
         outcome=Outcome(outcome) if outcome else None,
         vote=Vote(vote) if vote else None,
         actual=ActualOutcome(actual) if actual else None,

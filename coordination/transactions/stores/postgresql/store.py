@@ -8,6 +8,7 @@ caller's work was lost with the connection.
 import json
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from coordination.connections.django_db import database, isolation
@@ -17,10 +18,11 @@ from coordination.connections.django_db.database import (
     StatementBatch,
     StatementError,
 )
-from coordination.exceptions import StoreUnavailable
+from coordination.exceptions import DecryptionFailed, ResultUnavailable, StoreUnavailable
 from coordination.kernel import text_sanitizer
 from coordination.security import encryption
 from coordination.transactions import spans
+from coordination.transactions.core.results import REFERENCES, sources, substitute
 from coordination.transactions.core.types import (
     BeginResult,
     BranchBallot,
@@ -31,8 +33,14 @@ from coordination.transactions.core.types import (
     TransactionSnapshot,
     TransactionStatus,
 )
-from coordination.transactions.stores.encrypted_values import arguments_context, then_context
+from coordination.transactions.stores.encrypted_values import (
+    decrypt_result,
+    encrypt_arguments,
+    encrypt_result,
+    then_context,
+)
 from coordination.transactions.stores.postgresql.rows import (
+    RecordedResult,
     arguments_of,
     begin_result_of,
     snapshots_of,
@@ -50,16 +58,19 @@ DECIDE = "SELECT * FROM concord_decide(%s,%s,%s,%s,%s,%s,%s)"
 PRECOMMIT = "SELECT * FROM concord_precommit(%s,%s::int[],%s)"
 FINISH = "SELECT * FROM concord_finish(%s,%s::jsonb,%s)"
 NOTE = "SELECT concord_note(%s,%s,%s,%s::jsonb,%s,%s,%s)"
-CLAIM = "SELECT * FROM concord_claim(%s,%s::int[])"
+CLAIM = "SELECT * FROM concord_claim_branches(%s,%s::int[])"
 CLAIM_ONCE = """
 WITH unseen AS (
     UPDATE concord_transaction SET claimed_messages = coalesce(claimed_messages, '[]') || message
     FROM to_jsonb(%s::text) AS message
     WHERE gid = %s AND NOT coalesce(claimed_messages @> message, false) RETURNING gid)
-SELECT c.* FROM unseen, concord_claim(unseen.gid, %s::int[]) AS c"""
+SELECT c.* FROM unseen, concord_claim_branches(unseen.gid, %s::int[]) AS c"""
 ENLIST = "SELECT * FROM concord_enlist(%s,%s,%s::jsonb,%s,%s)"
 ARGUMENTS = """
 SELECT seq, participant, args FROM concord_branch WHERE transaction_id = %s AND seq = ANY(%s)"""
+RESULTS = """
+SELECT seq, participant, mode, vote, actual IS NOT NULL, result FROM concord_branch
+WHERE transaction_id = %s ORDER BY seq"""
 NESTED = """
 SELECT participant, node, "using", mode, args FROM concord_branch
 WHERE transaction_id = %s AND parent = %s ORDER BY seq"""
@@ -174,7 +185,7 @@ class CoordinatorStore:
                 "using": branch.using,
                 "mode": branch.mode,
                 "form": branch.form,
-                "args": _encrypt_arguments(new.gid, branch.participant, branch.args),
+                "args": encrypt_arguments(new.gid, branch.participant, branch.args),
                 "after": branch.after,
             }
             for branch in new.branches
@@ -246,6 +257,7 @@ class CoordinatorStore:
                 "actual": ballot.actual,
                 "reason": _storable(ballot.reason),
                 "after_commit": ballot.after_commit,
+                "result": encrypt_result(gid, ballot.seq, ballot.returned),
             }
             for ballot in ballots
         ]
@@ -288,7 +300,7 @@ class CoordinatorStore:
         """Record how branches of a decided transaction finished, and return the transaction's
         status.
         """
-        return status_of(self._query(FINISH, gid, _results_json(results), by))
+        return status_of(self._query(FINISH, gid, _results_json(gid, results), by))
 
     def post_finish(self, results: Mapping[str, Sequence[BranchResult]], *, by: str) -> None:
         """Record the branch results of several transactions without waiting for the reply.
@@ -296,7 +308,8 @@ class CoordinatorStore:
         If this write is lost, the branches stay pending, and their commit or rollback is retried.
         """
         statements = [
-            Statement(FINISH, (gid, _results_json(results[gid]), by)) for gid in sorted(results)
+            Statement(FINISH, (gid, _results_json(gid, results[gid]), by))
+            for gid in sorted(results)
         ]
         database.fire_and_forget(self.using, *statements)
 
@@ -346,7 +359,41 @@ class CoordinatorStore:
         replies = self._query_all(
             *(Statement(sql, (*leading, gid, list(seqs_by_gid[gid]))) for gid in gids)
         )
-        return [work_of(gid, row) for gid, rows in zip(gids, replies, strict=True) for row in rows]
+        rows_by_gid = zip(gids, replies, strict=True)
+        return [self.resolve(work_of(gid, row)) for gid, rows in rows_by_gid for row in rows]
+
+    def results(self, gid: str) -> dict[int, RecordedResult]:
+        """Return the stored results of a transaction's branches, by number."""
+        return {
+            seq: RecordedResult(participant, mode, vote, is_finished, database.load_json(stored))
+            for seq, participant, mode, vote, is_finished, stored in self._query(RESULTS, gid)
+        }
+
+    def resolve(self, work: BranchWork) -> BranchWork:
+        """Put results in place of the references in a due branch's arguments, or note why not."""
+        if REFERENCES not in work.args:
+            return work
+        try:
+            return replace(work, args=self.resolve_arguments(work.gid, work.args))
+        except DecryptionFailed as error:
+            return replace(work, args={}, decryption_error=str(error))
+        except ResultUnavailable as error:
+            return replace(work, reference_error=str(error))
+
+    def resolve_arguments(self, gid: str, args: dict[str, Any]) -> dict[str, Any]:
+        """Return `args` with results in place of references.
+
+        Only recorded results count, so that every process derives the same arguments. Raises
+        DecryptionFailed or ResultUnavailable.
+        """
+        if not (needed := sources(args)):
+            return args
+        known = {
+            seq: decrypt_result(gid, seq, recorded.stored)
+            for seq, recorded in self.results(gid).items()
+            if seq in needed
+        }
+        return substitute(args, known)
 
     def enlist(
         self,
@@ -364,7 +411,7 @@ class CoordinatorStore:
         voted or the transaction is decided, and "full" if there would be more than `max_branches`.
         """
         stored = [
-            {**branch, "args": _encrypt_arguments(gid, branch["participant"], branch["args"])}
+            {**branch, "args": encrypt_arguments(gid, branch["participant"], branch["args"])}
             for branch in branches
         ]
         rows = self._query(ENLIST, gid, parent, json.dumps(stored), max_branches, _storable(by))
@@ -486,14 +533,15 @@ class CoordinatorStore:
         return [reply.rows for reply in replies]
 
 
-def _encrypt_arguments(gid: str, participant: str, args: Mapping[str, Any]) -> Any:
-    return encryption.encrypt_json(args, arguments_context(gid, participant))
-
-
-def _results_json(results: Sequence[BranchResult]) -> str:
+def _results_json(gid: str, results: Sequence[BranchResult]) -> str:
     return json.dumps(
         [
-            {"seq": result.seq, "actual": result.actual, "reason": _storable(result.reason)}
+            {
+                "seq": result.seq,
+                "actual": result.actual,
+                "reason": _storable(result.reason),
+                "result": encrypt_result(gid, result.seq, result.returned),
+            }
             for result in results
         ]
     )

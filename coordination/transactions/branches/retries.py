@@ -1,0 +1,104 @@
+"""Pause between the attempts of a participant that has `retry_on`, and record them."""
+
+import random
+import time
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from celery.exceptions import SoftTimeLimitExceeded
+
+from coordination.connections.django_db import atomic_blocks
+from coordination.kernel.backoff import backoff_ms
+from coordination.runtime import clock
+from coordination.transactions.core.types import BranchWork, Phase
+from coordination.transactions.errors import RETRYABLE, StepFailed
+from coordination.transactions.participants import cancellation
+from coordination.transactions.participants.context import Context
+from coordination.transactions.participants.registry import Participant
+from coordination.transactions.stores.backends import identity, store
+
+BASE_MS = 50
+CAP_MS = 5_000
+VOTE_MS = 200
+"""The time before the deadline in which no retry is planned, so that the no vote is in time."""
+REMOTE_S = 2.0
+"""How long one request of a peer or an HTTP caller is retried. That caller then sends another."""
+CANCELLATION_POLL_S = 0.05
+
+
+@dataclass(slots=True)
+class BodyRetries:
+    """The attempts that one process makes at a branch."""
+
+    work: BranchWork
+    participant: Participant
+    count: int = 0
+
+    @property
+    def current(self) -> BranchWork:
+        """Return the branch with the number of the running attempt."""
+        return replace(self.work, attempt=self.work.attempt + self.count)
+
+    def covers(self, error: Exception | None, context: Context) -> bool:
+        """Return whether the participant asks for a retry after `error`, and time is left."""
+        return (
+            isinstance(error, self.participant.retry_on)
+            and not isinstance(error, SoftTimeLimitExceeded)
+            and context.refusal is None
+            and (context.remaining or 0) * 1000 > VOTE_MS
+        )
+
+    def pause(self, context: Context, reason: str) -> Context | None:
+        """Wait after a rollback, and return the next attempt's context, or None to vote no.
+
+        Raises StepFailed if a remote caller must repeat its request instead.
+        """
+        jitter = random.random()  # noqa: S311
+        delay_ms = backoff_ms(self.count + 1, base_ms=BASE_MS, cap_ms=CAP_MS, uniform=jitter)
+        remaining_ms = int((context.remaining or 0) * 1000)
+        delay_ms = min(delay_ms, remaining_ms // 2)
+        until = clock.monotonic() + delay_ms / 1000
+        if not self.work.has_row and until > context.started + REMOTE_S:
+            raise StepFailed(reason)
+        self._record("branch.delayed", error=reason[:500], delay_ms=delay_ms)
+        while (left_s := until - clock.monotonic()) > 0:
+            time.sleep(min(left_s, CANCELLATION_POLL_S))
+            cancellation.check()
+        if context.remaining == 0 or self._is_decided():
+            return None
+        self.count += 1
+        self._record("branch.sent")
+        return Context(
+            gid=context.gid,
+            branch=context.branch,
+            remaining_ms=context.remaining_ms,
+            started=context.started,
+        )
+
+    def _record(self, kind: str, *, error: str | None = None, delay_ms: int = 0) -> None:
+        work = self.current
+        if not work.has_row:
+            return
+        data = {"seq": work.seq, "phase": Phase.PREPARE, "attempt": work.attempt}
+        retry_ms = None
+        if error is not None:
+            data |= {"error": error, "retry_in_ms": delay_ms}
+            # The branch's lock is free during the pause, so keep the sweeper from resending.
+            retry_ms = delay_ms + store().resend_after_ms
+        with suppress(*RETRYABLE), atomic_blocks.outside_transaction(store().using):
+            store().append_event(
+                work.gid,
+                kind,
+                seq=work.seq,
+                data=data,
+                by=identity(),
+                error=error,
+                retry_ms=retry_ms,
+            )
+
+    def _is_decided(self) -> bool:
+        if self.work.has_row:
+            with suppress(*RETRYABLE), atomic_blocks.outside_transaction(store().using):
+                status = store().status(self.work.gid)
+                return status is None or status.outcome is not None
+        return False

@@ -13,7 +13,13 @@ from typing import Any
 from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
 from django.utils import timezone
 
-from coordination.connections.django_db import atomic_blocks, database, deadlines, patches
+from coordination.connections.django_db import (
+    atomic_blocks,
+    database,
+    deadlines,
+    lost_sessions,
+    patches,
+)
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
 from coordination.connections.django_db.errors import SQLITE_BUSY, sqlite_code
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
@@ -246,6 +252,9 @@ def lock_branch(
         row = fetch_one(using, LOCK_BRANCH, *params)
         is_new = False
     if row is None or not row[0]:
+        # No timeout ends an attempt whose client vanished in the middle of that round trip.
+        for sql in lost_sessions.end_if_due(using):
+            execute(using, sql.replace("%", "%%"))
         raise BranchBusy(gid)
     return BarrierRows(
         using, gid, serializable=row[1], saved_state=row[2 : 2 + session_state.COUNT], is_new=is_new

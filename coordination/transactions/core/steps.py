@@ -33,7 +33,7 @@ class ResultSource(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Step(_AnyArgument, Generic[R_co]):  # type: ignore[misc]
+class Step(_AnyArgument, Generic[R_co]):
     """A handle to an enlisted branch. Branches are numbered from 1.
 
     In a later step's arguments, the step or an item of it (`order["id"]`) stands for its result.

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from coordination import distributed_transaction
 from coordination.connections import http
 from coordination.connections.http import REPLY_BYTES_MAX, NoHttpReply
 from coordination.security import failures
@@ -114,6 +115,7 @@ def test_request_contains_all_protocol_fields(service: Scripted) -> None:
         "args": {"n": 1},
         "remaining_ms": 5_000,
         "attempt": 1,
+        "wants_result": True,
     }
     assert asked[1]["remaining_ms"] is None
 
@@ -183,7 +185,7 @@ def test_oversized_response_is_not_read(service: Scripted) -> None:
 
 
 def test_endless_response_is_not_read(service: Scripted) -> None:
-    endless = b" " * 2**20
+    endless = b" " * 2 * REPLY_BYTES_MAX
     service.answer = Answer(body=endless, headers={"Content-Length": str(2**60)})
     with pytest.raises(RetryLater, match="more than"):
         prepare(WORK)
@@ -353,3 +355,22 @@ def test_failure_that_a_service_reports_is_saved_unless_malformed(service: Scrip
     (saved,) = failures.recent("transaction", WORK.gid)
     assert (saved.step, saved.worker) == ("far.add cancel", "far:1")
     assert len(saved.texts["traceback"]) == 8_000
+
+
+@pytest.mark.django_db(transaction=True)
+def test_service_gets_resolved_arguments_and_its_own_result(service: Scripted) -> None:
+    service.answer = Answer(body=b'{"result": {"id": 7}}')
+    with distributed_transaction("export") as tx:
+        tx.enlist("far.add", order=tx.enlist("far.add")["id"])
+
+    requests = [json.loads(body) for body in service.bodies]
+    assert requests[1]["args"] == {"order": 7}
+    assert [request.get("result") for request in requests] == [None, None, {"id": 7}, {"id": 7}]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_service_need_not_send_a_result(service: Scripted) -> None:
+    with distributed_transaction("export") as tx:
+        step = tx.enlist("far.add")
+
+    assert step.result() is None

@@ -12,7 +12,7 @@ import pytest
 from django.conf import settings as django_settings
 
 from config.servers.ports import free_port
-from coordination import distributed_transaction
+from coordination import TransactionAborted, distributed_transaction
 from coordination.connections import http
 from coordination.transactions.execution import action_runner
 from tests.support.databases import ALIASES
@@ -129,3 +129,17 @@ def test_a_frozen_project_keeps_nothing_prepared_after_the_abort(project: Projec
     sweep()
 
     assert (state(gid), amounts(), ledger.prepared("bank_b")) == (("aborted", True), (100, 100), [])
+
+
+@pytest.mark.slow
+def test_results_and_exception_classes_cross_http(project: Project) -> None:
+    for protocol in ("2pc", "saga"):
+        with distributed_transaction("export", protocol=protocol) as tx:
+            step = tx.enlist("test.b.invert", number=20)
+            tx.enlist("test.a.add", cents=step["cents"])
+        assert step.result() == {"cents": 5}
+    with pytest.raises(TransactionAborted) as caught, distributed_transaction("export") as tx:
+        tx.enlist("test.b.invert", number=0)
+
+    assert amounts() == (110, 102)
+    assert caught.value.exception_class == "ZeroDivisionError"

@@ -73,6 +73,12 @@ def read_a(ctx: Context) -> None:
     amount("bank_a")
 
 
+@participant("test.b.invert", using="bank_b")
+def invert_b(ctx: Context, number: int) -> dict[str, int]:
+    add(ctx, using="bank_b", cents=1)
+    return {"cents": 100 // number}
+
+
 class Hold(TCC):
     """Reserve money in bank_b, then keep or return it."""
 

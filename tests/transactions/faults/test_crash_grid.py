@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
-from itertools import cycle, islice
+from itertools import cycle, islice, product
 from pathlib import Path
 
 import pytest
@@ -145,6 +145,7 @@ def assert_whole(scene: Scene, service: ExampleServiceProcess) -> None:
         if held.of(begun.account) != (CENTS * done, 0, 0):
             wrong.append((gid, done, begun, held.of(begun.account)))
     assert wrong == []
+    assert [row.reason for row in rows.values() if "ResultUnavailable" in row.reason] == []
     assert {row.heuristic for row in rows.values()} == {""}
     assert [prepared(using) for using in ALIASES] == [[], [], []]
     assert (mails().stats().ready, mails().stats().held) == (posted, posted)
@@ -181,6 +182,20 @@ def test_process_killed_at_any_step_only_delays_the_transaction(
             scene.kill(death.actor, death.shape, death.step)
         scene.settle()
 
+    assert_whole(scene, service)
+
+
+@pytest.mark.parametrize("actor", ["caller", "worker"])
+def test_result_survives_a_kill_at_every_step(
+    actor: str, scene: Scene, service: ExampleServiceProcess
+) -> None:
+    for protocol, mode in product(("2pc", "saga"), ("result", "result refused")):
+        shape = Shape(protocol, grid.ROW, mode)
+        for step in sorted(scene.steps(actor, shape)):
+            scene.kill(actor, shape, step)
+        scene.settle()
+
+    assert_committed(scene)
     assert_whole(scene, service)
 
 

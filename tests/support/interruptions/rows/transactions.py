@@ -32,6 +32,24 @@ def add_last(ctx, cents):
     ledger.add(ctx, using="bank_b", cents=cents)
 
 
+@concord.participant("interrupted.quote", using="bank_a")
+def quote(ctx):
+    ledger.add(ctx, using="bank_a", cents=1)
+    return {"cents": 1}
+
+
+class Charge(concord.Saga):
+    name = "interrupted.charge"
+    using = "bank_b"
+
+    def action(self, ctx, cents):
+        ledger.add(ctx, using=self.using, cents=cents)
+        return cents
+
+    def compensate(self, ctx, cents):
+        ledger.add(ctx, using=self.using, cents=-ctx.result)
+
+
 def make_due():
     database.run(
         "default",
@@ -105,6 +123,13 @@ class Transfer(Scene):
     def saga(self):
         with self.transaction("test.b.pay", "test.a.add", protocol="saga"):
             pass
+
+    def references(self, protocol="2pc"):
+        with self.transaction(protocol=protocol) as tx:
+            tx.enlist(Charge, cents=tx.enlist(quote)["cents"])
+
+    def saga_references(self):
+        self.references("saga")
 
     def paxos(self):
         with self.transaction("test.a.add", "test.b.add", protocol="paxos"):
@@ -203,6 +228,25 @@ class Committed(Transfer):
         await concord.aread_fence("bank_a", wait=self.deadline_s)
 
 
+class Repeated(Transfer):
+    """A second call with the same key, which must read the results."""
+
+    before = "a"
+    has_own_deadline = False
+
+    def set_up(self):
+        super().set_up()
+        for _ in range(2):
+            with concord.distributed_transaction(self.name, key=self.name, deadline=60) as tx:
+                self.step = tx.enlist(quote)
+
+    def step_result(self):
+        return self.step.result(self.deadline_s)
+
+    async def astep_result(self):
+        return await self.step.aresult(self.deadline_s)
+
+
 def wait(scene):
     return scene.deadline_s
 
@@ -215,6 +259,13 @@ ROWS = [
     *rows(Transfer, "last_resource tcc saga", after="a b"),
     *rows(Transfer, "paxos", after="a b", only=("paxos",)),
     *rows(Transfer, "no_vote"),
+    *rows(Transfer, "references saga_references", after="a b"),
+    *rows(
+        Repeated,
+        "step_result astep_result",
+        returns={"cents": 1},
+        covers="Step.result Step.aresult",
+    ),
     *rows(
         Transfer,
         "after_commit",

@@ -60,6 +60,8 @@ def shapes() -> Iterator[Shape]:
             continue
         if mode == "nested" and protocol in ("saga", "paxos"):
             continue
+        if mode.startswith("result") and protocol not in ("2pc", "saga"):
+            continue
         yield Shape(protocol, register, mode)
 
 

@@ -38,6 +38,8 @@ MODES: dict[str, tuple[str, dict[str, Any]] | None] = {
     "http": ("far.add", {}),
     "outbox": ("grid.b.move", {}),
     "outbox refused": ("grid.b.move", {"refuse": True}),
+    "result": ("grid.b.credit", {}),
+    "result refused": ("grid.b.credit", {}),
     "one phase": None,
     "nested": None,
 }
@@ -113,6 +115,29 @@ class Pay(Saga):
         move(self.using, account, -cents)
 
 
+@participant("grid.a.debit", using="bank_a")
+def debit(ctx: Context, account: int) -> dict[str, int]:
+    move("bank_a", account, -CENTS)
+    return {"account": account, "cents": CENTS}
+
+
+class Credit(TCC):
+    """Balances the books only if every result arrives."""
+
+    name = "grid.b.credit"
+    using = "bank_b"
+
+    def reserve(self, ctx: Context, debit: dict[str, int]) -> dict[str, int]:
+        Hold().reserve(ctx, **debit)
+        return debit
+
+    def confirm(self, ctx: Context, debit: dict[str, int]) -> None:
+        Hold().confirm(ctx, **ctx.result)
+
+    def cancel(self, ctx: Context, debit: dict[str, int]) -> None:
+        Hold().cancel(ctx, **ctx.result)
+
+
 def mails() -> Queue:
     return queue(MAILS, using="redis")
 
@@ -124,6 +149,11 @@ def enlist(tx: DistributedTransaction, mode: str, account: int, *, is_ordered: b
         tx.enlist("grid.a.swap" if mode == "one phase" else "grid.a.order", account=account)
         return
     name, more = other
+    if mode.startswith("result"):
+        credit = tx.enlist(name, debit=tx.enlist(debit, account=account))
+        if mode.endswith(REFUSED):
+            tx.enlist(move_b, account=credit["account"], cents=0, refuse=True)
+        return
     place = str(account) if mode == "http" else account
     # A participant that cannot be undone is also allowed in a saga.
     more = more | {"pivot": True} if is_ordered and mode == "last" else more

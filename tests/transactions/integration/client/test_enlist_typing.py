@@ -1,0 +1,57 @@
+"""mypy checks the arguments and the result of an enlisted function or class."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.released import ROOT
+
+# An unused "ignore" is an error too.
+PROGRAM = """
+from typing import assert_type
+from coordination import TCC, Saga, distributed_transaction, participant
+from coordination.transactions import Context, Step
+
+@participant("place")
+def place(ctx: Context, sku: str) -> dict[str, int]:
+    return {}
+
+class Charge(Saga):
+    retry_on = (ConnectionError,)
+    def action(self, ctx: Context, order: int) -> str:
+        return ""
+
+class Hold(TCC):
+    def reserve(self, ctx: Context, charge: str) -> None: ...
+
+tx = distributed_transaction("checkout")
+order = tx.enlist(place, sku="A")
+charge = tx.enlist(Charge, order=order["id"])
+hold: Step = tx.enlist(Hold, charge=charge)
+assert_type(order.result(), dict[str, int])
+assert_type(charge.result(), str)
+assert_type(tx.enlist(Charge, order=1, after=[order, hold]).result(), str)
+assert_type(tx.enlist(place, sku="A", pivot=True).result(), dict[str, int])
+tx.enlist("place", anything=1)
+tx.enlist(place, sku=1)  # type: ignore[call-overload]
+tx.enlist(place)  # type: ignore[call-overload]
+tx.enlist(Charge, order="1")  # type: ignore[call-overload]
+tx.enlist(Hold, chrage="1")  # type: ignore[call-overload]
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_mypy_reports_exactly_the_wrong_calls(tmp_path):
+    program = tmp_path / "checkout.py"
+    program.write_text(PROGRAM)
+    command = [sys.executable, "-m", "mypy", str(program)]
+    environment = os.environ | {"DEMO": "1"}
+    done = subprocess.run(
+        command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+    )
+
+    assert "1 source file" in done.stdout, done.stderr
+    assert program.name not in done.stdout

@@ -36,6 +36,13 @@ def _arguments(row: Branch) -> object:
     return display_arguments(row.transaction_id, row.participant, row.args)
 
 
+def _result(row: Branch) -> object:
+    from coordination.transactions.stores.encrypted_values import display_result
+
+    shown = display_result(row.transaction_id, row.seq, row.result)
+    return shown.get("value", shown.get("error"))
+
+
 TRANSACTION = AdminColumns(
     {
         "gid": _("transaction id"),
@@ -84,6 +91,7 @@ BRANCH = AdminColumns(
         "mode": _("mode"),
         "form": _("commit method"),
         "args": _("arguments"),
+        "result": _("return value"),
         "after": _("runs after"),
         "parent": _("parent branch"),
         "vote": _("vote"),
@@ -118,7 +126,7 @@ BRANCH = AdminColumns(
             "heuristic_hazard": _("heuristic hazard"),
         },
     },
-    readers={"args": _arguments},
+    readers={"args": _arguments, "result": _result},
 )
 
 
@@ -217,7 +225,7 @@ class BranchAdmin(ReadOnlyAdmin):
         ),
         BRANCH.fieldset(_("Outcome"), "vote", "reason", "actual", "attempts", "last_error"),
         BRANCH.fieldset(_("Times"), "voted_at", "precommitted_at", "finished_at", "next_at"),
-        BRANCH.fieldset(_("Input"), "args", "after", "parent"),
+        BRANCH.fieldset(_("Input"), "args", "result", "after", "parent"),
     )
     search_fields = ("transaction__gid", "participant")
     ordering = ("-id",)

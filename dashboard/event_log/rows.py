@@ -10,7 +10,7 @@ from coordination.queues.core.encrypted_formats import ERROR_TAG
 from coordination.queues.stores.message_encryption import readable_error
 from coordination.queues.stores.result_codes import decode_error, encode_error
 from coordination.security.redaction import redact_record
-from coordination.transactions.stores.encrypted_values import display_arguments
+from coordination.transactions.stores.encrypted_values import display_arguments, display_result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,13 +42,16 @@ class EventRow:
         }
 
     def decrypted_data(self) -> Mapping[str, Any]:
-        """Return the event's data, with branches' arguments and messages' errors decrypted.
+        """Return the event's data, with arguments, results and messages' errors decrypted.
 
         Secrets are not masked.
         """
         if self.object == "queue":
             errors = self.data.keys() & {"error", "errors"}
             return {**self.data, **{key: _readable(self.data[key]) for key in errors}}
+        if self.object == "transaction" and "result" in self.data:
+            result = display_result(self.name, self.data["seq"], self.data["result"])
+            return {**self.data, "result": result}
         if self.object != "transaction" or "branches" not in self.data:
             return self.data
         branches = [
@@ -73,6 +76,8 @@ class EventRow:
         the key `of`.
         """
         data = dict(self.data)
+        if self.object == "transaction":
+            data.pop("result", None)
         branches = data.pop("branches", None)
         if branches is not None:
             data["of"] = len(branches)

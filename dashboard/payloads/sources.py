@@ -61,6 +61,8 @@ def _transaction(gid: str) -> Values:
         for branch in data.get("branches", ()):
             label = _("Arguments of branch {seq}, {participant}").format_map(branch)
             yield label, branch.get("args")
+        if "value" in data.get("result", ()):
+            yield _("Result of branch {seq}").format_map(data), data["result"]["value"]
         yield _("Reason"), data.get("reason")
         yield _("Error"), data.get("error")
     # The record outlives the events.

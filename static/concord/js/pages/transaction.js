@@ -93,14 +93,24 @@ function Timeline() {
 const TimelineCard = () => html`<header><h2>${t("Timeline")}</h2><div class="r"><${Legend} /></div></header><${Timeline} />
   <${Scrubber} at=${at} count=${events.value.length} live=${live.value} />`;
 
-function Payload() {
-  return fold(events.value).branches.map((branch) => {
-    const text = JSON.stringify(branch.args ?? {}, null, 2);
-    const whole = text.length <= data.payload_chars;
-    return html`<details key=${branch.seq} open=${branch.seq <= 2}><summary>${branch.seq} <span class="mono">${branch.participant}</span><small>${tn("{count} character", "{count} characters", text.length)}</small></summary>
-      <pre class="code" tabindex="0">${whole ? text : text.slice(0, data.payload_chars)}</pre>${!whole && html`<p class="dim pad">${t("Truncated at {count} characters. Download the events for the full payload.", { count: number(data.payload_chars) })}</p>`}</details>`;
-  });
+function BranchValue({ branch, value, open }) {
+  const text = JSON.stringify(value, null, 2);
+  const whole = text.length <= data.payload_chars;
+  return html`<details open=${open}><summary>${branch.seq} <span class="mono">${branch.participant}</span><small>${tn("{count} character", "{count} characters", text.length)}</small></summary>
+    <pre class="code" tabindex="0">${whole ? text : text.slice(0, data.payload_chars)}</pre>${!whole && html`<p class="dim pad">${t("Truncated at {count} characters. Download the events for the full payload.", { count: number(data.payload_chars) })}</p>`}</details>`;
 }
+
+const Payload = () => fold(events.value).branches.map((branch) => html`<${BranchValue} key=${branch.seq} branch=${branch} value=${branch.args ?? {}} open=${branch.seq <= 2} />`);
+
+// A result comes with the branch's vote, or else with its commit.
+const results = computed(() => tx.value.branches.flatMap((branch) => {
+  const result = shown.value.find((event) => event.data?.seq === branch.seq && event.data.result)?.data.result;
+  return result && !result.raised ? [{ branch, ...result }] : [];
+}));
+
+const Results = () => results.value.map(({ branch, value, error }, i) => (error
+  ? html`<details key=${branch.seq}><summary>${branch.seq} <span class="mono">${branch.participant}</span><small>${t("could not be stored")}</small></summary><p class="dim pad">${error}</p></details>`
+  : html`<${BranchValue} key=${branch.seq} branch=${branch} value=${value} open=${i < 2} />`));
 
 function Log() {
   const names = new Map(fold(events.value).branches.map((branch) => [branch.seq, branch]));
@@ -123,8 +133,10 @@ mount("facts", Facts);
 mount("sentence", Summary);
 mount("by-hand-notes", ByHandNotes);
 mount("timeline", TimelineCard);
-mount("branches", () => html`<${Branches} tx=${tx.value} />`);
+mount("branches", () => html`<${Branches} tx=${tx.value} events=${shown.value} />`);
 mount("payload", Payload);
+mount("results", Results);
+effect(() => { document.getElementById("results-card").hidden = results.value.length === 0; });
 mount("log", Log);
 onResize(document.getElementById("timeline"), (size) => { width.value = size; });
 setUpResolveDialog();

@@ -44,15 +44,19 @@ function Vote({ branch }) {
   return html`<span class="dim">${branch.actual === null ? t("none yet") : tp("vote", "none")}</span>`;
 }
 
-function Branch({ branch, outcome }) {
+// The count starts again after the decision, which must not hide the retries before the vote.
+const triesOf = (branch, events) => events.reduce((most, { kind, data }) => (
+  kind === "branch.sent" && data.seq === branch.seq ? Math.max(most, data.attempt ?? 0) : most), branch.attempts);
+
+function Branch({ branch, outcome, tries }) {
   const state = stateOf(branch, outcome);
   const location = locationOf(branch);
   return html`<tr><td class="pm main cut" title=${`${branch.participant}, ${location}`}>${branch.seq} <span class="mono">${branch.participant}</span> <span class="under">${location}</span></td>
     <td class="pa"><${Vote} branch=${branch} /></td>
     <td class="ps">${state === null ? html`<span class="dim">${t("not started yet")}</span>` : html`<${Badge} style=${state} title=${branch.error || branch.reason} />`}</td>
-    <td class="mono"><${Time} ms=${branch.finished ?? branch.voted} format="ms" /></td><td class="r mono">${branch.attempts}</td></tr>`;
+    <td class="mono"><${Time} ms=${branch.finished ?? branch.voted} format="ms" /></td><td class="r mono">${tries}</td></tr>`;
 }
 
-export const Branches = ({ tx }) => html`<table class="t ph2 branches"><thead><tr><th scope="col">${t("Branch")}</th><th scope="col">${t("Vote")}</th>
+export const Branches = ({ tx, events }) => html`<table class="t ph2 branches"><thead><tr><th scope="col">${t("Branch")}</th><th scope="col">${t("Vote")}</th>
   <th scope="col">${t("State")}</th><th scope="col">${t("Since")}</th><th scope="col" class="r">${t("Tries")}</th></tr></thead>
-  <tbody>${tx.branches.map((branch) => html`<${Branch} key=${branch.seq} branch=${branch} outcome=${tx.outcome} />`)}</tbody></table>`;
+  <tbody>${tx.branches.map((branch) => html`<${Branch} key=${branch.seq} branch=${branch} outcome=${tx.outcome} tries=${triesOf(branch, events)} />`)}</tbody></table>`;

@@ -48,6 +48,12 @@ def test_suite_servers_pass_the_probes() -> None:
 HEALTHY = PostgresServerStatus(150_018, "15.18", 64, 0, "on", "on", 197, 20)
 
 
+def test_hint_names_the_participants_that_need_no_prepared_transactions() -> None:
+    (error,) = check_server("default", frozenset({"xa"}), replace(HEALTHY, prepared_max=0))
+
+    assert all(way in error.hint for way in ('mode="last"', "TCC", "saga"))
+
+
 @pytest.mark.parametrize(
     ("facts", "ids"),
     [

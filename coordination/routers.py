@@ -43,9 +43,9 @@ OF_STORES = frozenset({"optimisticvalue", "counterrow", "counteranswer", "storem
 
 They also exist in the coordinator's database.
 """
-
-
-OF_SQLITE = frozenset({"counterevent", "queueevent", "counterhold", "queuehold"})
+HOLDS = frozenset({"counterhold", "queuehold"})
+"""The models of capacity that transactions have reserved. They exist wherever queues do."""
+OF_SQLITE = frozenset({"counterevent", "queueevent"})
 """The models that exist only in SQLite databases that are used as a store."""
 PORTABLE = _WITH_PROJECT_ROWS | {"taskrow"}
 """The only tables that Concord creates in databases other than PostgreSQL and SQLite, such as
@@ -102,7 +102,7 @@ class CoordinationRouter:
 def _belongs_in(db: str, model_name: str) -> bool:
     if model_name in LOCKS | CONSENSUS:
         return has_locks(db)
-    if model_name in QUEUES:
+    if model_name in QUEUES | HOLDS:
         # The coordinator's database holds the results of tasks whose queue is in no database.
         has_results = model_name == "taskrow" and db == conf.current().transactions.using
         return has_results or has_locks(db) or _is_sqlite_store(db)

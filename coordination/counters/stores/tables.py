@@ -49,9 +49,9 @@ class CounterAnswer(models.Model):
 
 
 class CounterHold(models.Model):
-    """An amount that a prepared transaction has reserved on a SQLite counter, to add on commit.
+    """An amount that a prepared transaction has reserved on a counter, to add on commit.
 
-    PostgreSQL needs no such rows, because there the addition is part of the prepared transaction.
+    On PostgreSQL, only a server that cannot prepare transactions gets such rows.
     """
 
     pk = models.CompositePrimaryKey("name", "branch")

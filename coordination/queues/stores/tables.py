@@ -191,9 +191,9 @@ class QueueWaiter(models.Model):
 
 
 class QueueHold(models.Model):
-    """Capacity that a prepared transaction has reserved in a SQLite queue.
+    """Capacity that a prepared transaction has reserved in a queue.
 
-    PostgreSQL needs no such rows, because it inserts the messages inside the prepared transaction.
+    On PostgreSQL, only a server that cannot prepare transactions gets such rows.
     """
 
     pk = models.CompositePrimaryKey("queue_id", "branch")

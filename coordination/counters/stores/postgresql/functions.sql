@@ -41,15 +41,19 @@ CREATE OR REPLACE FUNCTION concord_counter_change(
     p_call text, p_said text, p_kept_ms bigint, p_note jsonb DEFAULT '{}',
     OUT ending text, OUT value bigint, OUT version bigint, OUT said text
 ) LANGUAGE plpgsql
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     c concord_counter;
     other concord_counter;
     wanted bigint := p_number;
     former text := current_setting('lock_timeout');
+    is_sharded boolean;
+    has_holds boolean;
+    ignored text;  -- An assignment is cheaper than PERFORM, which runs a query.
 BEGIN
     -- Without this limit, the change could be applied after the caller has timed out.
-    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    ignored := set_config('lock_timeout', p_wait_ms::text, true);
     c := concord_counter_open(p_name, p_shard, p_limits[1]);
     ending := NULL;
     SELECT a.ending, a.value, a.version, a.said INTO ending, value, version, said
@@ -61,11 +65,16 @@ BEGIN
             SELECT sum(r.value) INTO value FROM concord_counter r WHERE r.name = p_name;
         END IF;
         IF p_verb = 'add' THEN wanted := value + p_number; END IF;
-        IF p_shards = 1 AND EXISTS (
-            SELECT FROM concord_counter r WHERE r.name = p_name AND r.shard > 0)
-        THEN ending := 'sharded';
+        SELECT p_shards = 1 AND EXISTS (
+                SELECT FROM concord_counter r WHERE r.name = p_name AND r.shard > 0),
+            EXISTS (SELECT FROM concord_counter_hold h WHERE h.name = p_name)
+        INTO is_sharded, has_holds;
+        IF is_sharded THEN ending := 'sharded';
         ELSIF p_expected <> value THEN ending := 'mismatch';
         ELSIF wanted NOT BETWEEN p_limits[2] AND p_limits[3] THEN ending := 'exceeded';
+        ELSIF has_holds AND NOT concord_counter_fits(
+            p_name, p_limits, wanted, CASE WHEN p_verb = 'add' THEN p_number END)
+        THEN ending := 'exceeded';
         ELSE
             ending := 'done';
             -- Setting a sharded counter puts the whole value in shard 0.
@@ -93,7 +102,7 @@ BEGIN
         END IF;
     END IF;
     -- The caller's transaction may continue, so restore its timeout.
-    PERFORM set_config('lock_timeout', former, true);
+    ignored := set_config('lock_timeout', former, true);
 END $$;
 
 
@@ -117,8 +126,77 @@ BEGIN
 END $$;
 
 
+-- Reserve p_amount for the transaction branch p_branch. Requires READ COMMITTED. The other
+-- arguments and the endings are as in concord_counter_change.
+-- Called by CounterHolds.hold().
+CREATE OR REPLACE FUNCTION concord_counter_create_hold(
+    p_name text, p_shards integer, p_limits bigint[], p_wait_ms bigint, p_branch text,
+    p_amount bigint, OUT ending text, OUT value bigint, OUT version bigint
+) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+-- This clause makes PostgreSQL restore the caller's lock_timeout when the function returns.
+SET lock_timeout = 0 AS $$
+DECLARE
+    last_shard integer;
+BEGIN
+    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    PERFORM concord_counter_open(p_name, 0, p_limits[1]);
+    SELECT sum(r.value), max(r.version), max(r.shard) INTO value, version, last_shard
+        FROM concord_counter r WHERE r.name = p_name;
+    IF EXISTS (SELECT FROM concord_counter_hold h WHERE h.name = p_name AND h.branch = p_branch)
+    THEN ending := 'done';
+    ELSIF p_shards = 1 AND last_shard > 0 THEN ending := 'sharded';
+    ELSIF NOT concord_counter_fits(p_name, p_limits, value + p_amount, p_amount)
+    THEN ending := 'exceeded';
+    ELSE
+        ending := 'done';
+        INSERT INTO concord_counter_hold (name, branch, amount, at_us)
+            VALUES (p_name, p_branch, p_amount, concord_now_us());
+        -- A writer whose snapshot is too old to show the hold now gets a serialization failure.
+        UPDATE concord_counter r SET value = r.value WHERE r.name = p_name AND r.shard = 0;
+    END IF;
+END $$;
+
+
+-- Delete a branch's hold and add its amount, whatever the bounds. Returns the number of holds: 1,
+-- or 0 if the branch has none.
+-- Called by CounterHolds.apply().
+CREATE OR REPLACE FUNCTION concord_counter_apply_hold(
+    p_node text, p_name text, p_initial bigint, p_wait_ms bigint, p_branch text, p_kind text,
+    p_note jsonb
+) RETURNS integer LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET lock_timeout = 0 AS $$
+DECLARE
+    c concord_counter;
+    reserved bigint;
+BEGIN
+    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    DELETE FROM concord_counter_hold h WHERE h.name = p_name AND h.branch = p_branch
+        RETURNING h.amount INTO reserved;
+    IF NOT FOUND THEN RETURN 0; END IF;
+    c := concord_counter_open(p_name, 0, p_initial);
+    PERFORM concord_counter_write(c, p_node, p_kind, p_branch, c.value + reserved, p_note);
+    RETURN 1;
+END $$;
+
+
+-- Return whether the new value p_value stays within the limits, whichever holds are applied later.
+-- p_added is the amount that was added, or NULL if the value was set. The rule is that of
+-- `HoldTotals` (../../core/capacity_holds.py).
+-- Called by concord_counter_change and concord_counter_create_hold, with the counter locked.
+CREATE OR REPLACE FUNCTION concord_counter_fits(
+    p_name text, p_limits bigint[], p_value bigint, p_added bigint
+) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (SELECT p_value + coalesce(sum(least(h.amount, 0)), 0) >= p_limits[2]
+            AND p_value + coalesce(sum(greatest(h.amount, 0)), 0) <= p_limits[3]
+        FROM concord_counter_hold h
+        WHERE h.name = p_name AND (p_added IS NULL OR (h.amount < 0) = (p_added < 0)));
+END $$;
+
+
 -- Lock and return the row of one shard, creating it if necessary.
--- Called by concord_counter_change.
+-- Called by concord_counter_change and the functions of holds.
 CREATE OR REPLACE FUNCTION concord_counter_open(p_name text, p_shard integer, p_initial bigint)
 RETURNS concord_counter LANGUAGE plpgsql AS $$
 DECLARE
@@ -138,7 +216,7 @@ END $$;
 
 
 -- Update a locked counter row, and emit its event.
--- Called by concord_counter_change.
+-- Called by concord_counter_change and concord_counter_apply_hold.
 --
 -- The event's name is "<store alias> <name> [<shard>]". A name with a space goes in braces, as in
 -- `quote_name` (kernel/names.py), so that the counter "a 1" differs from shard 1 of the counter

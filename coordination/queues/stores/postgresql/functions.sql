@@ -112,14 +112,18 @@ DECLARE
     v_fresh text[] := v_ids;
     v_answer text;
     v_data jsonb;
+    v_ignored text;  -- An assignment is cheaper than PERFORM, which runs a query.
 BEGIN
     SELECT * INTO q FROM concord_queue r WHERE r.name = p_queue;
     IF NOT FOUND THEN RETURN 'undeclared'; END IF;
     v_answer := concord_queue_told(q.id, p_op, v_now);
     IF v_answer IS NOT NULL THEN RETURN v_answer; END IF;
-    IF q.publishing_paused THEN RETURN 'paused'; END IF;
+    -- A pause does not reject the messages of a hold; see concord_queue_consume_hold.
+    IF q.publishing_paused AND current_setting('concord.held_op', true) IS DISTINCT FROM p_op THEN
+        RETURN 'paused';
+    END IF;
     -- Without this limit, the messages could be published after the caller has timed out.
-    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    v_ignored := set_config('lock_timeout', p_wait_ms::text, true);
     v_answer := 'ok';
     IF p_bound IS NOT NULL THEN
         IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
@@ -132,7 +136,7 @@ BEGIN
         v_locked := p_wakes AND concord_queue_try_lock('group', q.id);
         v_groups := concord_queue_expire(q, p_node, p_op, v_now, v_locked);
         IF v_locked THEN PERFORM concord_queue_free(q.id, v_groups, v_now); END IF;
-        -- Live messages, plus the new ones that are not duplicates.
+        -- Live and reserved messages, plus the new ones that are not duplicates.
         IF concord_queue_held(q.id) - concord_queue_expired(q.id, v_now) + (
             SELECT count(DISTINCT CASE WHEN x.dedup > '' THEN 'd' || x.dedup ELSE 'i' || x.id END)
             FROM unnest(v_ids, v_dedups) x (id, dedup)
@@ -201,6 +205,47 @@ BEGIN
     ) y WHERE p_dedups = '' OR y.id = ANY (v_fresh) ORDER BY y.n;
     IF p_wakes THEN PERFORM concord_queue_wake(q.id, cardinality(v_fresh)); END IF;
     RETURN v_answer;
+END $$;
+
+
+-- Reserve capacity for p_count messages of the transaction branch p_branch. Requires READ
+-- COMMITTED. Returns 'ok', 'paused' or 'full'.
+-- Called by QueueHolds.hold().
+CREATE OR REPLACE FUNCTION concord_queue_create_hold(
+    p_queue text, p_branch text, p_count int, p_bound int, p_wait_ms int
+) RETURNS text LANGUAGE plpgsql SET jit = off SET lock_timeout = 0 AS $$
+DECLARE
+    q concord_queue;
+BEGIN
+    SELECT * INTO q FROM concord_queue r WHERE r.name = p_queue;
+    IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    IF EXISTS (SELECT FROM concord_queue_hold h WHERE h.queue_id = q.id AND h.branch = p_branch)
+    THEN RETURN 'ok'; END IF;
+    IF q.publishing_paused THEN RETURN 'paused'; END IF;
+    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    IF p_bound IS NOT NULL THEN
+        PERFORM concord_queue_lock('room', q.id);
+        IF concord_queue_held(q.id) - concord_queue_expired(q.id, concord_now_us()) + p_count
+            > p_bound THEN RETURN 'full'; END IF;
+    END IF;
+    INSERT INTO concord_queue_hold (queue_id, branch, messages, at_us)
+        VALUES (q.id, p_branch, p_count, concord_now_us());
+    RETURN 'ok';
+END $$;
+
+
+-- Delete a branch's hold, and return 'ok', or 'gone' if it has none. The same transaction may then
+-- publish with p_branch as the op id, even if the queue is paused.
+-- Called by QueueHolds.apply() and QueueHolds.cancel().
+CREATE OR REPLACE FUNCTION concord_queue_consume_hold(p_queue text, p_branch text)
+RETURNS text LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    DELETE FROM concord_queue_hold h WHERE h.branch = p_branch
+        AND h.queue_id = (SELECT q.id FROM concord_queue q WHERE q.name = p_queue);
+    IF NOT FOUND THEN RETURN 'gone'; END IF;
+    PERFORM set_config('concord.held_op', p_branch, true);
+    RETURN 'ok';
 END $$;
 
 
@@ -1020,13 +1065,17 @@ BEGIN
 END $$;
 
 
--- Return the number of messages that a queue holds, in any stage, from its totals.
--- Called by concord_queue_publish, concord_queue_bulk_step and concord_queue_pick to check max_length.
+-- Return the number of messages that a queue holds, in any stage, from its totals, plus those that
+-- transactions have reserved. One statement reads both, so a hold that is being applied counts once.
+-- Called by the functions that check max_length.
 CREATE OR REPLACE FUNCTION concord_queue_held(p_id bigint) RETURNS bigint LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN (SELECT coalesce(sum(published + moved_in + redriven
-            - acked - dead - expired - purged - moved_out), 0)
-        FROM concord_queue_tally t WHERE t.queue_id = p_id);
+    RETURN (SELECT coalesce(sum(parts.messages), 0) FROM (
+        SELECT published + moved_in + redriven - acked - dead - expired - purged - moved_out
+        FROM concord_queue_tally t WHERE t.queue_id = p_id
+        UNION ALL
+        SELECT h.messages::bigint FROM concord_queue_hold h WHERE h.queue_id = p_id
+    ) parts (messages));
 END $$;
 
 

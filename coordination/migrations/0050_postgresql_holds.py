@@ -1,0 +1,75 @@
+"""Lets transactions reserve counter and queue capacity on a PostgreSQL that cannot prepare.
+
+No existing table is altered, so this does not wait for open or prepared transactions.
+"""
+
+import re
+from pathlib import Path
+
+from django.apps.registry import Apps
+from django.db import migrations
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+
+SQL = Path(__file__).parent / "sql"
+REPLACED_FUNCTIONS = re.compile(
+    r"CREATE OR REPLACE FUNCTION concord_(?:counter_change|queue_publish|queue_held)\(.*?END \$\$;",
+    re.DOTALL,
+)
+# Running processes start to read the new table, so their role needs the same access as to counters.
+COPY_GRANTS = """
+DO $$ DECLARE
+    g record;
+BEGIN
+    FOR g IN SELECT a.* FROM pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) a
+        WHERE c.oid = 'concord_counter'::regclass
+    LOOP
+        EXECUTE format('GRANT %s ON {table} TO %s', g.privilege_type,
+            CASE WHEN g.grantee = 0 THEN 'PUBLIC' ELSE g.grantee::regrole::text END);
+    END LOOP;
+END $$"""
+DROP = """
+ALTER FUNCTION concord_counter_change
+    SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off;
+DROP FUNCTION IF EXISTS concord_counter_create_hold, concord_counter_apply_hold,
+    concord_counter_fits, concord_queue_create_hold, concord_queue_consume_hold"""
+
+
+def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    if not _is_postgresql_store(schema_editor):
+        return
+    tables = schema_editor.connection.introspection.table_names()
+    for kind in ("counter", "queue"):
+        model = apps.get_model("coordination", f"{kind}hold")
+        table = model._meta.db_table
+        if table not in tables:  # The router of earlier releases allowed it only on SQLite.
+            schema_editor.create_model(model)
+            schema_editor.execute(COPY_GRANTS.format(table=table), params=None)
+        schema_editor.execute((SQL / f"0050_{kind}_holds.sql").read_text(), params=None)
+
+
+def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    """Restore the earlier functions. The tables belong to 0013_holds, which drops them."""
+    if not _is_postgresql_store(schema_editor):
+        return
+    for source in ("0008_counters.sql", "0009_queues.sql"):
+        for function in REPLACED_FUNCTIONS.findall((SQL / source).read_text()):
+            schema_editor.execute(function, params=None)
+    schema_editor.execute(DROP)
+
+
+def _is_postgresql_store(schema_editor: BaseDatabaseSchemaEditor) -> bool:
+    connection = schema_editor.connection
+    if connection.vendor != "postgresql":
+        return False
+    # Only the current schema is listed, so a tenant's migration leaves the shared functions alone.
+    if "concord_counter" not in connection.introspection.table_names():
+        return False
+    # Without Concord's router, the tables also exist in databases that are no store.
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT to_regproc('concord_counter_change') IS NOT NULL")
+        return bool(cursor.fetchone()[0])
+
+
+class Migration(migrations.Migration):
+    dependencies = [("coordination", "0048_task_insert")]
+    operations = [migrations.RunPython(create, drop, elidable=False)]

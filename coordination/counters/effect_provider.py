@@ -62,8 +62,7 @@ class CounterEffects:
 
         Each item is (counter name, id of the transaction branch, amount).
         """
-        holds = counter_holds(store)
-        return [] if holds is None else holds.kept()
+        return counter_holds(store).kept()
 
     def release_hold(self, store: str, name: str, branch: str) -> bool:
         """Release the amount that a transaction branch has reserved on the counter `name`.
@@ -71,7 +70,6 @@ class CounterEffects:
         Return False if it is too late, because the amount was already added to the counter.
         """
         holds = counter_holds(store)
-        assert holds is not None
         return holds.cancel(CounterRules(name), branch=branch) is HoldState.CANCELLED
 
 

@@ -2,7 +2,8 @@
 
 In PostgreSQL, the addition is part of the prepared database transaction. In other stores, the
 prepare phase reserves the amount (a hold), so that the counter's minimum or maximum cannot make the
-commit fail. The commit adds the reserved amount, and an abort releases it.
+commit fail. The commit adds the reserved amount, and an abort releases it. A PostgreSQL server that
+cannot prepare uses holds too; see `capacity_holds.with_holds`.
 """
 
 from collections.abc import Mapping
@@ -20,17 +21,18 @@ from coordination.counters.core.types import (
     CounterRules,
 )
 from coordination.counters.stores.backends import counter_holds, counter_store
-from coordination.counters.stores.protocol import CounterHolds
 from coordination.exceptions import BoundExceeded, InvalidArgument, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.kernel.settings.values import DATABASE
 from coordination.kernel.suggestions import unknown_message
 from coordination.transactions.core.types import Mode
 from coordination.transactions.participants.capacity_holds import (
+    register_held,
     remaining_ms,
     require_applied,
     require_cancelled,
     require_held,
+    staged_mode,
 )
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.registry import Participant, ParticipantRoute, register
@@ -61,7 +63,7 @@ def place(args: Mapping[str, Any]) -> ParticipantRoute:
     return ParticipantRoute(
         # The database in which the branch records whether it has run (its barrier or witness row).
         using=store.using if store.backend == DATABASE else conf.current().transactions.using,
-        mode=Mode.XA if counter_holds(target.store) is None else Mode.TCC,
+        mode=staged_mode(target.store),
         subject=f"{target.name}@{target.store}",
         args={"store": target.store, "rules": [*target.rules], "amount": amount},
     )
@@ -74,13 +76,17 @@ def reserve(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
     the amount, so that adding it on commit cannot fail. If the amount could take the counter past
     its minimum or maximum, vote no, which aborts the transaction.
     """
-    declared, holds = CounterRules(*rules), counter_holds(store)
-    if holds is None:
-        _add(ctx, store, declared, amount)
-        return
+    if staged_mode(store) is Mode.XA:
+        _add(ctx, store, CounterRules(*rules), amount)
+    else:
+        hold(ctx, store, rules, amount)
+
+
+def hold(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
+    """Reserve the amount, or vote no if it could take the counter past a bound."""
     try:
-        held = holds.hold(
-            declared, amount, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx)
+        held = counter_holds(store).hold(
+            CounterRules(*rules), amount, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx)
         )
     except BoundExceeded as error:
         ctx.vote_no(str(error))
@@ -91,7 +97,7 @@ def reserve(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 def confirm(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
     """Add the amount that `reserve` reserved, after the transaction has committed."""
     declared = CounterRules(*rules)
-    state = _holds(store).apply(declared, amount, branch=ctx.branch)
+    state = counter_holds(store).apply(declared, amount, branch=ctx.branch)
     hit("effect.applied")
     require_applied(state, what=f"counter {declared.name!r} on {store!r}")
 
@@ -99,7 +105,7 @@ def confirm(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 def cancel(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
     """Release the amount that `reserve` reserved, after the transaction has aborted."""
     declared = CounterRules(*rules)
-    state = _holds(store).cancel(declared, branch=ctx.branch)
+    state = counter_holds(store).cancel(declared, branch=ctx.branch)
     hit("effect.cancelled")
     require_cancelled(state, what=f"counter {declared.name!r} on {store!r}")
 
@@ -109,7 +115,7 @@ def ended(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 
     This is called once the branch's outcome is saved, when the record is no longer needed.
     """
-    _holds(store).forget(CounterRules(*rules), branch=ctx.branch)
+    counter_holds(store).forget(CounterRules(*rules), branch=ctx.branch)
 
 
 def _add(ctx: Context, store: str, rules: CounterRules, amount: int) -> None:
@@ -131,16 +137,6 @@ def _add(ctx: Context, store: str, rules: CounterRules, amount: int) -> None:
         ctx.vote_no(str(bound_exceeded_error(rules, amount, current, store=store)))
 
 
-def _holds(store: str) -> CounterHolds:
-    holds = counter_holds(store)
-    if holds is None:
-        raise InvalidArgument(
-            f"Store {store!r} no longer supports holds (amounts reserved for a transaction). Its "
-            "settings changed after this transaction began."
-        )
-    return holds
-
-
 register(
     Participant(
         name=NAME,
@@ -154,3 +150,4 @@ register(
         on_finished=ended,
     )
 )
+register_held(NAME, hold=hold, confirm=confirm, cancel=cancel)

@@ -58,8 +58,7 @@ class QueueEffects:
 
         Each item is (queue name, id of the transaction branch, number of messages).
         """
-        holds = queue_holds(store)
-        return [] if holds is None else holds.kept()
+        return queue_holds(store).kept()
 
     def release_hold(self, store: str, name: str, branch: str) -> bool:
         """Release the capacity that a transaction branch has reserved in the queue `name`.
@@ -67,7 +66,6 @@ class QueueEffects:
         Return False if the branch's messages were already published.
         """
         holds = queue_holds(store)
-        assert holds is not None
         declaration = declarations.initial(name, {}, defaults=defaults.default_fields())
         return holds.cancel(declaration, [], branch=branch) is HoldState.CANCELLED
 

@@ -3,7 +3,8 @@
 On PostgreSQL, the messages are inserted in a prepared database transaction, which commits or rolls
 back with the distributed transaction. On other stores, the prepare phase reserves queue capacity (a
 "hold"), so that neither `max_length` nor a pause can block the commit. Commit then publishes the
-messages, and abort releases the capacity.
+messages, and abort releases the capacity. A PostgreSQL server that cannot prepare uses holds too;
+see `capacity_holds.with_holds`.
 """
 
 import hashlib
@@ -26,13 +27,14 @@ from coordination.queues.stores import declaration_cache as declarations
 from coordination.queues.stores import defaults, publishing
 from coordination.queues.stores.backends import queue_holds, queue_store
 from coordination.queues.stores.message_encryption import encrypt_batch
-from coordination.queues.stores.protocol import QueueHolds
 from coordination.transactions.core.types import Mode
 from coordination.transactions.participants.capacity_holds import (
+    register_held,
     remaining_ms,
     require_applied,
     require_cancelled,
     require_held,
+    staged_mode,
 )
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.registry import Participant, ParticipantRoute, register
@@ -68,7 +70,7 @@ def route(args: Mapping[str, Any]) -> ParticipantRoute:
         using=registry.settings_of(alias).using
         if registry.settings_of(alias).backend == DATABASE
         else conf.current().transactions.using,
-        mode=Mode.XA if queue_holds(alias) is None else Mode.TCC,
+        mode=staged_mode(alias),
         subject=f"{target.name}@{alias}",
         args={
             "queue": target.name,
@@ -93,13 +95,24 @@ def reserve(
     """Run the prepare phase of `tx.publish()`. On PostgreSQL, publish inside the branch's database
     transaction; on other stores, reserve queue capacity. Vote no if the queue rejects the messages.
     """
-    batch, holds = _decode_batch(ctx, queue, store, messages), queue_holds(store)
+    if staged_mode(store) is not Mode.XA:
+        hold(ctx, queue, store, declared, messages)
+        return
+    batch = _decode_batch(ctx, queue, store, messages)
+    try:
+        _publish_in_branch(ctx, store, _declaration(store, queue, declared), batch)
+    except (QueueFull, QueuePaused, InvalidArgument) as error:
+        ctx.vote_no(str(error))
+
+
+def hold(
+    ctx: Context, queue: str, store: str, declared: dict[str, Any], messages: list[dict[str, Any]]
+) -> None:
+    """Reserve queue capacity for the messages, or vote no if the queue rejects them."""
+    batch = _decode_batch(ctx, queue, store, messages)
     try:
         declaration = _declaration(store, queue, declared)
-        if holds is None:
-            _publish_in_branch(ctx, store, declaration, batch)
-            return
-        state = holds.hold(
+        state = queue_holds(store).hold(
             declaration, batch, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx)
         )
     except (QueueFull, QueuePaused, InvalidArgument) as error:
@@ -114,7 +127,7 @@ def confirm(
     """After the transaction commits, publish the messages that `reserve` reserved capacity for."""
     batch = _decode_batch(ctx, queue, store, messages)
     stored = encrypt_batch(with_trace_context(batch), queue)
-    state = _holds(store).apply(_declaration(store, queue), stored, branch=ctx.branch)
+    state = queue_holds(store).apply(_declaration(store, queue), stored, branch=ctx.branch)
     hit("effect.applied")
     require_applied(state, what=f"queue {queue!r} on {store!r}")
     publishing.record(publishing.Publication(store, queue, batch))
@@ -126,7 +139,9 @@ def cancel(
     """After the transaction aborts, release the queue capacity that `reserve` reserved."""
     batch = _decode_batch(ctx, queue, store, messages)
     # Do not fetch the declaration: a conflict with it may be the reason that the branch voted no.
-    state = _holds(store).cancel(_initial_declaration(queue, declared), batch, branch=ctx.branch)
+    state = queue_holds(store).cancel(
+        _initial_declaration(queue, declared), batch, branch=ctx.branch
+    )
     hit("effect.cancelled")
     require_cancelled(state, what=f"queue {queue!r} on {store!r}")
 
@@ -138,7 +153,7 @@ def on_finished(
 
     The record is no longer needed, because the branch's outcome is now saved in the database.
     """
-    _holds(store).forget(_initial_declaration(queue, declared), branch=ctx.branch)
+    queue_holds(store).forget(_initial_declaration(queue, declared), branch=ctx.branch)
 
 
 def on_committed(
@@ -227,16 +242,6 @@ def _publish_in_branch(
         ctx.vote_no(str(error))
 
 
-def _holds(store: str) -> QueueHolds:
-    holds = queue_holds(store)
-    if holds is None:
-        raise InvalidArgument(
-            f"Store {store!r} supported holds (queue capacity reserved for a transaction) when "
-            "this transaction began, but no longer does. Check whether its BACKEND was changed."
-        )
-    return holds
-
-
 register(
     Participant(
         name=NAME,
@@ -251,3 +256,4 @@ register(
         on_committed=on_committed,
     )
 )
+register_held(NAME, hold=hold, confirm=confirm, cancel=cancel)

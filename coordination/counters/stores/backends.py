@@ -29,17 +29,13 @@ class CounterBackend:
 
     store: CounterStore
     states: CounterStateReader
-    events: CounterEventSource | None = None
+    events: CounterEventSource | None
     """The source from which the observer imports the store's counter events.
 
     None if the store writes its events directly to `concord_event_row`.
     """
-    make_holds: Callable[[], CounterHolds] | None = None
-    """Creates the object that reserves amounts on counters for distributed transactions.
-
-    None if the store needs no reservations, because an addition is part of the database's own
-    prepared transaction.
-    """
+    make_holds: Callable[[], CounterHolds]
+    """Creates the object that reserves amounts on counters for distributed transactions."""
 
 
 def _redis(settings: StoreSettings, node: str) -> CounterBackend:
@@ -53,11 +49,13 @@ def _redis(settings: StoreSettings, node: str) -> CounterBackend:
 
 
 def _postgresql(settings: StoreSettings, node: str) -> CounterBackend:
+    from coordination.counters.stores.postgresql.capacity_holds import PostgresCounterHolds
     from coordination.counters.stores.postgresql.store import PostgresCounterStore
     from coordination.counters.stores.postgresql.value_reader import PostgresCounterStateReader
 
     store = PostgresCounterStore(settings, node=node)
-    return CounterBackend(store, PostgresCounterStateReader(store))
+    states = PostgresCounterStateReader(store)
+    return CounterBackend(store, states, None, partial(PostgresCounterHolds, store))
 
 
 def _sqlite(settings: StoreSettings, node: str) -> CounterBackend:
@@ -112,13 +110,9 @@ def counter_store(alias: str) -> CounterStore:
 
 
 @conf.cached
-def counter_holds(alias: str) -> CounterHolds | None:
-    """Return the object that reserves amounts for distributed transactions in this store.
-
-    Returns None for PostgreSQL, where the addition is part of the prepared transaction.
-    """
-    make_holds = _backend(alias).make_holds
-    return None if make_holds is None else make_holds()
+def counter_holds(alias: str) -> CounterHolds:
+    """Return the object that reserves amounts for distributed transactions in this store."""
+    return _backend(alias).make_holds()
 
 
 @conf.cached

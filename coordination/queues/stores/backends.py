@@ -23,11 +23,10 @@ class QueueStoreFactories(NamedTuple):
     """
 
     store: Callable[[StoreSettings], QueueStore]
-    holds: Callable[[Any], QueueHolds] | None
+    holds: Callable[[Any], QueueHolds]
     """Builds the object that reserves queue capacity for distributed transactions.
 
-    Its argument is the `QueueStore`. None if the store needs no reservations, because it inserts
-    the messages inside a prepared database transaction.
+    Its argument is the `QueueStore`.
     """
     counter: Callable[[Any], MessageCounter] | None
     """Builds the `MessageCounter` that the auditor uses. None if the store cannot count a queue
@@ -43,6 +42,12 @@ def _postgresql(settings: StoreSettings) -> QueueStore:
     from coordination.queues.stores.postgresql.store import PostgreSQLQueues
 
     return PostgreSQLQueues(settings, node=conf.current().node)
+
+
+def _postgresql_holds(store: Any) -> QueueHolds:
+    from coordination.queues.stores.postgresql.capacity_holds import PostgreSQLQueueHolds
+
+    return PostgreSQLQueueHolds(store)
 
 
 def _sqlite(settings: StoreSettings) -> QueueStore:
@@ -121,7 +126,7 @@ def _rabbitmq_depths(store: QueueStore) -> DepthReader:
 
 
 BACKENDS: Final = {
-    "postgresql": QueueStoreFactories(_postgresql, None, SqlMessageCounter, None),
+    "postgresql": QueueStoreFactories(_postgresql, _postgresql_holds, SqlMessageCounter, None),
     "sqlite": QueueStoreFactories(_sqlite, _sqlite_holds, SqlMessageCounter, _sqlite_events),
     "redis": QueueStoreFactories(_redis, _redis_holds, _redis_counter, _redis_events),
     "rabbitmq": QueueStoreFactories(_rabbitmq, _rabbitmq_holds, None, None),
@@ -156,13 +161,10 @@ def queue_store(alias: str) -> QueueStore:
 
 
 @conf.cached
-def queue_holds(alias: str) -> QueueHolds | None:
-    """Return the object that reserves queue capacity in this store for distributed transactions.
-    Return None for PostgreSQL, where the messages are part of a prepared transaction instead.
-    """
+def queue_holds(alias: str) -> QueueHolds:
+    """Return the object that reserves queue capacity in this store for transactions."""
     store = queue_store(alias)
-    holds = _factories(registry.settings_of(alias)).holds
-    return None if holds is None else holds(store)
+    return _factories(registry.settings_of(alias)).holds(store)
 
 
 def counters() -> list[MessageCounter]:

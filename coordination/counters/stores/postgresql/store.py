@@ -82,6 +82,7 @@ class PostgresCounterStore:
         self.alias = settings.alias
         self.using = settings.using
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        self.wait_ms = max(1, int(self.deadline_ms * WAIT_SHARE))
         self.node = f"{self.alias} {node}"
         self._pool = PostgreSQLPool(
             self.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
@@ -152,9 +153,7 @@ class PostgresCounter:
     def __init__(self, store: PostgresCounterStore, rules: CounterRules) -> None:
         self._store = store
         self._rules = rules
-        limits = f"{{{rules.initial},{rules.lowest},{rules.highest}}}"
-        wait_ms = max(1, int(store.deadline_ms * WAIT_SHARE))
-        self._common = (store.node, rules.name, rules.shards, limits, wait_ms)
+        self._common = (store.node, rules.name, rules.shards, encode_limits(rules), store.wait_ms)
 
     def read(self) -> CounterReading:
         ((value, version),) = self._store.run(READ, self._rules.initial, self._rules.name)
@@ -230,13 +229,7 @@ class PostgresCounter:
     def _parse_result(self, row: tuple[Any, ...]) -> ChangeResult:
         status, value, version, signature = row
         if status == SHARDED:
-            raise InvalidArgument(
-                f"Counter {self._rules.name!r} is sharded in the store, but was declared here "
-                "without shards. Pass the same shards= to counter() everywhere. "
-                "Nothing was written.",
-                name=self._rules.name,
-                store=self._store.alias,
-            )
+            raise sharded_error(self._rules.name, store=self._store.alias)
         return ChangeResult(ChangeStatus(status), int(value), int(version), signature)
 
     def _maybe_clean_up(self, changes: int) -> None:
@@ -248,6 +241,21 @@ class PostgresCounter:
             transaction.on_commit(self._store.tidy, using=using, robust=True)
         else:
             self._store.tidy()
+
+
+def encode_limits(rules: CounterRules) -> str:
+    """Return the argument `p_limits` of the SQL functions."""
+    return f"{{{rules.initial},{rules.lowest},{rules.highest}}}"
+
+
+def sharded_error(name: str, *, store: str) -> InvalidArgument:
+    """Return the error for a sharded counter that the caller declared without shards."""
+    return InvalidArgument(
+        f"Counter {name!r} is sharded in the store, but was declared here without shards. Pass "
+        "the same shards= to counter() everywhere. Nothing was written.",
+        name=name,
+        store=store,
+    )
 
 
 def _storable(note: Mapping[str, object]) -> dict[str, object]:

@@ -1,9 +1,10 @@
 """The PostgreSQL queue store. Each operation is one SQL function that also records its event.
 
 Publishing inside `atomic()` on the store's database uses Django's connection and joins that
-transaction. Every other operation runs on the store's own connections. In the caller's transaction,
-a rollback would undo the counting of a delivery attempt, or release a message that is still being
-processed. Leases and delays use the server's clock. `functions.sql` describes the locking.
+transaction, and so do holds. Every other operation runs on the store's own connections. In the
+caller's transaction, a rollback would undo the counting of a delivery attempt, or release a message
+that is still being processed. Leases and delays use the server's clock. `functions.sql` describes
+the locking.
 """
 
 import json
@@ -30,6 +31,7 @@ from coordination.connections.postgresql.pool import (
 )
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel import text_sanitizer
+from coordination.kernel.capacity_holds import ActiveHold
 from coordination.kernel.settings.values import StoreSettings
 from coordination.queues.core import declarations
 from coordination.queues.core.message_counts import QueueCounts
@@ -68,6 +70,9 @@ CLEANUP = "SELECT concord_queue_tidy()"
 LAST_SEQ = """
 SELECT coalesce(max(m.seq), 0) FROM concord_queue_message m
 WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1)"""
+LIST_HOLDS = """
+SELECT q.name, h.branch, h.messages FROM concord_queue_hold h
+JOIN concord_queue q ON q.id = h.queue_id ORDER BY h.at_us"""
 STATS = sql_codec.stats_sql(name="$1", dead_letter="$2", now="concord_now_us()")
 COUNT_ROWS = sql_codec.count_sql(name="$1", now="concord_now_us()")
 
@@ -295,7 +300,33 @@ class PostgreSQLQueues(SqlQueues):
         """
         return sql_codec.decode_counts(self._run(COUNT_ROWS, queue)[0], queue, store=self.alias)
 
+    # Holds
+
+    def create_hold(self, queue: Declaration, count: int, *, branch: str) -> str:
+        """Reserve capacity for `count` messages, and return "ok", "paused" or "full"."""
+        args = (queue.name, branch, count, queue.max_length, self._wait_ms(None))
+        return self._with_redeclare(lambda: self._call_joined("create_hold", *args), queue)
+
+    def consume_hold(self, queue: Declaration, *, branch: str) -> bool:
+        """Delete the branch's hold, and return whether it existed."""
+        return self._call_joined("consume_hold", queue.name, branch) == "ok"
+
+    def list_holds(self) -> list[ActiveHold]:
+        """Return the holds of all queues, oldest first."""
+        return [
+            ActiveHold(str(name), str(branch), int(str(count)))
+            for name, branch, count in self._run(LIST_HOLDS)
+        ]
+
     # Calling the SQL functions
+
+    def _call_joined(self, function: str, *args: Value) -> str:
+        """Call a function in the caller's transaction if one is open, and otherwise by itself."""
+        if database.in_transaction(self._using):
+            sql = self._function_sql(function, len(args), "%s")
+            return self._run_in_transaction(Statement(sql, args))
+        ((result,),) = self._run(self._function_sql(function, len(args), "${}"), *args)
+        return str(result)
 
     def _wait_ms(self, deadline_ms: int | None) -> int:
         """Return how many milliseconds a call may wait for PostgreSQL locks.
@@ -350,12 +381,16 @@ class PostgreSQLQueues(SqlQueues):
         `repeatable` is true if the caller supplied the op id, so that an earlier call may already
         have published with that id.
         """
-        connection = connections[self._using]
-        # In a transaction that is marked for rollback, the write would be lost silently.
-        connection.validate_no_broken_transaction()
         params = (self._node, *map(_clean, (name, op, *args)))
         statements = [] if repeatable else [Statement(FIRST_USE, (op,))]
         statements.append(Statement(self._function_sql("publish", len(params), "%s"), params))
+        return self._run_in_transaction(*statements)
+
+    def _run_in_transaction(self, *statements: Statement) -> str:
+        """Run statements in the caller's open transaction, and return the last one's result."""
+        connection = connections[self._using]
+        # In a transaction that is marked for rollback, the write would be lost silently.
+        connection.validate_no_broken_transaction()
         try:
             replies = database.run(self._using, *statements, deadline_ms=self.deadline_ms)
         except StatementError as error:

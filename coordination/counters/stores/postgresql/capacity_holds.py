@@ -1,0 +1,74 @@
+"""Amounts that transactions have reserved on a PostgreSQL server that cannot prepare (holds).
+
+Each hold is one row. As on SQLite, each operation joins the database transaction that writes the
+branch's barrier row, and that row filters out late and repeated calls.
+"""
+
+import json
+from collections.abc import Callable
+
+from coordination.counters.core.capacity_holds import bound_exceeded_error
+from coordination.counters.core.events import event_note
+from coordination.counters.core.types import (
+    EVENT_KINDS,
+    ChangeStatus,
+    CounterOperation,
+    CounterReading,
+    CounterRules,
+)
+from coordination.counters.stores.postgresql.store import (
+    SHARDED,
+    PostgresCounterStore,
+    encode_limits,
+    sharded_error,
+)
+from coordination.kernel.capacity_holds import ActiveHold, HoldState
+
+CREATE_HOLD = "SELECT * FROM concord_counter_create_hold({}, {}, {}, {}, {}, {})"
+APPLY_HOLD = "SELECT concord_counter_apply_hold({}, {}, {}, {}, {}, {}, {}::jsonb)"
+DELETE_HOLD = "DELETE FROM concord_counter_hold WHERE name = {} AND branch = {} RETURNING amount"
+LIST_HOLDS = "SELECT name, branch, amount FROM concord_counter_hold ORDER BY at_us"
+
+
+class PostgresCounterHolds:
+    """Implements `CounterHolds` for PostgreSQL."""
+
+    def __init__(self, counters: PostgresCounterStore) -> None:
+        self._counters = counters
+
+    def hold(
+        self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
+    ) -> HoldState:
+        if remaining_ms() <= 0:
+            return HoldState.LATE
+        store = self._counters
+        limits = encode_limits(rules)
+        ((status, value, version),) = store.run(
+            CREATE_HOLD, rules.name, rules.shards, limits, store.wait_ms, branch, amount
+        )
+        if status == SHARDED:
+            raise sharded_error(rules.name, store=store.alias)
+        if ChangeStatus(status) is ChangeStatus.EXCEEDED:
+            current = CounterReading(int(value), int(version))
+            raise bound_exceeded_error(rules, amount, current, store=store.alias)
+        return HoldState.HELD
+
+    def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
+        store = self._counters
+        kind = EVENT_KINDS[CounterOperation.ADD]
+        note = json.dumps(event_note(rules))
+        ((applied,),) = store.run(
+            APPLY_HOLD, store.node, rules.name, rules.initial, store.wait_ms, branch, kind, note
+        )
+        return HoldState.APPLIED if int(applied) else HoldState.GONE
+
+    def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
+        self._counters.run(DELETE_HOLD, rules.name, branch)
+        return HoldState.CANCELLED
+
+    def forget(self, rules: CounterRules, *, branch: str) -> None:
+        """Do nothing, because `apply` and `cancel` already delete the hold's row."""
+
+    def kept(self) -> list[ActiveHold]:
+        rows = self._counters.run(LIST_HOLDS)
+        return [ActiveHold(name, branch, int(amount)) for name, branch, amount in rows]

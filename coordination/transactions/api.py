@@ -53,7 +53,7 @@ from coordination.transactions.core.types import (
 )
 from coordination.transactions.execution import action_runner
 from coordination.transactions.messaging.outcome_mailbox import Decision, process_mailbox
-from coordination.transactions.participants import branch_plan, context
+from coordination.transactions.participants import branch_plan, capacity_holds, context
 from coordination.transactions.participants.branch_plan import Enlistment
 from coordination.transactions.participants.commit_hooks import CommitHooks
 from coordination.transactions.participants.context import Context
@@ -485,10 +485,12 @@ class DistributedTransaction(Enlisting):
         # The shortcuts in which a branch's own commit decides the outcome work only if the outcome
         # is stored in the transaction's row, and they skip the pre-commit phase of 3PC.
         all_phases = self._register != ROW_REGISTER or self._protocol is Protocol.THREE_PHASE
+        ranks = self._ranks
+        all_prepare = all_phases or prepares_all or ranks is not None
         branches = branch_plan.build_branches(
-            self._enlistments,
+            capacity_holds.with_holds(self._enlistments, all_prepare=all_prepare),
             coordinator=using,
-            ranks=self._ranks,
+            ranks=ranks,
             all_phases=all_phases or prepares_all,
             used_steps=[step.sources for step in self._enlisted] if self._order is None else (),
         )

@@ -13,6 +13,7 @@ from coordination.connections.django_db import atomic_blocks
 from coordination.failpoints import hit
 from coordination.transactions.core.types import BranchWork, Phase, Protocol
 from coordination.transactions.messaging import branch_requests
+from coordination.transactions.participants import capacity_holds
 from coordination.transactions.participants.branch_plan import Enlistment
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.backends import identity, store
@@ -69,9 +70,14 @@ def _enlist(work: BranchWork, enlistments: Sequence[Enlistment]) -> tuple[int, .
     Return the numbers of the new branches that run in this process, or a text that says why the
     branches could not be added.
     """
-    rows = [_row(enlistment) for enlistment in enlistments]
     hit("branch.enlist.before")
-    reply = store().enlist(work.gid, work.seq, rows, max_branches=BRANCHES_MAX, by=identity())
+    reply = _store(work, capacity_holds.with_holds(enlistments, all_prepare=True))
+    if reply is not None and reply[0] != "enlisted" and len(reply[1]) == len(enlistments):
+        # The server's max_prepared_transactions may have changed since the earlier attempt.
+        seqs = reply[1]
+        for snapshot in store().snapshots([work.gid]):
+            modes = [snapshot.branches[seq - 1].mode for seq in seqs]
+            reply = _store(work, capacity_holds.with_stored_modes(enlistments, modes))
     if reply is None:
         return (
             "the participant begins a nested transaction, but the outer transaction belongs to "
@@ -90,6 +96,11 @@ def _enlist(work: BranchWork, enlistments: Sequence[Enlistment]) -> tuple[int, .
         wanted = [(Phase.PREPARE, branch) for branch in others if branch.seq not in local_seqs]
         branch_requests.send(snapshot, wanted, resend=False)
     return tuple(local_seqs)
+
+
+def _store(work: BranchWork, enlistments: Sequence[Enlistment]) -> tuple[str, list[int]] | None:
+    rows = [_row(enlistment) for enlistment in enlistments]
+    return store().enlist(work.gid, work.seq, rows, max_branches=BRANCHES_MAX, by=identity())
 
 
 def _row(enlistment: Enlistment) -> dict[str, Any]:

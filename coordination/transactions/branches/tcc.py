@@ -65,6 +65,7 @@ from coordination.transactions.errors import (
     StepFailed,
     StoreUnresponsive,
 )
+from coordination.transactions.participants import capacity_holds
 from coordination.transactions.participants.context import Context, VotedNo
 from coordination.transactions.participants.registry import Participant
 
@@ -195,6 +196,7 @@ def _transaction(
     atomic = transaction.atomic(using=work.using, durable=True)
     with atomic_blocks.close_if_left_open(work.using), ExitStack() as cleanup, guard, atomic:
         cleanup.callback(patches.restore_commit, connections[work.using])
+        capacity_holds.set_isolation(work)
         yield idempotency_barrier.lock_branch(
             work.using,
             context.branch,

@@ -24,11 +24,14 @@ from tests.support.deadlines import _allow_time_limits_if_alone
 from tests.support.environment import database_urls, missing
 from tests.support.scratch_databases import drop_template
 from tests.support.servers import servers as run_servers
+from tests.support.transactions.plain_postgresql import plain_queues, plain_server
 
 __all__ = [
     "_allow_time_limits_if_alone",
     "_django_db_helper",
     "clustered",
+    "plain_queues",
+    "plain_server",
     "private_database",
     "redis_cluster",
 ]

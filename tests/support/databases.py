@@ -75,14 +75,14 @@ def replaced_database(using: str, template: str = "template1") -> Iterator[None]
     shared = connections[using].settings_dict["NAME"]
     name = f"private_{uuid4().hex[:12]}"
     with scratch_database(os.environ["DATABASE_URL"], name, template):
-        _switch_database(using, name)
+        switch_database(using, name)
         try:
             yield
         finally:
-            _switch_database(using, shared)
+            switch_database(using, shared)
 
 
-def _switch_database(using: str, name: str) -> None:
+def switch_database(using: str, name: str) -> None:
     connections[using].settings_dict["NAME"] = name
     connections[using].close()
     close_idle(using)

@@ -21,9 +21,10 @@ from coordination.transactions.core.types import (
 )
 from coordination.transactions.execution import action_runner, completion
 from coordination.transactions.participants.branch_plan import Enlistment, make_enlistment
+from coordination.transactions.participants.capacity_holds import with_holds
 
-COUNTERS_HELD = ["counter-redis", "counter-sqlite", "counter-zookeeper"]
-QUEUES_HELD = ["queue-redis", "queue-sqlite", "queue-rabbitmq"]
+COUNTERS_HELD = ["counter-redis", "counter-sqlite", "counter-zookeeper", "counter-plain"]
+QUEUES_HELD = ["queue-redis", "queue-sqlite", "queue-rabbitmq", "queue-plain"]
 """The stores that cannot prepare a transaction, and reserve capacity (a hold) instead."""
 _numbers = itertools.count(1)
 
@@ -31,6 +32,7 @@ _numbers = itertools.count(1)
 FIXTURES = {
     "redis": "redis_queues",
     "database": "postgresql_queues",
+    "plain": "plain_queues",
     "sqlite": "sqlite_queues",
     "rabbitmq": "rabbitmq_queues",
     "zookeeper": "zookeeper_store",
@@ -69,7 +71,7 @@ class Effect(ABC):
         """Return the `BranchWork` of a transaction that is not stored in the coordinator's
         tables.
         """
-        part = self.part(units)
+        (part,) = with_holds([self.part(units)], all_prepare=True)
         return BranchWork(
             gid=f"{node}-{next(_numbers):08x}-{secrets.token_hex(8)}",
             seq=1,

@@ -67,11 +67,16 @@ def effect(request: pytest.FixtureRequest, transactional_db: None) -> Effect:
     return effect_of(request)
 
 
+def protocol_for(effect: Effect) -> str:
+    """Return "saga" for a held effect on PostgreSQL, which "2pc" would commit as the last agent."""
+    return "2pc" if effect.work().mode is effect.part().mode else "saga"
+
+
 def killed_at(step: str, folder: Path, *effects: Effect) -> str:
     """Run the effect in a child process that is killed at the failpoint, and return the gid."""
     folder.mkdir(exist_ok=True)
     (folder / f"{step}.arm").write_text(json.dumps({"action": "kill", "signal": 9}))
-    tx = distributed_transaction("killed", deadline=60)
+    tx = distributed_transaction("killed", deadline=60, protocol=protocol_for(effects[0]))
     for each in effects:
         each.enlist(tx)
     connections.close_all()
@@ -163,7 +168,7 @@ def test_process_paused_past_the_deadline_takes_no_hold(effect: Effect, tmp_path
     effect.room = None if effect.using == "rabbitmq" else 1
     order = {"action": "pause", "ms": 1_500}
     (tmp_path / "branch.prepare.before.arm").write_text(json.dumps(order))
-    tx = distributed_transaction("stopped", deadline=1)
+    tx = distributed_transaction("stopped", deadline=1, protocol=protocol_for(effect))
     effect.enlist(tx)
     effect.seen()
     connections.close_all()

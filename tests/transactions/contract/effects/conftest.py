@@ -12,8 +12,14 @@ from tests.support.transactions.effects import Effect, effect_of
 
 __all__ = ["postgresql_queues", "rabbitmq_queues", "redis_queues", "sqlite_queues"]
 
-COUNTERS = ["counter-redis", "counter-database", "counter-sqlite", "counter-zookeeper"]
-QUEUES = ["queue-redis", "queue-database", "queue-sqlite", "queue-rabbitmq"]
+COUNTERS = [
+    "counter-redis",
+    "counter-database",
+    "counter-plain",
+    "counter-sqlite",
+    "counter-zookeeper",
+]
+QUEUES = ["queue-redis", "queue-database", "queue-plain", "queue-sqlite", "queue-rabbitmq"]
 
 
 @pytest.fixture(params=[*COUNTERS, *QUEUES])
@@ -31,7 +37,7 @@ def bounded(request: pytest.FixtureRequest, transactional_db: None) -> Effect:
     return made
 
 
-# On PostgreSQL, a second transaction would wait for the row.
+# On a PostgreSQL that prepares, a second transaction would wait for the row.
 @pytest.fixture(params=[each for each in (*COUNTERS, *QUEUES[:-1]) if "database" not in each])
 def held(request: pytest.FixtureRequest, transactional_db: None) -> Effect:
     """Like `bounded`, but only on stores that reserve capacity instead of locking rows."""

@@ -69,7 +69,7 @@ def test_late_prepare_reserves_nothing(bounded: Effect) -> None:
 
 
 @pytest.mark.parametrize(
-    "held", ["counter-redis", "counter-sqlite", "counter-zookeeper"], indirect=True
+    "held", ["counter-redis", "counter-plain", "counter-sqlite", "counter-zookeeper"], indirect=True
 )
 @pytest.mark.parametrize(("value", "within_bounds"), [(1, True), (2, False)])
 def test_rejected_set_says_whether_a_reservation_is_the_cause(held, value, within_bounds):

@@ -83,7 +83,7 @@ def test_branches_of_several_transactions_do_not_wait_for_each_other(held: Effec
 
 
 def test_participant_name_includes_its_queue_or_counter(effect: Effect) -> None:
-    participant = effect.work().participant
+    participant = effect.part().participant
 
     kind = "concord.counter.add" if "counter" in participant else "concord.queue.publish"
     assert participant == f"{kind}:{effect.name}@{effect.using}"

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 STEPS = 250
 
 
-@pytest.fixture(params=["counter-redis", "counter-sqlite", "counter-zookeeper"])
+@pytest.fixture(params=["counter-redis", "counter-plain", "counter-sqlite", "counter-zookeeper"])
 def added(request: pytest.FixtureRequest, transactional_db: None) -> Effect:
     return effect_of(request)
 

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 WORDS = {"actor": "a test", "reason": "to see what becomes of it"}
 
 
-@pytest.fixture(params=["redis", "postgresql", "sqlite"])
+@pytest.fixture(params=["redis", "postgresql", "plain", "sqlite"])
 def published(request: pytest.FixtureRequest, transactional_db: None) -> Published:
     return Published(using=request.getfixturevalue(f"{request.param}_queues"))
 

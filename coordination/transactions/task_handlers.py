@@ -8,6 +8,7 @@ from coordination.audit.api import intervention
 from coordination.celery_support import callers, signatures
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import InvalidArgument, NotPermitted
+from coordination.kernel import typed_values
 from coordination.kernel.names import name_text
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import is_gid
@@ -19,6 +20,7 @@ from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation
 from coordination.transactions.execution import action_runner
 from coordination.transactions.stores.backends import store
+from coordination.transactions.stores.encrypted_values import decrypt_result
 from coordination.transactions.stores.tables import Transaction
 
 _NAME_ARGUMENTS = {"concord.queue.publish": "queue", "concord.counter.add": "counter"}
@@ -108,8 +110,8 @@ def _is_out_of_scope(gid: str) -> bool:
     return not callers.may_use_name(name)
 
 
-def transaction_status(gid: str) -> dict[str, Any]:
-    """Return a transaction's status and what it waits for.
+def transaction_status(gid: str, *, results: bool = False) -> dict[str, Any]:
+    """Return a transaction's status and what it waits for, and with `results`, those of its steps.
 
     Raises InvalidArgument if the transaction is unknown, and NotPermitted if `SIGNING["CALLERS"]`
     does not allow the calling service to use the transaction's name.
@@ -122,7 +124,16 @@ def transaction_status(gid: str) -> dict[str, Any]:
     response = _status_response(
         gid, _require_known(gid, store().status(gid) if is_gid(gid) else None)
     )
+    if results:
+        response["results"] = _results_response(gid) if response["outcome"] == "committed" else None
     return response | {"waits": _waits_response(stuck_transactions.explain_transaction(gid))}
+
+
+def _results_response(gid: str) -> list[Any]:
+    """Return each branch's result, or None for one that has no usable result yet."""
+    rows = sorted(store().results(gid).items())
+    returned = [decrypt_result(gid, seq, row.stored) or {} for seq, row in rows]
+    return [typed_values.without_types(result.get("value")) for result in returned]
 
 
 def _waits_response(explanation: Explanation) -> dict[str, Any] | None:

@@ -19,14 +19,17 @@ def place_order(customer: str, product: Product, quantity: int) -> Order:
 
 
 def settle_pending_orders() -> None:
-    """Complete the orders whose request or callback was lost in a crash."""
-    for order in Order.objects.filter(state=Order.State.PENDING):
+    """Complete the orders whose request or callback was lost, and fetch the order numbers."""
+    for order in Order.objects.filter(number=None).exclude(state=Order.State.REJECTED):
         # The key makes this idempotent: a transaction that already exists is not run again.
         gid = warehouse.call("transaction.begin", **_transaction(order))["gid"]
-        status = warehouse.call("transaction.status", gid=gid)
+        status = warehouse.call("transaction.status", gid=gid, results=True)
         if status["outcome"] is not None:
             outcome = {"ok": status["outcome"] == "committed", "reason": status["reason"]}
             record_outcome(outcome, str(order.id))
+        if status["results"] is not None:
+            _charge, reservation, *_ = status["results"]
+            Order.objects.filter(pk=order.pk).update(number=reservation["id"])
 
 
 def create_invoices() -> None:
@@ -46,16 +49,17 @@ def units_sold(product: Product) -> int:
 
 
 def _transaction(order: Order) -> dict[str, Any]:
-    """Return the arguments of `transaction.begin`. All four branches commit, or none does."""
+    """Return the arguments of `transaction.begin`. If a step fails, the charge is refunded."""
     order_id, sku = str(order.id), order.product_id
     branches = {
-        "stock.reserve": {"sku": sku, "quantity": order.quantity},
         "billing.charge": {"customer": order.customer, "cents": order.cents},
+        "stock.reserve": {"sku": sku, "quantity": order.quantity},
         "concord.queue.publish": {"queue": "invoices", "messages": [{"body": {"order": order_id}}]},
         "concord.counter.add": {"counter": f"sold:{sku}", "amount": order.quantity},
     }
     return {
         "name": "checkout",
+        "protocol": "saga",
         "key": order_id,
         "deadline": 30,
         "branches": [{"participant": name, "args": args} for name, args in branches.items()],

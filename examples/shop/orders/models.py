@@ -24,9 +24,12 @@ class Order(models.Model):
     cents = models.PositiveBigIntegerField()
     state = models.CharField(max_length=16, choices=State, default=State.PENDING)
     reason = models.TextField(blank=True)
+    number = models.PositiveBigIntegerField(null=True, help_text="The order's id in the warehouse.")
 
     def __str__(self) -> str:
         summary = f"{self.quantity} {self.product_id} for {self.customer}: {self.state}"
+        if self.number is not None:
+            return f"{summary} as order {self.number}"
         return f"{summary} ({self.reason})" if self.reason else summary
 
 

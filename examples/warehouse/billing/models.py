@@ -9,3 +9,12 @@ class Account(models.Model):
 
     def __str__(self) -> str:
         return f"{self.customer}: {self.cents} cents"
+
+
+class Charge(models.Model):
+    account = models.ForeignKey(Account, on_delete=models.PROTECT)
+    cents = models.PositiveBigIntegerField()
+    is_refunded = models.BooleanField(default=False)
+
+    def __str__(self) -> str:
+        return f"charge {self.pk}"

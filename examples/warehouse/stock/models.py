@@ -7,3 +7,13 @@ class Item(models.Model):
 
     def __str__(self) -> str:
         return f"{self.sku}: {self.available} available"
+
+
+class Order(models.Model):
+    """Items that are set aside for shipping."""
+
+    item = models.ForeignKey(Item, on_delete=models.PROTECT)
+    quantity = models.PositiveIntegerField()
+
+    def __str__(self) -> str:
+        return f"order {self.pk}"

@@ -108,6 +108,12 @@ def assert_consistent(site, report):
     assert stock == {"tea": 100 - sold["tea"], "teapot": 3 - sold["teapot"]}
     money = dict(query(site.billing, "SELECT customer, cents FROM billing_account"))
     assert money == {"ada": 50_000 - spent["ada"], "bob": 1_000 - spent["bob"]}
+    charges = Counter(query(site.billing, "SELECT is_refunded FROM billing_charge"))
+    assert charges[False,] == len(confirmed)
+    assert charges[True,] > 0
+    numbered = "SELECT number, product_id, quantity FROM orders_order WHERE state = 'confirmed'"
+    reserved = query(site.stock, "SELECT id, item_id, quantity FROM stock_order")
+    assert sorted(query(site.orders, numbered)) == sorted(reserved)
     invoices = query(site.orders, "SELECT order_id FROM orders_invoice")
     assert sorted(invoices) == sorted(row[:1] for row in confirmed)
     assert report[-2:] == [f"tea sold: {sold['tea']}", f"teapot sold: {sold['teapot']}"]
@@ -133,7 +139,7 @@ def test_orders_stay_consistent_when_a_worker_is_killed_on_each_side(site):
                 # Fewer orders than worker processes, so that one is free to resume the first order.
                 place(site, *ORDERS)
                 shop_blocked.enter_context(writes_blocked(site.orders, "orders_order"))
-                # The worker has prepared an order's charge, and is about to reserve its stock.
+                # The worker has committed an order's charge, and is about to reserve its stock.
                 wait_for_blocked_write(site.stock, "stock_item")
                 kill_tree(prepare_worker(supervisor).pid)
             # The worker has acked a callback, so the broker will not deliver it again.

@@ -71,5 +71,5 @@ def _is_postgresql_store(schema_editor: BaseDatabaseSchemaEditor) -> bool:
 
 
 class Migration(migrations.Migration):
-    dependencies = [("coordination", "0048_task_insert")]
+    dependencies = [("coordination", "0049_step_results")]
     operations = [migrations.RunPython(create, drop, elidable=False)]

@@ -5,14 +5,19 @@ from collections.abc import Sequence
 import django.db
 
 from coordination.connections.django_db import lost_sessions
-from coordination.connections.django_db.database import Statement, StatementError
+from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import is_connection_error
 from coordination.failpoints import hit
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.branches import idempotency_barrier, tcc
 from coordination.transactions.branches.idempotency_barrier import CONFIRM, TRY
-from coordination.transactions.branches.xa_attempt import MustRollBack, XaAttempt, describe_error
+from coordination.transactions.branches.xa_attempt import (
+    MustRollBack,
+    XaAttempt,
+    cause_of,
+    describe_error,
+)
 from coordination.transactions.core.types import BranchBallot, BranchWork, Vote
 from coordination.transactions.participants.registry import lookup
 
@@ -49,18 +54,10 @@ class AdoptedAttempt(XaAttempt):
         return [Statement(_LOCK_BRANCH, (*self._timeouts(), self._attempt_id, self.branch_gid))]
 
     def _handle_failure(self, error: Exception) -> None:
-        if isinstance(error, StatementError) and not _is_late(error) and error.__cause__:
-            try:
-                with self._member.connection.wrap_database_errors:
-                    raise error.__cause__
-            except django.db.Error as refusal:
-                self._member.refusal = refusal
+        # A tombstone shows that the transaction was aborted, for a reason of its own.
+        if "concord_witness_pkey" not in str(error):
+            self._member.refusal = cause_of(self.work, error)
         super()._handle_failure(error)
-
-
-def _is_late(error: StatementError) -> bool:
-    """Return whether the seal failed only because the transaction was already aborted."""
-    return error.sqlstate.startswith("CC") or "concord_witness_pkey" in str(error)
 
 
 def commit_last_resource(work: BranchWork, member: BlockDatabase) -> BranchBallot:

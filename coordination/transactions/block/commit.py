@@ -23,12 +23,11 @@ from coordination.exceptions import (
     NotSupportedByStore,
     OutcomeUnknown,
     StoreUnavailable,
-    TransactionAborted,
 )
 from coordination.runtime import clock, deadlines
 from coordination.transactions import spans
 from coordination.transactions.api import DistributedTransaction
-from coordination.transactions.block import adopted_branches
+from coordination.transactions.block import adopted_branches, in_place
 from coordination.transactions.block.adopted_branches import AdoptedAttempt
 from coordination.transactions.block.databases import BlockDatabase, WriteStatus
 from coordination.transactions.client import hook_runner, submission
@@ -53,8 +52,7 @@ from coordination.transactions.execution.branch_group import BranchGroup
 from coordination.transactions.execution.saga_runner import SagaRunner
 from coordination.transactions.participants import breakers
 from coordination.transactions.participants.branch_plan import BARRIER_VENDORS, Enlistment
-from coordination.transactions.participants.context import Context, VotedNo
-from coordination.transactions.participants.registry import lookup
+from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.pending_begin import PendingBegin
 
@@ -111,15 +109,12 @@ class BlockTransaction(DistributedTransaction):
             context = Context(gid=self.gid, branch=self.gid, remaining_ms=self._deadline_ms)
             args = json.loads(effect.args_json)
             self._databases[effect.using].has_messages |= "messages" in args
-            try:
-                context.call(lookup(effect.participant).body, args)
-            except VotedNo as vote:
-                reason = f"{effect.participant} voted no: {vote}"
-                raise TransactionAborted(
-                    f"transaction {self.name!r} was aborted: {reason}",
-                    name=self.name,
-                    reason=reason,
-                ) from None
+            in_place.run_body(self.name, effect, context, args)
+        if any(member.is_in_test_case for member in self._databases.values()):
+            returned = in_place.run_in_test_case(self.name, self.gid, self._enlistments)
+            self._waiter.local.returned.update(returned)
+            self._waiter.status = TransactionStatus(outcome=Outcome.COMMITTED)
+            self._sent = True
 
     def commit(self, written: Written, *, due: float) -> None:
         """Return once the commit is decided. `due` is the block's monotonic deadline."""
@@ -257,10 +252,7 @@ class BlockTransaction(DistributedTransaction):
                     return [replace(w, form=snapshot.branches[w.seq - 1].form) for w in works]
             waited_s = clock.monotonic() - self._started
             time.sleep(min(VOTE_POLL_MIN_S + waited_s / 10, VOTE_POLL_MAX_S))
-        if (decision := self._waiter.wait_decided(due)) is not None:
-            self._waiter.status = TransactionStatus(
-                outcome=decision.outcome, reason=decision.reason
-            )
+        self._waiter.seen = self._waiter.wait_decided(due)
         return []
 
     def _apply(self, new: NewTransaction) -> None:

@@ -54,7 +54,7 @@ class BlockDatabase:
         self.has_messages = False
         self.may_be_durable = False
         """Whether PREPARE or COMMIT may have been sent."""
-        self.refusal: django.db.Error | None = None
+        self.refusal: Exception | None = None
         """The error with which the database refused that statement."""
         self.statement_started = clock.monotonic()
         self._first_role: str | None = None

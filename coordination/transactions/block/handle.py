@@ -1,6 +1,6 @@
 """The object that `with distributed_atomic(...) as tx` gives."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
@@ -10,11 +10,12 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel.names import Name
 from coordination.transactions.block.commit import BlockTransaction
 from coordination.transactions.block.databases import BlockDatabase
-from coordination.transactions.core.saga_order import Step
+from coordination.transactions.client.enlisting import Enlisting
+from coordination.transactions.core.steps import Step
 from coordination.transactions.participants.effect_providers import CounterLike, QueueLike
 
 
-class AtomicTransaction:
+class AtomicTransaction(Enlisting):
     """Lets participants join a `distributed_atomic()` block.
 
     They run when the outermost block ends. A rollback to a savepoint also undoes the calls of
@@ -38,9 +39,10 @@ class AtomicTransaction:
         """The databases that have not applied the block's commit yet. Normally there are none."""
         return () if self._created is None else self._created.pending_databases
 
-    def enlist(self, participant: str, /, **args: Any) -> Step:
-        """Add a participant, as `DistributedTransaction.enlist` does."""
-        return self._change().enlist(participant, **args)
+    def _enlist(
+        self, participant: str, args: dict[str, Any], *, after: Iterable[Step] | None, pivot: bool
+    ) -> Step:
+        return self._change()._enlist(participant, args, after=after, pivot=pivot)
 
     def publish(
         self, queue: Name | QueueLike, body: Any, *, using: str | None = None, **options: Any

@@ -11,6 +11,7 @@ from pytest_django import Settings
 
 from config.servers import Servers
 from coordination import Message, queue
+from coordination.connections.django_db import transaction_events
 from coordination.exceptions import (
     OutcomeUnknown,
     QueueFull,
@@ -132,12 +133,14 @@ def test_message_commits_with_a_prepared_transaction() -> None:
         with connection.cursor() as cursor:
             cursor.execute("PREPARE TRANSACTION 'test-queues'")
 
+    transaction_events.of(connection).rejects_hooks = True
     connection._commit = prepare  # type: ignore[attr-defined]
     try:
         with transaction.atomic():
             q.publish_many(["x", Message("y", group="g")])
             assert connection.run_on_commit == []
     finally:
+        transaction_events.of(connection).rejects_hooks = False
         connection.__dict__.pop("_commit")
     assert connection._commit == held  # type: ignore[attr-defined]
     assert q.reserve() == []

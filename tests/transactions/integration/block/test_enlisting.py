@@ -6,6 +6,7 @@ from contextlib import contextmanager, nullcontext, suppress
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.db import transaction
+from django.test import TestCase
 
 from coordination import (
     InvalidArgument,
@@ -64,6 +65,41 @@ def test_participant_shares_the_outcome(where, written, commits):
         assert {*visible(*written, "bank_b")} == {100 + commits}
     sweep_until_it_ended(tx.gid)
     assert_audited()
+
+
+@contextmanager
+def in_a_test_case():
+    class Case(TestCase):
+        databases = frozenset((*BOTH, "bank_b"))
+
+    atomics = Case._enter_atomics()
+    try:
+        yield
+    finally:
+        Case._rollback_atomics(atomics)
+    assert visible(*BOTH, "bank_b") == [100, 100, 100]
+
+
+@pytest.mark.parametrize("where", [nullcontext, in_a_worker, in_a_test_case])
+@pytest.mark.parametrize("cents", [7, -101])
+def test_results_flow_between_the_steps_of_a_block(where, cents):
+    @participant("test.b.price", using="bank_b")
+    def price(ctx):
+        add("bank_b")
+        return {"cents": cents}
+
+    commits = cents > 0
+    outcome = nullcontext() if commits else pytest.raises(TransactionAborted, match="funds")
+    with where():
+        with outcome, distributed_atomic("default") as tx:
+            add("default")
+            quote = tx.enlist(price)
+            tx.enlist("test.a.add", cents=quote["cents"])
+            tx.add(tx.gid, 1)
+
+        assert [*map(amount, (*BOTH, "bank_b"))] == ([101, 107, 101] if commits else [100] * 3)
+        assert counter(tx.gid).get() == commits
+        assert not commits or quote.result() == {"cents": 7}
 
 
 def test_tcc_and_other_stores_finish_before_the_block_returns():

@@ -6,6 +6,7 @@ an existing row stops the step from running again. This works on every database 
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -176,6 +177,11 @@ class BarrierRows:
                 if getattr(error.__cause__, "sqlstate", "") == ENDED_ITSELF:
                     raise MustRollBack(ENDED_REASON) from error
                 raise
+            except BaseException:
+                # A signal may cancel the batch before its COMMIT. Django would not roll back.
+                with suppress(DatabaseError, InterfaceError):
+                    connection.rollback()
+                raise
 
         patches.intercept_commit(connection, commit)
 
@@ -241,7 +247,7 @@ def lock_branch(
     row: tuple[Any, ...] | None
     if reserves:  # BEGIN, the lock and the row share one round trip
         batch = (Statement(LOCK_BRANCH, params), Statement(INSERT_IF_LOCKED, (gid, gid)))
-        deadline_ms = statement_ms + self_deadlock.SERVER_GRACE_MS
+        deadline_ms = min(statement_ms + self_deadlock.SERVER_GRACE_MS, database.CALL_DEADLINE_MS)
         try:
             locked, inserted = database.run(using, *batch, deadline_ms=deadline_ms)
         except (StatementError, *UNREACHABLE) as error:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import nullcontext
+from dataclasses import replace
 from decimal import Decimal
 
 import pytest
@@ -17,12 +18,16 @@ from coordination import (
 )
 from coordination.observing.tables import Event
 from coordination.testing.branch_driver import BranchDriver
+from coordination.transactions.branches import tcc
+from coordination.transactions.core.types import Mode, Outcome
 from coordination.transactions.execution import action_runner
+from coordination.transactions.participants.registry import Participant
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.tables import Barrier, Branch
 from tests.support.databases import WITH_LEDGERS
 from tests.support.security.key_rotation import empty_stores, reencrypt, use_keys
 from tests.support.transactions import ledger
+from tests.support.transactions.branch_modes import LITE, sqlite
 from tests.support.transactions.result_steps import (
     Charge,
     Hold,
@@ -107,6 +112,22 @@ def test_compensation_reads_its_result(anywhere, protocol, source):
     assert values_of("undo") == values_of("make")
     with pytest.raises(TransactionAborted):
         step.result()
+
+
+def test_result_is_kept_on_sqlite(tmp_path):
+    seen = []
+    code = Participant(
+        name="test.lite",
+        using=LITE,
+        mode=Mode.TCC,
+        body=lambda ctx: TYPED,
+        confirm=lambda ctx: seen.append(ctx.result),
+    )
+    work = replace(BranchDriver(Hold.name, retry_timeout_s=5).branch({}).work, using=LITE)
+    with sqlite(tmp_path):
+        assert tcc.prepare(work, code).returned == tcc.prepare(work, code).returned
+        tcc.finish(work, Outcome.COMMITTED, code)
+    assert seen == [TYPED]
 
 
 def test_confirm_reads_its_result_at_serializable():

@@ -124,9 +124,11 @@ def transaction_status(gid: str, *, results: bool = False) -> dict[str, Any]:
     response = _status_response(
         gid, _require_known(gid, store().status(gid) if is_gid(gid) else None)
     )
-    if results:
-        response["results"] = _results_response(gid) if response["outcome"] == "committed" else None
-    return response | {"waits": _waits_response(stuck_transactions.explain_transaction(gid))}
+    waits = _waits_response(stuck_transactions.explain_transaction(gid))
+    if not results:
+        return response | {"waits": waits}
+    is_committed = response["outcome"] == "committed"
+    return response | {"waits": waits, "results": _results_response(gid) if is_committed else None}
 
 
 def _results_response(gid: str) -> list[Any]:

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
@@ -131,7 +131,9 @@ class BlockDatabase:
         self.resume()
         error = None if committed else MustRollBack("the block is rolled back")
         while self._levels:
-            with suppress(django.db.Error), statement_deadline(self.alias):
+            is_untouched = committed and not self.is_used  # which sends nothing
+            limit = nullcontext() if is_untouched else statement_deadline(self.alias)
+            with suppress(django.db.Error), limit:
                 self.exit(error=error)
 
     def suspend(self) -> None:

@@ -158,7 +158,8 @@ class OpenBlock:
                 committed = True
         finally:
             try:
-                self._detach()  # so that no lock is released before every database has rolled back
+                if not committed:  # no lock may be released before every database has rolled back
+                    self._detach()
                 deadlines.run(partial(self._close, committed=committed), until=self._cleanup_due)
                 for tracker in self._trackers:
                     tracker.finish(committed=committed)
@@ -244,8 +245,11 @@ def _commit_alone(member: BlockDatabase) -> None:
 def _close_database(member: BlockDatabase, *, committed: bool) -> None:
     try:
         member.finish(committed=committed)
+    except BaseException:
+        committed = False
+        raise
     finally:
-        if not member.is_in_test_case:
+        if not committed and not member.is_in_test_case:
             database.close_if_in_transaction(member.alias)  # after a signal handler has raised
 
 

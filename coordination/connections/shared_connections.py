@@ -5,6 +5,7 @@ adopts an idle session instead of connecting, and gives it back at the end. CONN
 apply. A thread that sends no query to a database borrows nothing there.
 """
 
+import atexit
 import math
 import select
 import threading
@@ -235,5 +236,6 @@ def _close_before_test_database_is_dropped(*, connection: Any, **_: Any) -> None
 
 
 _HOOKS = {"connect": _connect}
+atexit.register(close_idle)
 runtime.register(after_fork=_reset_after_fork, before_patch=close_idle, after_patch=_lenders.clear)
 connection_created.connect(_close_before_test_database_is_dropped, dispatch_uid=__name__)

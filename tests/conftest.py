@@ -18,13 +18,13 @@ from coordination.health.api import reset_health
 from coordination.health.probes import key_inspection
 from coordination.transactions.participants import breakers
 from tests.support.background_work import close_caches, scoped_leases
+from tests.support.connections.plain_postgresql import plain_queues, plain_server
 from tests.support.connections.redis_cluster import clustered, redis_cluster
 from tests.support.databases import _django_db_helper, private_database
 from tests.support.deadlines import _allow_time_limits_if_alone
 from tests.support.environment import database_urls, missing
 from tests.support.scratch_databases import drop_template
 from tests.support.servers import servers as run_servers
-from tests.support.transactions.plain_postgresql import plain_queues, plain_server
 
 __all__ = [
     "_allow_time_limits_if_alone",

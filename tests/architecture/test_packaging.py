@@ -31,7 +31,8 @@ def _imported() -> set[str]:
             elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 found.add(node.module.partition(".")[0])
     newer = {"annotationlib"}  # added in Python 3.14
-    return found - sys.stdlib_module_names - newer - set(PACKAGES)
+    of_type_checkers = {"typing_extensions"}  # they bring their own
+    return found - sys.stdlib_module_names - newer - of_type_checkers - set(PACKAGES)
 
 
 def test_every_import_of_the_packages_is_a_declared_dependency() -> None:

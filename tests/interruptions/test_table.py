@@ -72,6 +72,8 @@ def test_interrupted(worlds, store, row, way):
     except BaseException:
         worlds.discard()
         raise
+    if way.name == "down_after":  # idle threads would bring its closed connections to the next cell
+        worlds.discard()
 
 
 @pytest.fixture

@@ -7,7 +7,14 @@ from contextlib import closing
 import pytest
 from django.db import connections
 
-from coordination import counter, distributed_transaction, lock, optimistic, queue
+from coordination import (
+    counter,
+    distributed_atomic,
+    distributed_transaction,
+    lock,
+    optimistic,
+    queue,
+)
 from coordination.connections.postgresql import listener as connection_listener
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.doctor import database as database_probe
@@ -115,3 +122,11 @@ def test_unsupported_listen_is_warned_about_once(
     listener.stop()
 
     assert levels()[:3] == ["WARNING", "DEBUG", "DEBUG"]
+
+
+def test_block_commits_through_a_pool() -> None:
+    with distributed_atomic(*ALIASES, deadline=60):
+        for using in ALIASES:
+            execute(using, "UPDATE ledger SET amount = 7")
+
+    assert [ledger.amount(using) for using in ALIASES] == [7, 7, 7]

@@ -227,6 +227,19 @@ async def with_await(name, store):
     assert await cache.aget(name) == "awaited"
 
 
+def blocks(name, store):
+    for commits in (False, True):
+        with (
+            suppress(TransactionAborted),
+            concord.distributed_atomic("default", deadline=WAIT_S) as tx,
+        ):
+            Entry.objects.create(note=f"{name}.block")
+            tx.enlist("shop.write", note=f"{name}.participant")
+            if not commits:
+                tx.enlist("shop.vote_no")
+    assert notes(name) == [".block", ".participant"]
+
+
 def transactions_with_await(name, store):
     async def order(number):
         async with concord.distributed_transaction("order", deadline=WAIT_S) as tx:
@@ -248,7 +261,7 @@ ON_EACH_STORE = [
 ]
 ONCE = [
     *(versioned_models, caching, caching_with_the_database, membership, django_tasks),
-    transactions_with_await,
+    *(blocks, transactions_with_await),
 ]
 CONSUMERS = [atomic_consumers, consumers_in_processes]
 """Steps for each store that do not belong in a web server."""
@@ -258,7 +271,7 @@ ONLY = {
     "rabbitmq": [queues, publishing_with_a_commit, *CONSUMERS],
 }
 """The steps for stores that do not offer every primitive."""
-NEED_POSTGRESQL = {transactions, transactions_with_await}
+NEED_POSTGRESQL = {blocks, transactions, transactions_with_await}
 NEED_ASYNCIO = {with_await, transactions_with_await}
 
 

@@ -10,6 +10,7 @@ class InTestCase(TestCase):
         # A TestCase never commits, so steps that wait for a commit or use threads are left out.
         steps = [workout.counters, workout.queues, workout.optimistic_values]
         steps += [workout.fenced_models, workout.versioned_models, workout.caching]
+        steps += [workout.blocks]
         assert workout.run(steps) == {}
 
 

@@ -1,0 +1,29 @@
+"""A block whose coordinator's PostgreSQL has the default `max_prepared_transactions = 0`."""
+
+import pytest
+
+from coordination import counter, distributed_atomic, queue
+from coordination.transactions.stores.tables import Branch
+from tests.support.connections.plain_postgresql import plain_queues, plain_server
+from tests.support.transactions.block.writes import add, assert_audited, visible
+from tests.support.transactions.ledger import execute, ledgers
+
+__all__ = ["plain_queues", "plain_server"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
+
+
+@pytest.mark.parametrize(("level", "form"), [("READ COMMITTED", "last"), ("SERIALIZABLE", "pivot")])
+def test_coordinators_database_decides_by_its_own_commit(plain_queues, level, form):
+    emails = queue("emails", using=plain_queues)
+    emails.publish("first")
+    with ledgers():
+        with distributed_atomic("default", "bank_a") as tx:
+            execute("default", f"SET TRANSACTION ISOLATION LEVEL {level}")
+            add("default", "bank_a")
+            tx.publish(emails, "second")
+            tx.add("sold", 1, using=plain_queues)
+
+        assert visible("default", "bank_a") == [101, 101]
+    assert (emails.stats().ready, counter("sold", using=plain_queues).get()) == (2, 1)
+    assert Branch.objects.get(using="default").form == form
+    assert_audited()

@@ -428,10 +428,8 @@ class XaAttempt:
     def _before_seal(self) -> Sequence[Statement]:
         """Take over the body's hooks, and return the statements that precede the seal."""
         if self._hooks is not None:
-            connection = connections[self.work.using]
-            transaction_events.announce_commit(connection)
             callbacks = transaction_events.DetachedCallbacks()
-            callbacks.take_from(connection)
+            callbacks.take_from(connections[self.work.using])
             self._hooks.add(self.work.seq, callbacks)
         return session_state.restore(self._session_state)
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from django.core.cache import cache, caches
 from django.core.management import call_command
+from django.db import transaction
 from pytest_django import Settings
 
 from coordination import distributed_transaction, participant
@@ -22,7 +23,9 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank
 
 
 @participant("test.cache.forget", using="bank_a")
-def forget(ctx: Context) -> None:
+def forget(ctx: Context, loses_hooks: bool = False) -> None:
+    if loses_hooks:
+        transaction.on_commit(lambda: 1 / 0, using="bank_a")
     ledger.add(ctx, using="bank_a", cents=1)
     ours = caches["default"]
     assert isinstance(ours, CoherentCache)
@@ -43,11 +46,24 @@ def project(transactional_db: None, settings: Settings) -> Iterator[None]:
     cache.clear()
 
 
+def move(*, loses_hooks: bool = False) -> None:
+    with distributed_transaction("move") as tx:
+        tx.enlist("test.cache.forget", loses_hooks=loses_hooks)
+        tx.enlist("test.b.add", cents=10)
+
+
 def test_value_is_deleted_when_the_branch_commits() -> None:
     cache.set("cents", 100)
-    with distributed_transaction("move") as tx:
-        tx.enlist("test.cache.forget")
-        tx.enlist("test.b.add", cents=10)
+    move()
+    assert cache.get("cents") is None
+    assert not CacheRemoval.objects.using("bank_a").exists()
+
+
+def test_sweeper_deletes_the_value_if_the_caller_does_not() -> None:
+    cache.set("cents", 100)
+    with pytest.raises(ZeroDivisionError):
+        move(loses_hooks=True)
+    assert cache.get("cents") == 100
 
     def swept() -> bool:
         call_command("concord", "sweep", "--once")

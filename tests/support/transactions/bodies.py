@@ -234,7 +234,6 @@ def uses_on_commit(ctx: Context, using: str) -> None:
 
 @kept("yes")
 def takes_a_lock(ctx: Context, using: str) -> None:
-    change(using)
     with lock("test:body"):
         change(using)
 

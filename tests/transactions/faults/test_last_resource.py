@@ -123,14 +123,14 @@ def test_last_commit_with_a_lost_reply_is_not_repeated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with behind_a_proxy("bank_a") as proxy:
-        kept = idempotency_barrier.BarrierRows.check_will_commit
+        kept = idempotency_barrier.BarrierRows.seal_reserve
 
-        def lose_what_follows(rows: idempotency_barrier.BarrierRows, op: str) -> None:
-            kept(rows, op)
+        def lose_what_follows(rows: idempotency_barrier.BarrierRows, writes) -> None:
+            kept(rows, writes)
             if hooks.pop("till", None) is not None:
                 proxy.lose_the_next_reply()
 
-        monkeypatch.setattr(idempotency_barrier.BarrierRows, "check_will_commit", lose_what_follows)
+        monkeypatch.setattr(idempotency_barrier.BarrierRows, "seal_reserve", lose_what_follows)
         hooks["till"] = lambda: None
         tx = distributed_transaction("sale", deadline=60)
         tx.enlist("test.safe.move", cents=-10)

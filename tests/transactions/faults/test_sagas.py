@@ -255,16 +255,17 @@ def test_postgresql_restart_during_a_compensation_only_delays_it(servers: Server
 @pytest.mark.parametrize("at", ["1.action", "1.compensate"])
 def test_commit_with_a_lost_reply_is_not_repeated(at: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with behind_a_proxy("bank_a") as proxy:
-        kept = idempotency_barrier.BarrierRows.check_will_commit
+        before_commit = "seal_reserve" if at == "1.action" else "check_will_commit"
+        kept = getattr(idempotency_barrier.BarrierRows, before_commit)
 
-        def lose_what_follows(rows: idempotency_barrier.BarrierRows, op: str) -> None:
-            kept(rows, op)
+        def lose_what_follows(rows: idempotency_barrier.BarrierRows, argument) -> None:
+            kept(rows, argument)
             if at in hooks:
                 del hooks[at]
                 proxy.lose_the_next_reply()
 
         hooks[at] = lambda: monkeypatch.setattr(
-            idempotency_barrier.BarrierRows, "check_will_commit", lose_what_follows
+            idempotency_barrier.BarrierRows, before_commit, lose_what_follows
         )
         tx = saga(refused)
         tx.submit()

@@ -149,7 +149,8 @@ def test_system_exit_in_handler_is_a_failed_attempt(q: Queue) -> None:
 
     q.publish("x")
     with running(q, handler):
-        until(lambda: q.stats().held == 0)
+        # RabbitMQ's counts can miss a message that moves between two states.
+        until(lambda: len(seen) > 1 and q.stats().held == 0)
     assert seen == [1, 2]
     balanced(q)
 
@@ -196,7 +197,7 @@ def test_handler_returning_a_coroutine_fails(made: Callable[..., Queue], using: 
 
     q.publish("x")
     with running(q, lambda message: work(message)):  # noqa: PLW0108  not seen to be async
-        until(lambda: q.stats().held == 0 or q.stats().dead == 1)
+        until(lambda: q.stats().dead == 1)
     assert "async_to_sync" in one(queue(f"{q.name}.dlq", using=using)).error
 
 

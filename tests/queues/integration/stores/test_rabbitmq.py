@@ -200,7 +200,7 @@ def test_lost_confirms_lose_nothing_and_duplicates_are_dropped(
             proxy.lose()
             q.publish(number)  # published again with the same id
         assert proxy.lost == 3
-        bodies: list[Any] = []
+        bodies: list[Any] = [each.body for each in drained(q, at_least=4)]
         until(lambda: bool(bodies.extend(e.body for e in drained(q))) or q.stats().held == 0)
         assert sorted(bodies, key=str) == [0, 1, 2, "warm"]
 

@@ -1,12 +1,12 @@
 """`tx.publish()` and `tx.add()` use holds on a PostgreSQL server that cannot prepare."""
 
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 
 import psycopg
 import pytest
-from asgiref.sync import async_to_sync
 from django.core.management import call_command
 from django.db import OperationalError, connections, transaction
 
@@ -140,7 +140,7 @@ def test_async_caller_commits(target):
         async with distributed_transaction("sale", protocol="saga") as tx:
             target.enlist(tx)
 
-    async_to_sync(sell)()  # uses this thread's connection, which the fixture has moved
+    asyncio.run(sell())
 
     assert target.seen() == 1
 

@@ -8,42 +8,26 @@ from django.core.checks import CheckMessage, Warning  # noqa: A004
 
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.exceptions import CoordinationError
-from coordination.health.causes import (
-    ABORT_CAUSES,
-    GRANT_CHECK_ID,
-    KEY_CHECK_ID,
-    ROLE_CAUSES,
-    SERVER_CAUSES,
-)
-from coordination.health.descriptions.parts import DOCTOR_COMMAND
+from coordination.health.causes import ABORT_CAUSES, SERVER_CAUSES, UNFINISHED_CAUSES
+from coordination.health.rules.catalog import DEFINITIONS
+from coordination.health.rules.text_parts import DOCTOR_COMMAND
 from coordination.health.types import Cause, Health, HealthStatus, Problem
 from coordination.health.write_rejections import is_write_rejection
-from coordination.supervisor.roles import CHECK_IDS
 from coordination.transactions.diagnostics.stuck_transactions import explain_transaction, read
 
-_UNFINISHED: Final = (Cause.IN_DOUBT, Cause.STUCK)
 _OTHER_ID: Final = "concord.W149"
-_IDS: Final = {
-    **{cause: CHECK_IDS[role] for role, cause in ROLE_CAUSES.items()},
-    **dict.fromkeys(_UNFINISHED, "concord.W140"),
-    **dict.fromkeys(ABORT_CAUSES, "concord.W142"),
-    **dict.fromkeys((Cause.BACKLOG, Cause.CONSUMER_MISSING), "concord.W146"),
-    Cause.DEAD_LETTERS: "concord.W147",
-    Cause.KEY_MISSING: KEY_CHECK_ID,
-    Cause.GRANT_MISSING: GRANT_CHECK_ID,
-}
-_PROBED: Final = (Cause.NOT_MIGRATED, Cause.ORPHAN_BRANCH, Cause.HEURISTIC)
 
 
 def check_id(problem: Problem) -> str | None:
     """Return the id of the problem's message. None if a probe reports it, or if it needs none."""
     if problem.cause in SERVER_CAUSES:
         return _OTHER_ID if is_write_rejection(problem.params["error"]) else None
-    is_probed = problem.cause in _PROBED or problem.key == (Cause.VERDICT_VIOLATED, "atomicity")
-    is_harmless = problem.status is HealthStatus.OK and problem.cause not in _IDS
+    definition = DEFINITIONS[problem.cause]
+    is_probed = definition.has_doctor_probe or problem.key == (Cause.VERDICT_VIOLATED, "atomicity")
+    is_harmless = problem.status is HealthStatus.OK and definition.check_id is None
     if is_probed or is_harmless or problem.cause is Cause.ALL_PROCESSES_MISSING:
         return None
-    return _IDS.get(problem.cause, _OTHER_ID)
+    return definition.check_id or _OTHER_ID
 
 
 def messages(health: Health) -> Iterator[CheckMessage]:
@@ -64,7 +48,7 @@ def _diagnoses(problem: Problem) -> Iterator[str]:
         if problem.cause in ABORT_CAUSES:
             for latest in read([problem.affected[0].key]):
                 yield f"{problem.title}. The latest reason: {' '.join(latest.reason.split())}"
-        elif problem.cause in _UNFINISHED:
+        elif problem.cause in UNFINISHED_CAUSES:
             for each in (explain_transaction(one.key) for one in problem.affected):
                 blocking = "".join(f" {one.sentence}." for one in each.radius)
                 yield f"The transaction {each.gid} is stuck. {each.sentence}{blocking}"

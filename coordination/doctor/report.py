@@ -11,7 +11,7 @@ from coordination import conf
 from coordination.doctor import Probe, ProbeFinding
 from coordination.doctor.health_messages import check_id
 from coordination.health.causes import SERVER_CAUSES
-from coordination.health.descriptions.parts import DOCTOR_COMMAND
+from coordination.health.rules.text_parts import DOCTOR_COMMAND
 from coordination.health.types import Health, HealthStatus, Problem
 
 _INDENT: Final = " " * 6

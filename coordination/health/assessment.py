@@ -1,24 +1,18 @@
 """Derives the health status and its problems from the collected `HealthFacts`. Does no I/O."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from coordination.health import root_causes, thresholds
-from coordination.health.causes import ABORT_CAUSES, PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
+from coordination.health.causes import PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
 from coordination.health.facts import HealthFacts
-from coordination.health.rules import key_problems, process_problems, stall_problems, work_problems
+from coordination.health.rules import process_problems
+from coordination.health.rules.catalog import DEFINITIONS, OBSERVED_CAUSES, find_problems
 from coordination.health.types import Cause, Health, HealthStatus, Problem, ProblemKey
 
 _ONGOING_MS: Final = 10_000
 _OUTCOME_AFTERMATH_MS: Final = thresholds.OUTCOME_WINDOW_MS + thresholds.RECONNECT_MS
 """How long after an outage its aborted transactions can still raise the abort rate."""
-_FROM_RECORDS: Final = QUEUE_CAUSES | {
-    Cause.DEADLOCK,
-    Cause.LOCK_STUCK,
-    Cause.VERDICT_OVERDUE,
-    Cause.CACHE_UNFLUSHED,
-    Cause.CACHE_DEAD_LETTERS,
-}
 
 
 class ProblemSighting(NamedTuple):
@@ -37,12 +31,7 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
     `recent` holds the problems of earlier assessments, as returned by `remember()`.
     """
     ongoing = {key for key, seen in recent.items() if facts.now_ms - seen.at_ms < _ONGOING_MS}
-    found = [*_server_problems(facts), *process_problems.find(facts), *stall_problems.find(facts)]
-    # A key can be missing both for stored values and for a process.
-    found += {each.key: each for each in (*key_problems.find(facts), *facts.inspected)}.values()
-    if facts.coordinator is not None:
-        found += work_problems.find(facts.coordinator, ongoing | facts.coordinator.open_incidents)
-    found = _without_redundant(found, facts)
+    found = _without_redundant(list(find_problems(facts, ongoing)), facts)
     active = [each for each in found if each.status is not HealthStatus.OK]
     recovering = _recovering(active, recent, facts.now_ms)
     problems = root_causes.group([each for each in active if each not in recovering])
@@ -89,33 +78,6 @@ def _without_redundant(found: list[Problem], facts: HealthFacts) -> list[Problem
     return [each for each in found if each.cause not in redundant]
 
 
-def _server_problems(facts: HealthFacts) -> Iterator[Problem]:
-    lost_acceptors = sum(outage.server.is_acceptor for outage in facts.outages)
-    has_majority = 2 * lost_acceptors < facts.needs.acceptors
-    for outage in facts.outages:
-        server = outage.server
-        stops_work = server.is_essential or (server.is_acceptor and not has_majority)
-        yield Problem(
-            cause=server.cause,
-            subject=server.alias,
-            status=HealthStatus.DOWN if stops_work else HealthStatus.DEGRADED,
-            params={
-                "address": server.address,
-                "error": outage.error,
-                "stops_work": stops_work,
-                "is_coordinator": server.is_coordinator,
-                "holds_heartbeats": server.holds_heartbeats,
-            },
-            since_ms=outage.since_ms,
-        )
-    if facts.lacks_tables or (facts.coordinator and not facts.coordinator.has_incident_table):
-        yield Problem(
-            cause=Cause.NOT_MIGRATED,
-            subject=facts.needs.coordinator,
-            status=HealthStatus.DOWN if facts.lacks_tables else HealthStatus.DEGRADED,
-        )
-
-
 def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[Problem]:
     """Return the active problems that are only after-effects of a problem that has just ended.
 
@@ -141,8 +103,7 @@ def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[P
 
 
 def _aftermath_ms(cause: Cause) -> int:
-    # The relay waits up to a minute before it tries an outbox row again.
-    is_slow = cause in ABORT_CAUSES or cause is Cause.OUTBOX_STALLED
+    is_slow = DEFINITIONS[cause].recovers_slowly
     return _OUTCOME_AFTERMATH_MS if is_slow else thresholds.RECONNECT_MS
 
 
@@ -166,7 +127,7 @@ def _unknown_causes(facts: HealthFacts) -> set[Cause]:
     if facts.coordinator is None:
         unknown |= set(Cause) - SERVER_CAUSES
     elif facts.coordinator.observer.is_stale:
-        unknown |= _FROM_RECORDS
+        unknown |= OBSERVED_CAUSES
     elif facts.coordinator.has_unsampled_changes:
         unknown.add(Cause.CACHE_UNFLUSHED)
     return unknown

@@ -25,7 +25,7 @@ class HealthStatus(StrEnum):
 
 
 class Cause(StrEnum):
-    """The kinds of health problem.
+    """The codes of the kinds of health problem, each of which a module in `rules` defines.
 
     Root causes are declared first, and problems with the same status are listed in this order.
     `Problem.subject` is empty unless the member's docstring says what it holds.
@@ -130,6 +130,16 @@ QUEUE_CAUSES: Final = frozenset({Cause.CONSUMER_MISSING, Cause.BACKLOG, Cause.DE
 WRITE_BACK_CAUSES: Final = frozenset({Cause.CACHE_UNFLUSHED, Cause.CACHE_DEAD_LETTERS})
 ABORT_CAUSES: Final = frozenset(
     {Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING, Cause.PARTICIPANT_FAILING}
+)
+UNFINISHED_CAUSES: Final = frozenset({Cause.IN_DOUBT, Cause.STUCK})
+TRANSACTION_CAUSES: Final = UNFINISHED_CAUSES | ABORT_CAUSES
+CELERY_WORKER_CAUSES: Final = frozenset(
+    {
+        Cause.PREPARE_WORKER_MISSING,
+        Cause.FINISH_WORKER_MISSING,
+        Cause.CALL_WORKER_MISSING,
+        Cause.PARTICIPANT_WORKER_MISSING,
+    }
 )
 KEY_CHECK_ID, GRANT_CHECK_ID = "concord.W181", "concord.W182"
 """Silencing one of these checks removes its cause, for a process that is meant to have less."""

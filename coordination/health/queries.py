@@ -18,7 +18,7 @@ from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
 from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts, RecentOutcomes
 from coordination.health.object_names import name_in
-from coordination.health.rules.query_rules import QUERY_RULES
+from coordination.health.rules.catalog import QUERY_RULES
 from coordination.health.sql import sql_ago, sql_ms
 from coordination.health.types import AffectedObject, Cause, ObserverProgress, ProblemKey
 from coordination.kernel.settings.values import Settings

@@ -5,44 +5,17 @@ from dataclasses import replace
 from typing import Final
 
 from coordination.health.causes import (
-    ABORT_CAUSES,
+    CELERY_WORKER_CAUSES,
     PROCESS_CAUSES,
     QUEUE_CAUSES,
-    ROLE_CAUSES,
     SERVER_CAUSES,
     Cause,
     HealthStatus,
 )
-from coordination.health.descriptions.parts import is_task_queue, queue_name
+from coordination.health.rules.catalog import DEFINITIONS
+from coordination.health.rules.text_parts import is_task_queue, queue_name
 from coordination.health.types import Problem, ProblemKey
 
-_UNFINISHED: Final = frozenset({Cause.IN_DOUBT, Cause.STUCK})
-_FAILING: Final = _UNFINISHED | ABORT_CAUSES
-_CELERY_WORKERS: Final = frozenset(
-    {
-        Cause.PREPARE_WORKER_MISSING,
-        Cause.FINISH_WORKER_MISSING,
-        Cause.CALL_WORKER_MISSING,
-        Cause.PARTICIPANT_WORKER_MISSING,
-    }
-)
-_EFFECTS: Final[dict[Cause, frozenset[Cause]]] = {
-    Cause.DATABASE_UNREACHABLE: _FAILING | {Cause.CACHE_UNFLUSHED, Cause.QUEUE_STALLED},
-    # A Celery worker sends no heartbeats while it waits for its broker.
-    Cause.BROKER_UNREACHABLE: _FAILING | _CELERY_WORKERS,
-    Cause.STORE_UNREACHABLE: _FAILING,
-    Cause.CACHE_UNREACHABLE: frozenset({Cause.CACHE_UNFLUSHED}),
-    Cause.GRANT_MISSING: ABORT_CAUSES | {Cause.VERDICT_OVERDUE},
-    Cause.SESSIONS_BLOCKED: ABORT_CAUSES | {Cause.VERDICT_OVERDUE, Cause.OBSERVER_LAGGING},
-    Cause.OBSERVER_MISSING: frozenset({Cause.VERDICT_OVERDUE}),
-    Cause.OBSERVER_LAGGING: frozenset({Cause.VERDICT_OVERDUE}),
-    Cause.ALL_PROCESSES_MISSING: frozenset(ROLE_CAUSES.values()),
-    Cause.PREPARE_WORKER_MISSING: _FAILING,
-    Cause.PARTICIPANT_WORKER_MISSING: _FAILING,
-    Cause.FINISH_WORKER_MISSING: _UNFINISHED,
-    Cause.SWEEPER_MISSING: _UNFINISHED,
-    Cause.FLUSHER_MISSING: frozenset({Cause.CACHE_UNFLUSHED}),
-}
 _ORDER: Final = {cause: index for index, cause in enumerate(Cause)}
 
 
@@ -68,7 +41,7 @@ def explains(root: Problem, symptom: Problem) -> bool:
     is_bystander = root.cause in (*SERVER_CAUSES, Cause.PREPARE_WORKER_MISSING) and (
         root.status is not HealthStatus.DOWN
     )
-    return not is_bystander and symptom.cause in _EFFECTS.get(root.cause, ())
+    return not is_bystander and symptom.cause in DEFINITIONS[root.cause].explains
 
 
 def _server_explains(server: Problem, symptom: Problem) -> bool:
@@ -86,7 +59,7 @@ def _server_explains(server: Problem, symptom: Problem) -> bool:
         is_store = server.cause is Cause.STORE_UNREACHABLE
         return is_store and symptom.subject.partition(" ")[0] == server.subject
     if server.params["holds_heartbeats"]:
-        return symptom.cause in PROCESS_CAUSES | _CELERY_WORKERS | {Cause.OBSERVER_LAGGING}
+        return symptom.cause in PROCESS_CAUSES | CELERY_WORKER_CAUSES | {Cause.OBSERVER_LAGGING}
     stalls = symptom.cause in (Cause.OBSERVER_MISSING, Cause.OBSERVER_LAGGING)
     return stalls and bool(server.params["is_coordinator"])
 

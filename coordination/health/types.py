@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from coordination.health import descriptions
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+
 from coordination.health.causes import Cause, HealthStatus
-from coordination.health.descriptions.parts import ProblemDescription
 from coordination.supervisor.roles import Role
-from coordination.translatable import Text
+from coordination.translatable import Text, join_sentences
 
 __all__ = ["AffectedObject", "Cause", "Health", "HealthStatus", "ObserverProgress", "Problem"]
 
@@ -25,6 +26,26 @@ class AffectedObject(NamedTuple):
     key: str
     """The object's identifier, such as a transaction's id (gid) or a queue's `<store> <name>`."""
     name: str
+
+
+class PageLink(NamedTuple):
+    """A link to the dashboard's page on which the operator deals with a problem."""
+
+    label: Text
+    page: str
+    """The link's target: a URL name, or an object type such as `queue` if `key` names an object."""
+    suffix: str = ""
+    key: str = ""
+
+
+class ProblemDescription(NamedTuple):
+    """The lazily translated texts that explain a problem, and a command and a page that help."""
+
+    title: Text
+    effect: Text
+    fix: Text
+    command: str = ""
+    link: PageLink | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,8 +93,8 @@ class Problem:
 
         It also names the other problems that this one causes (`symptoms`).
         """
-        titles = [symptom.title for symptom in self.symptoms]
-        return descriptions.with_symptoms(self._description.effect, titles)
+        titles = [format_lazy(_("{title}."), title=symptom.title) for symptom in self.symptoms]
+        return join_sentences(self._description.effect, *titles)
 
     @property
     def fix(self) -> Text:
@@ -84,6 +105,11 @@ class Problem:
     def command(self) -> str:
         """A shell command that fixes or diagnoses the problem, or an empty string."""
         return self._description.command
+
+    @property
+    def link(self) -> PageLink | None:
+        """The dashboard's page for fixing the problem, if there is one."""
+        return self._description.link
 
     @property
     def affected(self) -> tuple[AffectedObject, ...]:
@@ -108,7 +134,9 @@ class Problem:
 
     @property
     def _description(self) -> ProblemDescription:
-        return descriptions.describe(self.cause, self.subject, self.params)
+        from coordination.health.rules.catalog import DEFINITIONS  # the rules import this module
+
+        return DEFINITIONS[self.cause].describe(self.subject, self.params)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.health.causes import PROCESS_CAUSES
-from coordination.health.types import Cause, Health, Problem
+from coordination.health.types import Cause, Health, PageLink, Problem
 from coordination.translatable import Text
 
 from ..package import reverse_page
@@ -20,19 +19,12 @@ from .links import object_url
 WORKER_CAUSES: Final = PROCESS_CAUSES | {Cause.PARTICIPANT_WORKER_MISSING}
 
 
-@dataclass(frozen=True, slots=True)
-class ProblemLink:
-    """A link to the page on which the operator deals with a problem.
+class ProblemLink(PageLink):
+    """A problem's link, with its URL.
 
     The WebSocket feed does not know the dashboard's URL prefix. It sends the link's fields, from
     which the browser builds the same URL as the `url` property.
     """
-
-    label: Text
-    page: str
-    """The link's target: a URL name, or an object type such as `queue` if `key` names an object."""
-    suffix: str = ""
-    key: str = ""
 
     @property
     def url(self) -> str:
@@ -41,48 +33,13 @@ class ProblemLink:
         return start + self.suffix
 
 
-_UNFINISHED: Final = ProblemLink(
-    _("View unfinished transactions"), "transactions", "?q=state:voting,in_doubt,applying,undoing"
-)
-_ABORTED: Final = ProblemLink(_("View aborted transactions"), "transactions", "?q=state:aborted")
-_LINKS: Final = {
-    **dict.fromkeys(WORKER_CAUSES, ProblemLink(_("View workers"), "workers")),
-    Cause.COMMITS_STOPPED: ProblemLink(_("View transactions"), "transactions"),
-    Cause.ABORTS_SPIKING: _ABORTED,
-    Cause.PARTICIPANT_FAILING: _ABORTED,
-    Cause.ORPHAN_BRANCH: ProblemLink(_("View verdict"), "verdicts", "atomicity/"),
-    Cause.OUTBOX_STALLED: ProblemLink(_("View queues"), "queues"),
-    Cause.CACHE_UNREACHABLE: ProblemLink(_("View caches"), "caches"),
-    Cause.IN_DOUBT: ProblemLink(_("Resolve transactions"), "transactions", "?q=state:in_doubt"),
-    Cause.DATA_LOST: ProblemLink(_("Review and acknowledge"), "incidents", "losses/"),
-    Cause.STUCK: _UNFINISHED,
-    Cause.HEURISTIC: ProblemLink(_("Review outcomes"), "transactions", "?q=state:heuristic"),
-    Cause.DEADLOCK: ProblemLink(_("View deadlocks"), "waits"),
-}
-
-
 def problem_link(problem: Problem) -> ProblemLink | None:
     """Return a link to the page for fixing a health problem, or None if there is no such page.
 
     The operator must then fix the problem from the command line.
     """
-    match problem.cause:
-        case Cause.DEAD_LETTERS:
-            return ProblemLink(_("Review dead letters"), "dead-letters", key=problem.subject)
-        case Cause.CONSUMER_MISSING | Cause.BACKLOG:
-            return ProblemLink(_("View queue"), "queue", key=problem.subject)
-        case Cause.CACHE_UNFLUSHED | Cause.CACHE_DEAD_LETTERS:
-            return ProblemLink(_("View cache"), "cache", key=problem.subject)
-        case Cause.VERDICT_VIOLATED:
-            return ProblemLink(_("Review violations"), "verdicts", f"{problem.subject}/")
-        case Cause.VERDICT_OVERDUE:
-            return ProblemLink(_("View verdict"), "verdicts", f"{problem.subject}/")
-        case Cause.LOCK_STUCK:
-            return ProblemLink(_("View lock"), "lock", key=problem.subject)
-        case Cause.KEY_MISSING if "processes" in problem.params:
-            return ProblemLink(_("View workers"), "workers")
-        case _:
-            return _LINKS.get(problem.cause)
+    link = problem.link
+    return None if link is None else ProblemLink(*link)
 
 
 def with_symptoms(health: Health) -> Iterator[Problem]:
@@ -120,7 +77,7 @@ def health_json(health: Health) -> dict[str, Any]:
 
 
 def _problem_json(problem: Problem) -> dict[str, Any]:
-    link = problem_link(problem)
+    link = problem.link
     return {
         "cause": problem.cause.value,
         "subject": problem.subject,
@@ -131,7 +88,7 @@ def _problem_json(problem: Problem) -> dict[str, Any]:
         "fix": problem.fix,
         "command": problem.command,
         "affected": [each._asdict() for each in problem.affected],
-        "link": None if link is None else asdict(link),
+        "link": None if link is None else link._asdict(),
     }
 
 

@@ -12,9 +12,9 @@ from django.views.decorators.http import require_safe
 
 from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
 from coordination.audit.actions import Action
-from coordination.health.descriptions.losses import KINDS, lost_text
 from coordination.health.losses import acknowledge_loss, read_losses
 from coordination.health.object_names import name_in
+from coordination.health.rules.loss_problems import KINDS, lost_text
 
 from ..format.links import object_url
 from ..package import reverse_page

@@ -21,7 +21,7 @@ from coordination.health import thresholds
 from coordination.health.causes import GRANT_CHECK_ID
 from coordination.health.probes import vacuum_queries
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
-from coordination.health.rules import database_problems
+from coordination.health.rules import database_problems, server_problems
 from coordination.health.rules.database_problems import BlockerWatch, OutboxRows
 from coordination.health.rules.vacuum_problems import DeadRows, VacuumWatch
 from coordination.health.sql import sql_ago, sql_ms
@@ -144,7 +144,7 @@ class PostgreSQLInspection(Inspection):
         yield from database_problems.missing_grants(self._alias, row["role"], grants)
         if self._is_used:
             if not (row["has_marks"] or grants) and _is_separate_store(self._alias):
-                yield database_problems.unmigrated_store(self._alias)
+                yield server_problems.unmigrated_store(self._alias)
             self._blockers.update(row["waiters"] or (), row["transactions"] or (), now_ms)
             yield from self._blockers.problems(self._alias)
             dead = DeadRows(**row["dead_rows"])

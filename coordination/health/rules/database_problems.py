@@ -1,11 +1,18 @@
-"""Finds the problems in what an inspection has read from one database. Does no I/O."""
+"""Finds and describes stalled outboxes, missing grants and blocked sessions."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
 
 from coordination.exceptions import QueuePaused
 from coordination.health import thresholds
-from coordination.health.types import Cause, HealthStatus, Problem
+from coordination.health.causes import ABORT_CAUSES, GRANT_CHECK_ID
+from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
+from coordination.health.rules.text_parts import concord_command, with_error
+from coordination.health.types import Cause, HealthStatus, PageLink, Problem, ProblemDescription
 
 Row = Mapping[str, Any]
 
@@ -39,13 +46,23 @@ def stalled_outbox(alias: str, queues: Sequence[OutboxRows]) -> Iterator[Problem
         )
 
 
-def unmigrated_store(alias: str) -> Problem:
-    """Return the problem of a store's database that has no table for the observer's mark."""
-    return Problem(
-        cause=Cause.NOT_MIGRATED,
-        subject=alias,
-        status=HealthStatus.DEGRADED,
-        params={"is_store": True},
+def _describe_outbox(alias: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    error = params.get("error", "")
+    effect = ngettext_lazy(
+        "{count:,} committed message is not published. The oldest is for the queue {queue}.",
+        "{count:,} committed messages are not published. The oldest is for the queue {queue}.",
+        count,
+    )
+    fix = _("Start the sweeper, which publishes them. If it is running, read its log.")
+    if error:
+        fix = _("Fix the cause. The sweeper then publishes them within a minute.")
+    return ProblemDescription(
+        format_lazy(_("Messages wait in the outbox of the database {name}"), name=alias),
+        format_lazy(effect, count=count, queue=params.get("queue", "")),
+        with_error(fix, error),
+        "" if error else concord_command("run", "--only", "sweep"),
+        link=PageLink(_("View queues"), "queues"),
     )
 
 
@@ -59,6 +76,23 @@ def missing_grants(alias: str, role: str, grants: Sequence[Sequence[str]]) -> It
             status=HealthStatus.DEGRADED,
             params={"role": role, "count": len(grants), "grants": listed},
         )
+
+
+def _describe_grant(alias: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    role = params.get("role", "ROLE")
+    effect = ngettext_lazy(
+        "The role {role} lacks privileges on {count:,} object, so calls that use it fail.",
+        "The role {role} lacks privileges on {count:,} objects, so calls that use them fail.",
+        count,
+    )
+    quoted = role.replace('"', '""')
+    sql = " ".join(f'GRANT {each} TO "{quoted}";' for each in params.get("grants", ()))
+    return ProblemDescription(
+        format_lazy(_("A grant is missing in the database {name}"), name=alias),
+        format_lazy(effect, role=role, count=count),
+        format_lazy(_("As the owner of the tables, run: {sql}"), sql=sql),
+    )
 
 
 class _Blocker(NamedTuple):
@@ -89,11 +123,13 @@ class BlockerWatch:
             if waiter["is_concords"]:
                 for pid in _root_blockers(waiter["pid"], waits_for):
                     waits_ms.setdefault(pid, []).append(waiter["waited_ms"])
-        before, self._blockers = self._blockers, {}
+        before = self._blockers
+        self._blockers = {}
         for each in transactions:
             known = before.get(each["id"])
             if waits := waits_ms.get(each["pid"]):
-                blocked_ms, age_ms = max(waits), each["age_ms"] or 0
+                blocked_ms = max(waits)
+                age_ms = each["age_ms"] or 0
                 # This lets `doctor` see a pile-up in its only sample.
                 if sum(ms > thresholds.PILED_WAIT_MS for ms in waits) >= thresholds.PILED_SESSIONS:
                     blocked_ms = max(blocked_ms, age_ms)
@@ -117,9 +153,47 @@ class BlockerWatch:
 
 
 def _root_blockers(pid: int, waits_for: Mapping[int, Sequence[int]]) -> set[int]:
-    reached, pending = {pid}, [pid]
+    reached = {pid}
+    pending = [pid]
     while pending:
         new = set(waits_for.get(pending.pop(), ())) - reached
         reached |= new
         pending += new
     return reached - waits_for.keys()
+
+
+def _describe_blocked(alias: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    pid = params.get("pid", "PID")
+    effect = ngettext_lazy(
+        "{count:,} session of Concord waits for a lock that session {pid} ({owner}) holds.",
+        "{count:,} sessions of Concord wait for a lock that session {pid} ({owner}) holds.",
+        count,
+    )
+    owner = ", ".join(filter(None, (params.get("user"), params.get("application"))))
+    fix = _("Finish that session's transaction, or roll it back with: {sql}")
+    return ProblemDescription(
+        format_lazy(_("Sessions are blocked in the database {name}"), name=alias),
+        format_lazy(effect, count=count, pid=pid, owner=owner),
+        format_lazy(fix, sql=f"SELECT pg_terminate_backend({pid});"),
+    )
+
+
+RULES: Final = RuleSet(
+    causes={
+        Cause.OUTBOX_STALLED: CauseDefinition(
+            _describe_outbox,
+            # The relay waits up to a minute before it tries an outbox row again.
+            recovers_slowly=True,
+        ),
+        Cause.GRANT_MISSING: CauseDefinition(
+            _describe_grant,
+            explains=ABORT_CAUSES | {Cause.VERDICT_OVERDUE},
+            check_id=GRANT_CHECK_ID,
+        ),
+        Cause.SESSIONS_BLOCKED: CauseDefinition(
+            _describe_blocked,
+            explains=ABORT_CAUSES | {Cause.VERDICT_OVERDUE, Cause.OBSERVER_LAGGING},
+        ),
+    }
+)

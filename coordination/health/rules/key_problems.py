@@ -1,10 +1,17 @@
-"""Finds the keys that one running process uses and another lacks. Does no I/O."""
+"""Finds and describes missing encryption and signing keys."""
 
 from collections.abc import Iterator, Sequence
+from typing import Final
+
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
 
 from coordination.health import thresholds
+from coordination.health.causes import KEY_CHECK_ID
 from coordination.health.facts import HealthFacts
-from coordination.health.types import Cause, HealthStatus, Problem
+from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
+from coordination.health.rules.text_parts import concord_command
+from coordination.health.types import Cause, HealthStatus, PageLink, Problem, ProblemDescription
 from coordination.workers.types import ProcessKind
 
 
@@ -18,7 +25,14 @@ def missing_key(purpose: str, key_id: str, **where: Sequence[str]) -> Problem:
     )
 
 
-def find(facts: HealthFacts) -> Iterator[Problem]:
+def _find(facts: HealthFacts) -> Iterator[Problem]:
+    """Yield each key that a process lacks, unless it is already reported for stored values."""
+    reported = {problem.key for problem in facts.inspected}
+    lacking = {problem.key: problem for problem in _missing_in_processes(facts)}
+    return (problem for key, problem in lacking.items() if key not in reported)
+
+
+def _missing_in_processes(facts: HealthFacts) -> Iterator[Problem]:
     """Yield a problem for each key that a running process would need to read another's work."""
     if not facts.needs.checks_keys:
         return
@@ -37,3 +51,37 @@ def find(facts: HealthFacts) -> Iterator[Problem]:
             ]
             if lacking:
                 yield missing_key(purpose, key.rpartition(":")[0], processes=lacking)
+
+
+def _describe_key(subject: str, params: Params) -> ProblemDescription:
+    purpose, _space, key_id = subject.partition(" ")
+    if purpose == "signing":
+        title = (
+            _("The signing key {name} is missing") if key_id else _("A process has no signing key")
+        )
+        effect = _("These workers reject the tasks of another process: {names}.")
+    else:
+        title = (
+            _("The encryption key {name} is missing")
+            if key_id
+            else _("Stored values cannot be decrypted")
+        )
+        effect = _("These processes cannot read what another process encrypts: {names}.")
+    fix = _("Give every process the same ids and secrets in {setting}.")
+    command = ""
+    if "places" in params:
+        effect = _("Work that needs the values in these places fails: {names}.")
+        fix = _("Put the key that encrypted them back into {setting}, and restart the processes.")
+        command = concord_command("reencrypt", "--dry-run")
+    return ProblemDescription(
+        format_lazy(title, name=key_id),
+        format_lazy(effect, names=", ".join(params.get("places") or params.get("processes", ()))),
+        format_lazy(fix, setting=f"COORDINATION[{purpose.upper()!r}]['KEYS']"),
+        command,
+        link=PageLink(_("View workers"), "workers") if "processes" in params else None,
+    )
+
+
+RULES: Final = RuleSet(
+    find=_find, causes={Cause.KEY_MISSING: CauseDefinition(_describe_key, check_id=KEY_CHECK_ID)}
+)

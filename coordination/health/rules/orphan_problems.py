@@ -1,11 +1,23 @@
-"""Finds prepared branches that have no transaction. Does no I/O."""
+"""Finds and describes prepared branches that have no transaction."""
 
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
-from coordination.health.causes import Cause
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
+
 from coordination.health.facts import CoordinatorFacts
-from coordination.health.types import HealthStatus, Problem, ProblemKey
+from coordination.health.rules.definitions import CauseDefinition, Params, QueryRule, RuleSet
+from coordination.health.rules.text_parts import concord_command
+from coordination.health.types import (
+    Cause,
+    HealthStatus,
+    PageLink,
+    Problem,
+    ProblemDescription,
+    ProblemKey,
+)
 
 SQL: Final = """
 SELECT d.key AS alias, sum((d.value->>'count')::int) AS count,
@@ -15,7 +27,7 @@ WHERE v.name = 'atomicity' GROUP BY d.key"""
 """Reads what the atomicity auditor of each node last saw in each database."""
 
 
-def find(
+def _find(
     rows: list[dict[str, Any]], _facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
 ) -> Iterator[Problem]:
     """Yield the problems that the rows of `SQL` show."""
@@ -27,3 +39,32 @@ def find(
             params={"count": row["count"], "gid": row["gid"]},
             since_ms=row["since_ms"],
         )
+
+
+def _describe_orphans(alias: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    title = ngettext_lazy(
+        "{count:,} prepared branch in database {alias} has no transaction",
+        "{count:,} prepared branches in database {alias} have no transaction",
+        count,
+    )
+    effect = _(
+        "The coordinator has no record of {gid}, as after a restore or a failover. Such a branch "
+        "keeps its row locks and blocks vacuum until an operator finishes it."
+    )
+    return ProblemDescription(
+        format_lazy(title, count=count, alias=alias),
+        format_lazy(effect, gid=params.get("gid", "-")),
+        _("Finish each branch in the same way as the other branches of its transaction."),
+        concord_command("resolve", "--orphan", "--reason", "..."),
+        link=PageLink(_("View verdict"), "verdicts", "atomicity/"),
+    )
+
+
+RULES: Final = RuleSet(
+    causes={
+        Cause.ORPHAN_BRANCH: CauseDefinition(
+            _describe_orphans, query=QueryRule(SQL, _find), has_doctor_probe=True
+        )
+    }
+)

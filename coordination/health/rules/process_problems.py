@@ -1,18 +1,27 @@
-"""Finds the background processes that are missing or lagging. Does no I/O."""
+"""Finds and describes background processes that are missing or lagging."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
+
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
 
 from coordination.health import thresholds
-from coordination.health.causes import ROLE_CAUSES, Cause, HealthStatus
+from coordination.health.causes import ROLE_CAUSES, TRANSACTION_CAUSES, UNFINISHED_CAUSES
 from coordination.health.facts import HealthFacts, ObjectSample
-from coordination.health.types import Problem
-from coordination.supervisor.roles import Role, has_role
+from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
+from coordination.health.rules.text_parts import concord_command, queue_label, queue_name
+from coordination.health.types import Cause, HealthStatus, PageLink, Problem, ProblemDescription
+from coordination.supervisor.roles import CHECK_IDS, Role, has_role
+from coordination.translatable import Text, join_sentences
 from coordination.workers.types import SILENT_MS, LastHeartbeat, ProcessStatus
 
+_WORKERS_LINK: Final = PageLink(_("View workers"), "workers")
 
-def find(facts: HealthFacts) -> list[Problem]:
+
+def _find(facts: HealthFacts) -> list[Problem]:
     """Return a problem for each required background process that is missing or lagging."""
     needed = [each for role in Role if _is_needed(role, facts) for each in _processes(role, facts)]
     problems = [
@@ -38,7 +47,9 @@ def role_states(facts: HealthFacts, problems: Sequence[Problem]) -> dict[Role, b
     states: dict[Role, bool | None] = {}
     for role in Role:
         if _is_needed(role, facts):
-            is_seen = all(_is_seen(role, own_facts) for _, _, own_facts in _processes(role, facts))
+            is_seen = all(
+                _is_seen(role, own_facts) for _role, _queue, own_facts in _processes(role, facts)
+            )
             states[role] = ROLE_CAUSES[role] not in causes and (is_seen or None)
     return states
 
@@ -190,3 +201,154 @@ def _participant_workers(facts: HealthFacts) -> Iterator[Problem]:
 
 def _last_heartbeat_ms(heartbeats: Sequence[LastHeartbeat], facts: HealthFacts) -> int | None:
     return max((facts.now_ms - each.ago_ms for each in heartbeats), default=None)
+
+
+_ROLE_TEXTS: Final = {
+    Role.PREPARE: (
+        _("The prepare worker is not running"),
+        _("Transactions with participants in workers abort at their deadline."),
+    ),
+    Role.FINISH: (
+        _("The finish worker is not running"),
+        _("Decided transactions may stay unapplied, and keep their row locks."),
+    ),
+    Role.CALL: (
+        _("The call worker is not running"),
+        _("Calls by task name and tasks that wait for a lock do not run."),
+    ),
+    Role.SWEEP: (
+        _("The sweeper is not running"),
+        _("Work that a crash or a lost message interrupts is not finished."),
+    ),
+    Role.OBSERVE: (
+        _("The observer is not running"),
+        _("Nothing is audited, and the dashboard is not updated. Your data is not affected."),
+    ),
+    Role.FLUSH: (
+        _("The cache flusher is not running"),
+        _("The changes of write-back caches do not reach the database."),
+    ),
+    Role.TASKS: (
+        _("The task worker is not running"),
+        _("Django's tasks wait in their queues."),
+    ),
+}
+
+
+def _describe_role(role: Role) -> ProblemDescription:
+    title, effect = _ROLE_TEXTS[role]
+    fix = _("Start the process. If it should be running, restart it and read its log.")
+    command = concord_command("run", "--only", role)
+    return ProblemDescription(title, effect, fix, command, link=_WORKERS_LINK)
+
+
+def _describe_all_processes(_subject: str, _params: Params) -> ProblemDescription:
+    return ProblemDescription(
+        _("No background process is running"),
+        _("Interrupted work is not recovered."),
+        _("Start Concord's background processes, and keep them running."),
+        concord_command("run"),
+        link=_WORKERS_LINK,
+    )
+
+
+def _describe_task_worker(queue: str, _params: Params) -> ProblemDescription:
+    description = _describe_role(Role.TASKS)
+    if not queue:
+        return description
+    title = format_lazy(_("No task worker runs the queue {name}"), name=queue_name(queue))
+    return description._replace(title=title)
+
+
+def _describe_consumer(key: str, _params: Params) -> ProblemDescription:
+    return ProblemDescription(
+        format_lazy(_("The consumer of the queue {name} is not running"), name=queue_label(key)),
+        _("The queue's messages are not handled."),
+        _("Start the process. If it should be running, restart it and read its log."),
+        concord_command("run", "--only", "consume"),
+        link=_WORKERS_LINK,
+    )
+
+
+def _describe_participant_worker(queue: str, _params: Params) -> ProblemDescription:
+    return ProblemDescription(
+        format_lazy(_("No worker consumes the queue {name}"), name=queue),
+        _("Transactions with a participant on that node wait, and abort at their deadline."),
+        _("Start a worker in the project that has the participant."),
+        concord_command("worker", "--queues", queue),
+        link=_WORKERS_LINK,
+    )
+
+
+def _describe_observer_missing(_subject: str, params: Params) -> ProblemDescription:
+    description = _describe_role(Role.OBSERVE)
+    return description._replace(effect=join_sentences(_data_age(params), description.effect))
+
+
+def _describe_observer_lagging(_subject: str, params: Params) -> ProblemDescription:
+    return ProblemDescription(
+        _("The observer is behind"),
+        join_sentences(_data_age(params), _("Queues, caches and locks are not checked meanwhile.")),
+        _("Wait for it to catch up. If it does not, read its log and give it more CPU."),
+    )
+
+
+def _data_age(params: Params) -> Text:
+    if params.get("age_ms") is None:
+        return _("The dashboard has no data yet.")
+    seconds = params["age_ms"] // 1000
+    if seconds < 120:
+        count = seconds
+        text = ngettext_lazy(
+            "The data is {count} second old.", "The data is {count} seconds old.", count
+        )
+    elif seconds < 7200:
+        count = seconds // 60
+        text = ngettext_lazy(
+            "The data is {count} minute old.", "The data is {count} minutes old.", count
+        )
+    else:
+        count = seconds // 3600
+        text = ngettext_lazy(
+            "The data is {count} hour old.", "The data is {count} hours old.", count
+        )
+    return format_lazy(text, count=count)
+
+
+def _role(role: Role, *, explains: Collection[Cause] = ()) -> CauseDefinition:
+    """Define the cause for a missing role whose texts have no parameters."""
+    return CauseDefinition(
+        lambda _subject, _params: _describe_role(role), explains=explains, check_id=CHECK_IDS[role]
+    )
+
+
+RULES: Final = RuleSet(
+    find=_find,
+    causes={
+        Cause.ALL_PROCESSES_MISSING: CauseDefinition(
+            _describe_all_processes, explains=ROLE_CAUSES.values()
+        ),
+        Cause.PREPARE_WORKER_MISSING: _role(Role.PREPARE, explains=TRANSACTION_CAUSES),
+        Cause.FINISH_WORKER_MISSING: _role(Role.FINISH, explains=UNFINISHED_CAUSES),
+        Cause.CALL_WORKER_MISSING: _role(Role.CALL),
+        Cause.PARTICIPANT_WORKER_MISSING: CauseDefinition(
+            _describe_participant_worker, explains=TRANSACTION_CAUSES
+        ),
+        Cause.SWEEPER_MISSING: _role(Role.SWEEP, explains=UNFINISHED_CAUSES),
+        Cause.OBSERVER_MISSING: CauseDefinition(
+            _describe_observer_missing,
+            explains={Cause.VERDICT_OVERDUE},
+            check_id=CHECK_IDS[Role.OBSERVE],
+        ),
+        Cause.OBSERVER_LAGGING: CauseDefinition(
+            _describe_observer_lagging, explains={Cause.VERDICT_OVERDUE}
+        ),
+        Cause.FLUSHER_MISSING: _role(Role.FLUSH, explains={Cause.CACHE_UNFLUSHED}),
+        Cause.TASK_WORKER_MISSING: CauseDefinition(
+            _describe_task_worker, check_id=CHECK_IDS[Role.TASKS]
+        ),
+        Cause.CONSUMER_STOPPED: CauseDefinition(
+            _describe_consumer, check_id=CHECK_IDS[Role.CONSUME]
+        ),
+    },
+)

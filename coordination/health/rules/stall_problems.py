@@ -1,15 +1,26 @@
-"""Finds the queues whose consumers keep releasing messages without an attempt. Does no I/O."""
+"""Finds and describes queues whose consumers keep releasing messages without an attempt."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from typing import Final
 
-from coordination.health.descriptions.parts import queue_name
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+
 from coordination.health.facts import HealthFacts
-from coordination.health.types import AffectedObject, Cause, HealthStatus, Problem
+from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
+from coordination.health.rules.text_parts import queue_name, with_error
+from coordination.health.types import (
+    AffectedObject,
+    Cause,
+    HealthStatus,
+    Problem,
+    ProblemDescription,
+)
 from coordination.workers.types import QueueStall
 
 
-def find(facts: HealthFacts) -> Iterator[Problem]:
+def _find(facts: HealthFacts) -> Iterator[Problem]:
     """Yield the problems for the stalls in the heartbeats of the running processes."""
     stalls = [
         replace(stall, ms=stall.ms + last.ago_ms)
@@ -32,3 +43,15 @@ def stalled_queues(stalls: Iterable[QueueStall], now_ms: int) -> Iterator[Proble
             params={"error": stall.error, "affected": affected},
             since_ms=now_ms - stall.ms,
         )
+
+
+def _describe_stall(queue: str, params: Params) -> ProblemDescription:
+    effect = _("Its consumer cannot start messages, and keeps putting them back.")
+    return ProblemDescription(
+        format_lazy(_("The queue {name} is stalled"), name=queue_name(queue)),
+        with_error(effect, params.get("error", "")),
+        _("Fix the cause of the error. The messages have used no attempt, and then run."),
+    )
+
+
+RULES: Final = RuleSet(find=_find, causes={Cause.QUEUE_STALLED: CauseDefinition(_describe_stall)})

@@ -1,15 +1,33 @@
-"""Finds the verdicts that a running observer does not keep up to date. Does no I/O."""
+"""Finds and describes verdicts that are violated, or that the observer does not keep up to date."""
 
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from django.conf import settings
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
 
 from coordination import conf
 from coordination.health import thresholds
 from coordination.health.facts import CoordinatorFacts
+from coordination.health.rules.definitions import (
+    CauseDefinition,
+    Params,
+    QueryRule,
+    RuleSet,
+    problem_if_any,
+)
+from coordination.health.rules.text_parts import concord_command, with_error
 from coordination.health.sql import sql_ago, sql_ms
-from coordination.health.types import Cause, HealthStatus, Problem, ProblemKey
+from coordination.health.types import (
+    Cause,
+    HealthStatus,
+    PageLink,
+    Problem,
+    ProblemDescription,
+    ProblemKey,
+)
 from coordination.observing.losses.reports import cache_subject
 from coordination.supervisor import project
 
@@ -19,13 +37,27 @@ SELECT name, evidence->>'overdue' AS reason, {sql_ms("checked_at")} AS checked_m
 FROM concord_verdict
 WHERE evidence->>'overdue' <> '' OR checked_at < {sql_ago(thresholds.VERDICT_MS)}"""  # noqa: S608
 
+_OVERDUE_TITLES: Final = {
+    "atomicity": _("The audit of transactions is overdue"),
+    "mutual_exclusion": _("The audit of locks is overdue"),
+    "counter_history": _("The audit of counters is overdue"),
+    "queue_balance": _("The audit of queues is overdue"),
+    "cache_staleness": _("The audit of caches is overdue"),
+}
 
-def find(
+_VIOLATED_TITLES: Final = {
+    "atomicity": _("Atomicity is violated"),
+    "mutual_exclusion": _("Mutual exclusion is violated"),
+    "counter_history": _("The history of a counter is violated"),
+    "queue_balance": _("The balance of a queue is violated"),
+    "cache_staleness": _("The staleness bound of a cache is violated"),
+}
+
+
+def _find_overdue(
     rows: list[dict[str, Any]], facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
 ) -> Iterator[Problem]:
     """Yield a problem for each verdict whose comparison is late, or whose auditor has stopped."""
-    if facts.observer.is_stale:
-        return
     configured = {*conf.current().stores, *settings.DATABASES}
     configured |= set(map(cache_subject, project.cache_aliases()))
     for row in rows:
@@ -39,3 +71,45 @@ def find(
                 params={"reason": "" if has_stopped else row["reason"]},
                 since_ms=row["checked_ms"] if has_stopped else None,
             )
+
+
+def _describe_overdue(verdict: str, params: Params) -> ProblemDescription:
+    fix = _("Read the observer's log. Restore its access to the store, or give it more CPU.")
+    return ProblemDescription(
+        _OVERDUE_TITLES.get(verdict, _("An audit is overdue")),
+        _("The records were not compared with the store in time, so damage could go unnoticed."),
+        with_error(fix, params.get("reason", "")),
+        link=PageLink(_("View verdict"), "verdicts", f"{verdict}/"),
+    )
+
+
+def _find_violated(facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+    for verdict, violations in facts.violations.items():
+        yield from problem_if_any(Cause.VERDICT_VIOLATED, violations, subject=verdict)
+
+
+def _describe_violated(verdict: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    effect = ngettext_lazy(
+        "{count:,} violation is not acknowledged, and your data may be inconsistent.",
+        "{count:,} violations are not acknowledged, and your data may be inconsistent.",
+        count,
+    )
+    return ProblemDescription(
+        _VIOLATED_TITLES.get(verdict, _("A guarantee is violated")),
+        format_lazy(effect, count=count),
+        _("Read the evidence on the verdict's page, repair the data, then acknowledge it there."),
+        concord_command("verify"),
+        link=PageLink(_("Review violations"), "verdicts", f"{verdict}/"),
+    )
+
+
+RULES: Final = RuleSet(
+    find_in_coordinator=_find_violated,
+    causes={
+        Cause.VERDICT_OVERDUE: CauseDefinition(
+            _describe_overdue, query=QueryRule(SQL, _find_overdue), needs_observer=True
+        ),
+        Cause.VERDICT_VIOLATED: CauseDefinition(_describe_violated),
+    },
+)

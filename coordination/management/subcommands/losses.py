@@ -9,8 +9,8 @@ from typing import Any
 
 from coordination.audit.api import system_user
 from coordination.exceptions import InvalidArgument
-from coordination.health.descriptions.parts import concord_command
 from coordination.health.losses import acknowledge_loss, read_losses
+from coordination.health.rules.text_parts import concord_command
 from coordination.management.command_origin import command_origin
 
 

@@ -5,7 +5,7 @@ from celery import Celery
 
 from coordination.checks.databases import check_durable_databases
 from coordination.doctor import broker
-from coordination.health.descriptions.losses import describe
+from coordination.health.types import Cause, HealthStatus, Problem
 
 
 def test_e002_names_an_unknown_durable_database(settings):
@@ -21,7 +21,11 @@ def test_e002_names_an_unknown_durable_database(settings):
     ("subject", "label"), [("database", "Store database"), ("database main", "Database main")]
 )
 def test_replaced_store_is_called_a_store(subject, label):
-    assert str(describe(subject, {"kinds": ["replaced"]}).title) == f"{label} may have lost data"
+    params = {"kinds": ["replaced"]}
+    loss = Problem(
+        cause=Cause.DATA_LOST, subject=subject, status=HealthStatus.DEGRADED, params=params
+    )
+    assert str(loss.title) == f"{label} may have lost data"
 
 
 @pytest.mark.slow

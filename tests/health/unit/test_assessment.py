@@ -17,6 +17,7 @@ from coordination.health.facts import (
     ServerUse,
 )
 from coordination.health.reachability import ProbeHistory
+from coordination.health.rules.catalog import RULE_SETS
 from coordination.health.types import AffectedObject, Cause, HealthStatus, ObserverProgress, Problem
 from coordination.supervisor.roles import Role
 from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
@@ -272,6 +273,10 @@ def test_assessment(name):
     for problem in health.problems:
         stored = replace(problem, params=json.loads(json.dumps(problem.params)))
         assert (str(stored.effect), stored.affected) == (str(problem.effect), problem.affected)
+
+
+def test_every_cause_is_defined_in_exactly_one_module():
+    assert sorted(cause for rules in RULE_SETS for cause in rules.causes) == sorted(Cause)
 
 
 @pytest.mark.parametrize("cause", Cause)

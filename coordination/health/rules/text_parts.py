@@ -1,37 +1,21 @@
 """The parts from which the descriptions of health problems are built."""
 
 import shlex
-from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.translatable import Text
-
-Params = Mapping[str, Any]
+from coordination import conf
+from coordination.translatable import Text, join_sentences
 
 DOCTOR_COMMAND: Final = "python manage.py concord doctor"
 _TASK_QUEUE_PREFIX: Final = "tasks."
 
 
-class ProblemDescription(NamedTuple):
-    """The texts that explain a health problem to an operator, and a shell command that may help."""
-
-    title: Text
-    effect: Text
-    fix: Text
-    command: str = ""
-
-
 def is_task_queue(key: str) -> bool:
     """Return whether the queue with this key holds Django's tasks."""
     return queue_name(key).startswith(_TASK_QUEUE_PREFIX)
-
-
-def join_sentences(*sentences: Text) -> Text:
-    """Join lazily translated sentences with spaces."""
-    return format_lazy(" ".join(["{}"] * len(sentences)), *sentences)
 
 
 def concord_command(*arguments: str) -> str:
@@ -49,3 +33,9 @@ def with_error(text: Text, error: str) -> Text:
     if not error:
         return text
     return join_sentences(text, format_lazy(_("The error was: {error}"), error=error))
+
+
+def queue_label(key: str) -> str:
+    """Return the queue's name, with its store unless that is the default store."""
+    store, _space, name = key.partition(" ")
+    return name if store == conf.current().default else f"{name} ({store})"

@@ -1,0 +1,87 @@
+"""Finds and describes transactions that are in doubt, are stuck or have a heuristic outcome."""
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
+
+from coordination.health.facts import CoordinatorFacts
+from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet, problem_if_any
+from coordination.health.rules.text_parts import concord_command
+from coordination.health.types import Cause, PageLink, Problem, ProblemDescription, ProblemKey
+
+
+def _find(facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+    yield from problem_if_any(Cause.IN_DOUBT, facts.in_doubt)
+    yield from problem_if_any(Cause.STUCK, facts.stuck)
+    yield from problem_if_any(Cause.HEURISTIC, facts.heuristic)
+
+
+def _describe_in_doubt(_subject: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    title = ngettext_lazy(
+        "{count:,} transaction is in doubt", "{count:,} transactions are in doubt", count
+    )
+    return ProblemDescription(
+        format_lazy(title, count=count),
+        _("Prepared branches keep their locks until the outcome is decided."),
+        _(
+            "The transaction's page names the participant or the session that it waits for. "
+            "Fix that, or abort the transaction."
+        ),
+        concord_command("resolve", _first_gid(params), "--explain"),
+        link=PageLink(_("Resolve transactions"), "transactions", "?q=state:in_doubt"),
+    )
+
+
+def _describe_stuck(_subject: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    title = ngettext_lazy(
+        "{count:,} transaction is stuck", "{count:,} transactions are stuck", count
+    )
+    return ProblemDescription(
+        format_lazy(title, count=count),
+        _("Unfinished branches keep their locks, and readers may see a partial result."),
+        _(
+            "The transaction's page names the error or the blocking session. Fix that, and "
+            "recovery is automatic. A compensation that cannot succeed can be marked done by hand."
+        ),
+        concord_command("resolve", _first_gid(params), "--explain"),
+        link=PageLink(
+            _("View unfinished transactions"),
+            "transactions",
+            "?q=state:voting,in_doubt,applying,undoing",
+        ),
+    )
+
+
+def _describe_heuristic(_subject: str, params: Params) -> ProblemDescription:
+    count = params.get("count", 1)
+    title = ngettext_lazy(
+        "{count:,} transaction has a heuristic outcome",
+        "{count:,} transactions have a heuristic outcome",
+        count,
+    )
+    return ProblemDescription(
+        format_lazy(title, count=count),
+        _("A branch finished against the decided outcome, so your data may be inconsistent."),
+        _("Repair the data, then acknowledge the transaction."),
+        concord_command("resolve", _first_gid(params), "--acknowledge", "--reason", "..."),
+        link=PageLink(_("Review outcomes"), "transactions", "?q=state:heuristic"),
+    )
+
+
+def _first_gid(params: Params) -> str:
+    return next((key for _kind, key, _name in params.get("affected", ())), "GID")
+
+
+RULES: Final = RuleSet(
+    find_in_coordinator=_find,
+    causes={
+        Cause.IN_DOUBT: CauseDefinition(_describe_in_doubt, check_id="concord.W140"),
+        Cause.STUCK: CauseDefinition(_describe_stuck, check_id="concord.W140"),
+        Cause.HEURISTIC: CauseDefinition(_describe_heuristic, has_doctor_probe=True),
+    },
+)

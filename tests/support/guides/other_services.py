@@ -7,7 +7,7 @@ from shop.celery import app as concord_app
 import coordination.tasks  # noqa: F401  registers the tasks
 from coordination import participant
 
-imported, welcomed, marked = [], [], []
+marked = []
 override_settings(CELERY_TASK_ALWAYS_EAGER=False).enable()
 worker = start_worker(concord_app, queues=["orders.call"], perform_ping_check=False)
 
@@ -15,14 +15,6 @@ worker = start_worker(concord_app, queues=["orders.call"], perform_ping_check=Fa
 @participant("stock.reserve")
 def reserve(ctx, sku, quantity):
     pass
-
-
-def import_catalog(token):
-    imported.append(token)
-
-
-def send_welcome(body):
-    welcomed.append(body)
 
 
 def mark_order(order, paid, reason):

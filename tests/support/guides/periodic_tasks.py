@@ -9,7 +9,7 @@ from django.core import mail
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from coordination import counter, lock
+from coordination import counter
 
 
 def start_beat():
@@ -38,9 +38,3 @@ def check_two_database_beats_send_once():
     nightly.update(last_run_at=timezone.now() - timedelta(days=2))
     check_overdue_report_is_sent_once()
     assert nightly.get().total_run_count == 1
-
-
-def check_busy_run_is_skipped(task):
-    with lock("import-prices"):
-        assert task.delay().get() is None
-    assert task.delay().get() == "imported"

@@ -25,6 +25,7 @@ def check_consumer_sends_mail(emails):
 
 
 def check_atomic_consumer():
+    Order.objects.all().delete()
     queue("checkouts").publish({"email": "bob@example.com"})
 
     run_until(Order.objects.exists, "consume checkouts")
@@ -34,14 +35,12 @@ def check_atomic_consumer():
     message.ack()
 
 
-def check_only_commits_publish(emails, order):
+def check_rollback_publishes_nothing(emails):
     with transaction.atomic():
         emails.publish("rolled back")
         transaction.set_rollback(True)
 
-    (message,) = emails.reserve(10)
-    assert message.body["order"] == order.pk
-    message.ack()
+    assert emails.stats().held == 0
 
 
 def check_values_keep_their_types():

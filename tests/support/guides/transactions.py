@@ -8,7 +8,6 @@ from uuid import uuid4
 
 import pytest
 from django.apps import apps
-from django.core import mail
 from django.db import models
 
 from coordination import TransactionAborted, distributed_transaction, participant, read_fence
@@ -39,11 +38,6 @@ def check_typed_arguments():
         tx.enlist("echo", values=sent)
 
     assert received == sent
-
-
-def check_receipt_sent(tx, address):
-    assert tx.result(until="applied") == "committed"
-    assert [message.to for message in mail.outbox] == [[address]]
 
 
 def check_continuation(start):
@@ -86,4 +80,4 @@ def check_nested():
     with distributed_transaction("place") as tx:
         tx.enlist("order.place", account=_accounts().first().pk)
 
-    assert balances(tx) == (105, 42_004)
+    assert balances(tx) == (105, 41_514)

@@ -30,7 +30,7 @@ ifneq ($(filter test% quick check matrix% soak,$(MAKECMDGOALS)),)
 unexport DATABASE_URL BANK_A_URL BANK_B_URL REDIS_URL RABBITMQ_URL ZOOKEEPER_HOSTS
 endif
 
-.PHONY: help setup up test test-all test-rest matrix quick check docs translations bench soak services services-stop static-checks servers test-servers
+.PHONY: help setup up test test-all test-rest matrix quick check docs references translations bench soak services services-stop static-checks servers test-servers
 
 help: ## Show these lines
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -40,7 +40,7 @@ setup: $(VENV)/.development ## Create .venv with everything pinned that developm
 up: $(VENV)/.runtime servers ## Run everything here: servers, web, workers, demo (PORT=8000)
 	@exec $(PYTHON) -m config.up --parent $$PPID
 
-test: test-servers ## Run the static checks and the core tests on real servers, in about twelve minutes
+test: test-servers ## Run the static checks and the core tests on real servers, in about ten minutes
 	@$(MAKE) --no-print-directory static-checks
 	$(BIN)/pytest --tier core $(PARALLEL)
 
@@ -74,6 +74,9 @@ check: setup static-checks ## Lint, types, import rules and the quick tests with
 docs: setup ## Build the manual into build/docs
 	$(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env docs build/docs
 	@echo "open build/docs/index.html"
+
+references: setup ## Update the API and command references from docstrings and help texts
+	@$(PYTHON) -m docs.generator
 
 translations: setup ## Update the message catalogs from the source, and compile them
 	@$(PYTHON) -m config.translations

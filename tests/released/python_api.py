@@ -14,7 +14,6 @@ import sys
 import typing
 from collections import deque
 from functools import cache, cached_property
-from importlib import import_module
 from pkgutil import resolve_name
 
 from tests.released import signatures
@@ -42,12 +41,11 @@ def is_concord(value):
     return str(getattr(value, "__module__", "")).partition(".")[0] in PACKAGES
 
 
-def import_paths(reference, defined_classes):
+def import_paths(reference, public_names):
     """Return the public import paths. `reference` is the text of the API reference."""
     paths = set(DOCUMENTED.split())
-    for line in (*PUBLIC_MODULES, *re.findall(r"public-names:: (.+)", reference)):
-        path, *names = line.split()
-        names = names or getattr(import_module(path), "__all__", None) or defined_classes(path)
+    for line in (*PUBLIC_MODULES, *re.findall(r"<!-- api: (.+) -->", reference)):
+        path, names = public_names(line)
         paths |= {f"{path}.{name}" for name in names}
     return sorted(paths)
 
@@ -170,10 +168,10 @@ def record(tree):
     Like the API reference in `tree`, this leaves out internal members, and the constructors of
     classes that programs only receive.
     """
-    manual = runpy.run_path(tree / "docs/_ext/generated_references.py")
+    manual = runpy.run_path(tree / "docs/generator/public_names.py")
     routes, seen, pending = {}, set(), deque()
     reference = (tree / "docs/reference/api.md").read_text()
-    for path in import_paths(reference, manual["defined_classes"]):
+    for path in import_paths(reference, manual["public_names"]):
         is_constructed = path.rpartition(".")[2] in manual["CONSTRUCTED"]
         is_constructed |= dataclasses.is_dataclass(resolve_name(path))
         pending.append((path, *inspect_path(path, constructor=is_constructed)))

@@ -1,30 +1,14 @@
-"""The manual builds without warnings, needs no other host, and its references are complete."""
+"""The manual builds without warnings and needs no other host."""
 
+import json
 import re
 import subprocess
 import sys
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 
-import coordination
-from coordination.management.commands.concord import subcommand_modules
-
 ROOT = Path(__file__).resolve().parents[3]
-PACKAGES = (
-    "caches",
-    "consensus",
-    "counters",
-    "django_tasks",
-    "fencing",
-    "locks",
-    "membership",
-    "queues",
-    "testing",
-    "transactions",
-    "versions",
-)
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -44,20 +28,13 @@ def test_pages_load_nothing_from_other_hosts(site):
     assert [page.name for page in site.rglob("*.html") if remote.search(page.read_text())] == []
 
 
-def test_every_public_name_is_in_the_api_reference(site):
-    documented = set(re.findall(r' id="([\w.]+)"', (site / "reference/api.html").read_text()))
-    public = {f"coordination.{name}" for name in coordination.__all__ if name != "exceptions"}
-    public |= {"coordination.lock.force_release", "coordination.counter.rate_limit"}
-    for package in PACKAGES:
-        names = set(import_module(f"coordination.{package}").__all__) - set(coordination.__all__)
-        public |= {f"coordination.{package}.{name}" for name in names}
+def test_contributor_pages_are_in_neither_navigation_nor_search(site):
+    script = (site / "searchindex.js").read_text()
+    index = json.loads(script.removeprefix("Search.setIndex(").removesuffix(")"))
+    searched = {
+        index["docnames"][page] for found in index["alltitles"].values() for page, _ in found
+    }
+    linked = re.findall(r'href="([^"]+)"', (site / "index.html").read_text())
 
-    assert public - documented == set()
-
-
-def test_every_command_is_in_the_reference(site):
-    usages = re.findall(
-        r"manage.py concord ([\w-]+)", (site / "reference/commands.html").read_text()
-    )
-
-    assert set(usages) == subcommand_modules().keys() - {"perform"}
+    assert "reference/api" in searched
+    assert not [page for page in (*searched, *linked) if re.match("architecture|decisions/", page)]

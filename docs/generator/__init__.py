@@ -1,0 +1,1 @@
+"""Generates the API and command references as plain Markdown. `make references` runs it."""

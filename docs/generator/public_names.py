@@ -1,0 +1,38 @@
+"""Which names are public. The record of a release's interface uses the same rules."""
+
+import inspect
+from importlib import import_module
+
+#: Members without an underscore that only Concord or Django calls, and their former names.
+INTERNAL_MEMBERS = """
+    Entry after_decision apply_async apply_entry away beat bind_tiers check database_backwards
+    database_forwards describe enlisted extend_for_reentry extended fast_path_copies from_db
+    get_fieldsets get_or_set_steps given given_back gone hear heartbeat ignores_outages in_thread
+    joined lose made_of mark_lost mark_removed may_be_renewed merge_inplace migration_name_fragment
+    name_of notify_watchers outage_errors outlast read_confirmation readable
+    references_model reset_after_fork stand_on start_afresh state_forwards steps_to tell tick
+    schedule_changed tiers_class trusted_until update_lease
+""".split()  # noqa: SIM905
+#: Callers construct these and dataclasses. They get other classes from a function or from Django.
+CONSTRUCTED = {"CoordinationError", "FenceTrigger", "Membership", "Message", "SessionTicket"}
+
+
+def public_names(selection: str) -> tuple[str, list[str]]:
+    """Return the module and the names that `MODULE [NAME ...]` selects, in that order.
+
+    A final `*`, or no name, stands for the module's other public names.
+    """
+    path, *names = selection.split()
+    if names and names[-1] != "*":
+        return path, names
+    exported = getattr(import_module(path), "__all__", None) or defined_classes(path)
+    return path, list(dict.fromkeys([*names[:-1], *exported]))
+
+
+def defined_classes(path: str) -> list[str]:
+    members = vars(import_module(path)).items()
+    return [
+        name
+        for name, value in members
+        if inspect.isclass(value) and value.__module__ == path and not name.startswith("_")
+    ]

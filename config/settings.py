@@ -1,6 +1,6 @@
 """Project settings, read from the environment. The defaults are production values.
 
-docs/reference/settings.md describes every variable. Nothing here is secret or machine-specific.
+config/README.md describes every variable. Nothing here is secret or machine-specific.
 """
 
 from pathlib import Path

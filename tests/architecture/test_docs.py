@@ -10,7 +10,13 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted(
     path.relative_to(ROOT).as_posix()
-    for pattern in ("*.md", "docs/**/*.md", "coordination/**/*.md", "examples/**/*.md")
+    for pattern in (
+        "*.md",
+        "config/*.md",
+        "docs/**/*.md",
+        "coordination/**/*.md",
+        "examples/**/*.md",
+    )
     for path in ROOT.glob(pattern)
 )
 

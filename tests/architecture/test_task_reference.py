@@ -36,6 +36,12 @@ def first_column(text, header):
     return set(re.findall(r"`(\S+?)`", " ".join(cells)))
 
 
+def listed_names(text, label):
+    """Return the names in the list items that start with this label."""
+    items = re.findall(rf"^- (?:{label})\b.*", text, re.MULTILINE)
+    return set(re.findall(r"`(\S+?)`", " ".join(items)))
+
+
 def handler(name):
     """Return the function that `json_task` made into this task."""
     return current_app.tasks[name].handler
@@ -67,12 +73,12 @@ def test_parameters_are_listed(name):
     named = {each.name for each in parameters.values() if each.kind is not each.VAR_KEYWORD}
     options = OPTIONS[name] if "options" in parameters else ()
 
-    assert first_column(SECTIONS[name], "parameter") == {*named, *options}
+    assert listed_names(SECTIONS[name], "Required|Optional") == {*named, *options}
 
 
 @pytest.mark.parametrize("name", SECTIONS)
 def test_result_keys_are_listed(name):
-    assert first_column(SECTIONS[name], "result") == returned_keys(handler(name))
+    assert listed_names(SECTIONS[name], "Result") == returned_keys(handler(name))
 
 
 def test_error_codes_exist():

@@ -1,4 +1,4 @@
-# The dashboard, `concord run` and their servers on one machine. See docs/operations/deploying.md.
+# The dashboard, `concord run` and their servers on one machine. See config/README.md.
 name: concord
 
 x-project: &project

@@ -12,7 +12,6 @@ import argparse
 import copy
 import os
 import sys
-from types import ModuleType
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
@@ -27,11 +26,6 @@ from coordination.runtime.children import exit_handlers
 from coordination.supervisor import reloading
 
 EXIT_COULD_NOT_RUN = 2
-
-
-def subcommand_modules() -> dict[str, ModuleType]:
-    """Return the module of each subcommand, keyed by its name on the command line."""
-    return {name: load_subcommand(name) for name in subcommand_names()}
 
 
 def _accept_after_subcommand(

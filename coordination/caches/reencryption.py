@@ -11,10 +11,10 @@ from coordination.caches.client.aliases import tiers_by_alias
 from coordination.caches.client.tiers import Tiers
 from coordination.caches.core.types import cache_context
 from coordination.caches.stores.redis.store import (
+    LUA,
     SHARDS,
     RedisValueStore,
     escape_glob,
-    lua_source,
 )
 from coordination.caches.stores.redis.write_back.journal import WriteBackJournal
 from coordination.caches.stores.tables import CacheDeadLetter
@@ -49,7 +49,7 @@ def locations() -> list[ValueLocation]:
 
 def _scan_values(values: RedisValueStore, cursor: str | None, rewrite: bool) -> ScannedBatch:
     store, prefix = values.store, f"{values.prefix}value:".encode()
-    script = store.script(lua_source("reencrypt"))
+    script = store.script(LUA.source("reencrypt"))
 
     def replace(key: bytes, old: bytes, new: bytes) -> bytes | None:
         current: bytes | None = script((key,), (old, new))

@@ -17,7 +17,7 @@ local function guarded(call, ...)
                     .. '. Another program wrote it. Rename or delete it.', 0)
             end
         end
-$checks
+--#include $checks
         guard_passed = true
     end
     local reply = call(...)
@@ -26,7 +26,7 @@ $checks
 end
 
 local succeeded, reply = pcall(function()
-$body
+--#include $body
 end)
 if succeeded and type(reply) ~= 'table' then return reply end
 local failure = type(reply) == 'table' and reply.err or not succeeded and tostring(reply)

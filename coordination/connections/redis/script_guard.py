@@ -26,10 +26,9 @@ ASK or TRYAGAIN without running the script, and the router resends it until the 
 import re
 from collections.abc import Sequence
 from functools import lru_cache
-from pathlib import Path
-from string import Template
 
 from coordination.connections.redis.commands import ARGUMENT_COUNTS, Argument, is_write
+from coordination.connections.redis.lua import SHARED_LUA
 from coordination.connections.redis.slots import hash_tag_of
 
 _CALL = re.compile(r"""redis\.(p?call)\((?:\s*['"](\w+)['"])?""")
@@ -61,8 +60,8 @@ def guarded(source: str) -> str:
         for index, key_type in enumerate(key_types.split(), int(first))
         if key_type != "-"
     ]
-    guard = Template(Path(__file__).with_suffix(".lua").read_text())
-    return guard.substitute(checks="\n".join(checks), body=_ONLY_CALLS.sub(_short_check, body))
+    body = _ONLY_CALLS.sub(_short_check, body)
+    return SHARED_LUA.source("script_guard", checks="\n".join(checks), body=body)
 
 
 def with_absent_key(keys: Sequence[Argument]) -> Sequence[Argument]:

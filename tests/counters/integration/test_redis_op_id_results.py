@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 import pytest
 import redis
 
-from coordination.connections.redis.op_id_results import with_op_id_results
+from coordination.connections.redis.lua import SHARED_LUA
 from tests.support.connections.own_redis import OwnRedis, own_redis
 
 __all__ = ["own_redis"]
@@ -14,7 +14,6 @@ PREFIX = "concord:{test}:"
 HEADER = f"{PREFIX}results"
 DAY_MS = 86_400_000
 SCRIPT = """
---#op_id_results
 local first_result, save_result = open_result(KEYS[1])
 if ARGV[1] then save_result(ARGV[1], ARGV[2], ARGV[3]) end
 return first_result
@@ -26,7 +25,7 @@ class ResultTable:
 
     def __init__(self, client: redis.Redis) -> None:
         self.client = client
-        self._script = client.register_script(with_op_id_results(SCRIPT))
+        self._script = client.register_script(SHARED_LUA.source("op_id_results") + SCRIPT)
 
     def call(self, op_id: object, *save: str | int) -> bytes | None:
         return self._script([key_of(op_id)], save)

@@ -14,12 +14,12 @@
 --     {'held', ms}         another caller is computing it
 --     {'bypass'}           compute it, but do not store it
 --     {'acquired', token}
---#current_value
+--#include current_value.lua
 if stored and stored_number ~= tonumber(ARGV[4]) then return {'exists'} end
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 if redis.call('ZCOUNT', KEYS[5], now, '+inf') > 0 then return {'bypass'} end
---#change_times
+--#include change_times.lua
 local generation = redis.call('HGET', CHANGES, 'all')
 local cleared = redis.call('GET', KEYS[3])
 local token = ARGV[1] .. '@' .. (generation or micros(clock))

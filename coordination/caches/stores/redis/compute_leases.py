@@ -9,7 +9,7 @@ Source: R. Nishtala et al., "Scaling Memcache at Facebook", 2013, §3.2.1.
 from enum import StrEnum
 from typing import NamedTuple
 
-from coordination.caches.stores.redis.store import RedisValueStore, lua_source
+from coordination.caches.stores.redis.store import LUA, RedisValueStore
 from coordination.runtime import clock
 
 COMPUTE_MAX_MS = 600_000
@@ -52,9 +52,9 @@ class ComputeLeaseStore:
 
     def __init__(self, values: RedisValueStore) -> None:
         self._values = values
-        self._acquire = values.store.script(lua_source("acquire_lease"))
-        self._release = values.store.script(lua_source("release_lease"))
-        self._unchanged_for = values.store.script(lua_source("unchanged_for"))
+        self._acquire = values.store.script(LUA.source("acquire_lease"))
+        self._release = values.store.script(LUA.source("release_lease"))
+        self._unchanged_for = values.store.script(LUA.source("unchanged_for"))
 
     def acquire(
         self, key: bytes, *, token: str, lease_ms: int, previous: int | None

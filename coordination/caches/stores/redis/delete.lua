@@ -8,9 +8,9 @@
 --   → '1 ' if there was a value or else '0 ', followed by the version of the deletion
 --#key_types 5 zset
 redis.call('DEL', KEYS[4])   -- needs no memory; after one write, Redis allows the rest when out of memory
---#current_value
---#next_version
---#journal false, ''
+--#include current_value.lua
+--#include next_version.lua
+--#include $journal false, ''
 redis.call('DEL', KEYS[1])
 if ARGV[8] == '' then
     redis.call('ZREM', KEYS[5], ARGV[7])

@@ -13,7 +13,7 @@ local MODE, FROM_DJANGO_REDIS = unpack(ARGV, #ARGV - 1)
 local KEYS, ARGV = {unpack(KEYS, 1, #KEYS - 2)}, {unpack(ARGV, 1, #ARGV - 2)}
 
 local function change()
---#change
+--#include $change
 end
 
 local function exists_in_any_shard(key)
@@ -50,8 +50,8 @@ local payload = is_valid and kind == 'string' and not is_lock and MODE ~= 'remov
     and redis.call('GET', LEGACY)
 local ttl = payload and redis.call('PTTL', LEGACY)
 if payload and ttl ~= 0 and redis.call('EXISTS', KEYS[1]) == 0 then
---#allow_when_oom
---#next_version
+--#include allow_when_oom.lua
+--#include next_version.lua
     redis.call('SET', KEYS[1], head .. '\n' .. payload)
     if ttl > 0 then redis.call('PEXPIRE', KEYS[1], ttl) end
     local shard = string.match(KEYS[2], '%d+$')

@@ -13,10 +13,10 @@ from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.pubsub_messages import INVALIDATED
 from coordination.caches.core.types import StoredValue
 from coordination.caches.stores.redis.store import (
+    LUA,
     BatchedScript,
     RedisValueStore,
     escape_glob,
-    lua_source,
     parse_stored,
 )
 from coordination.connections.redis.store import Argument, Command, RedisStore, Script
@@ -34,7 +34,7 @@ class FallbackScript(BatchedScript):
     """
 
     def __init__(self, values: "FallbackValueStore", operation: str, mode: str) -> None:
-        wrapped = lua_source("django_redis_fallback").replace("--#change\n", lua_source(operation))
+        wrapped = LUA.source("django_redis_fallback", change=LUA.source(operation))
         super().__init__(values.store, wrapped)
         self._values = values
         self._mode = mode
@@ -86,7 +86,7 @@ class FallbackValueStore(RedisValueStore):
         self._unused_key = f"{self.prefix}nothing"
         self._copy_legacy = FallbackScript(self, "fetch", "read")
         self._read_ttl = FallbackScript(self, "fetch", "ttl")
-        self._remove_legacy = store.script(lua_source("remove_legacy"))
+        self._remove_legacy = store.script(LUA.source("remove_legacy"))
 
     def mutation_script(self, operation: str) -> Script:
         """Return the Lua script for an operation that changes values, such as "set".

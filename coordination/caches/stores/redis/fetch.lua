@@ -2,5 +2,5 @@
 --
 -- KEYS as in set.lua
 --   → {stored value, PTTL}, or false if there is no value
---#current_value
+--#include current_value.lua
 return stored and {stored, redis.call('PTTL', KEYS[1])}

@@ -11,10 +11,10 @@ local cleared = redis.call('GET', KEYS[3])
 if cleared and tonumber(number) < tonumber(cleared) then return false end
 -- Redis may have evicted KEYS[3]. Unlike that key, a missing generation rejects the result.
 local granted_in = string.match(token, '@(%d+)$')
---#change_times
+--#include change_times.lua
 if granted_in and granted_in ~= redis.call('HGET', CHANGES, 'all') then return false end
 local function set()
---#set
+--#include set.lua
 end
 local written = set()
 if not written then redis.call('DEL', KEYS[4]) end   -- a full journal returns -1 and keeps the lease

@@ -4,7 +4,7 @@
 -- ARGV[1] the integer to add
 --   → the version, a newline and the sum; false if there is no value; 0 if the value is not an
 --     integer, or is beyond the 2^53 - 1 that Lua adds exactly
---#current_value
+--#include current_value.lua
 if not stored then return false end
 -- Match from the first newline: a binary payload can also end in a newline and digits.
 local digits = string.match(stored, '^[^\n]*\n(-?%d+)$')
@@ -13,9 +13,9 @@ local sum = digits + ARGV[1]
 for _, each in ipairs({digits, ARGV[1], sum}) do
     if math.abs(tonumber(each)) > 9007199254740991 then return 0 end
 end
---#allow_when_oom
---#next_version
---#journal string.format('%.0f', sum), redis.call('PTTL', KEYS[1])
+--#include allow_when_oom.lua
+--#include next_version.lua
+--#include $journal string.format('%.0f', sum), redis.call('PTTL', KEYS[1])
 local value = head .. '\n' .. string.format('%.0f', sum)
 redis.call('SET', KEYS[1], value, 'KEEPTTL')
 redis.call('PUBLISH', ARGV[3], ARGV[4] .. head .. '\n' .. ARGV[6])

@@ -13,17 +13,17 @@
 -- ARGV[6] key      as it appears in the notification
 --   → "number seconds microseconds", or false if the condition did not hold
 --
--- A `--#name` line includes name.lua. `--#journal` gives the value and TTL that write-back journals.
+-- Only a write-back cache fills `$journal`. Its arguments are the value and the TTL to journal.
 if ARGV[5] ~= '' then
---#current_value
+--#include current_value.lua
     if ARGV[5] == 'absent' then
         if stored then return false end
     elseif not stored or ARGV[5] ~= 'present' and stored_number ~= tonumber(ARGV[5]) then
         return false
     end
 end
---#next_version
---#journal ARGV[1], ARGV[2]
+--#include next_version.lua
+--#include $journal ARGV[1], ARGV[2]
 local value = head .. '\n' .. ARGV[1]
 if ARGV[2] == '' then
     redis.call('SET', KEYS[1], value)

@@ -9,7 +9,6 @@ import logging
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +20,7 @@ from coordination.caches.core.pubsub_messages import (
 )
 from coordination.caches.core.types import StoredValue, ValueVersion
 from coordination.connections.redis.errors import raise_batch_error
+from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.server_info import server_info
 from coordination.connections.redis.store import Argument, Command, RedisStore, Script
 from coordination.exceptions import CoordinationError, OutcomeUnknown
@@ -37,21 +37,7 @@ PAGE = 1_000
 HEADER_BYTES = 48
 """An upper limit on the size of the version header that starts each value in Redis."""
 ABSENT, PRESENT = "absent", "present"
-_FRAGMENTS = ("set", "delete", "current_value", "allow_when_oom", "next_version", "change_times")
-_HERE = Path(__file__).parent
-
-
-@cache
-def lua_source(operation: str) -> str:
-    """Return the Lua source of an operation."""
-    return expand_includes((_HERE / f"{operation}.lua").read_text())
-
-
-def expand_includes(text: str, fragments: Sequence[str] = _FRAGMENTS) -> str:
-    """Replace each `--#name` line with the shared fragment name.lua."""
-    for fragment in fragments:
-        text = text.replace(f"--#{fragment}\n", (_HERE / f"{fragment}.lua").read_text())
-    return text
+LUA = LuaFolder(Path(__file__).parent)
 
 
 class InexactIncrement(Exception):
@@ -115,13 +101,13 @@ class RedisValueStore:
         self._touch = self.mutation_script("touch")
         self._incr = self.mutation_script("incr")
         self._replace = self.mutation_script("replace")
-        self._clear = store.script(lua_source("clear"))
-        self._remove_cleared = store.script(lua_source("remove_cleared"))
-        self._probe = store.script(lua_source("sync_probe"))
+        self._clear = store.script(LUA.source("clear"))
+        self._remove_cleared = store.script(LUA.source("remove_cleared"))
+        self._probe = store.script(LUA.source("sync_probe"))
 
     def mutation_script(self, operation: str) -> Script:
         """Return the Lua script for an operation that changes values, such as "set"."""
-        return self.store.script(lua_source(operation))
+        return self.store.script(LUA.source(operation))
 
     def read(
         self, keys: Sequence[bytes], *, deadline_ms: int | None = None

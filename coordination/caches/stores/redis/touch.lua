@@ -2,11 +2,11 @@
 --
 -- KEYS, ARGV[2], ARGV[3], ARGV[4] and ARGV[6] as in set.lua
 --   → the version, or false if there is no value
---#current_value
+--#include current_value.lua
 if not stored then return false end
---#allow_when_oom
---#next_version
---#journal string.sub(stored, string.find(stored, '\n', 1, true) + 1), ARGV[2]
+--#include allow_when_oom.lua
+--#include next_version.lua
+--#include $journal string.sub(stored, string.find(stored, '\n', 1, true) + 1), ARGV[2]
 local value = head .. string.sub(stored, string.find(stored, '\n', 1, true), -1)
 if ARGV[2] == '' then
     redis.call('SET', KEYS[1], value)

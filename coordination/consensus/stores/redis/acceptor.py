@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from coordination.connections.redis.errors import RedisReplyError, raise_batch_error
+from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.pending_replies import PendingCommands
 from coordination.connections.redis.script_guard import guarded
 from coordination.connections.redis.store import Argument, Command, RedisStore
@@ -63,13 +64,13 @@ DURABILITY_COMMANDS: tuple[Command, ...] = (
     ("CONFIG", "GET", "maxmemory-policy"),
     ("ROLE",),
 )
-_HERE = Path(__file__).parent
+LUA = LuaFolder(Path(__file__).parent)
 
 
 @cache
 def _load_script(name: str) -> tuple[str, str]:
     """Return a script's source and its SHA-1 digest."""
-    text = guarded((_HERE / f"{name}.lua").read_text())
+    text = guarded(LUA.source(name))
     # Redis identifies scripts by SHA-1. The hash is not used for security.
     return text, hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
 

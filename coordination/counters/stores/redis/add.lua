@@ -16,7 +16,7 @@
 -- are formatted only with `%.0f`. Times are microseconds by this server's clock.
 local KIND, AMOUNT, RULES, NOTE = 'counter.added', ARGV[5], ARGV[6], ARGV[7]
 local SIGNATURE = '+' .. AMOUNT
---#stored_result
+--#include stored_result.lua
 
 local initial, lowest, highest = '0', -9007199254740991, 9007199254740991
 if RULES ~= '' then
@@ -48,7 +48,7 @@ if not save_result then
     --#only_calls SET
 end
 -- Emit the event first, and fail without it: it is how a retry recognizes this call.
---#emit_event
+--#include emit_event.lua
 redis.call('SET', KEYS[1], after .. ' ' .. version)
 local result = 'done ' .. after .. ' ' .. version .. ' ' .. SIGNATURE
 if save_result then save_result(result, TTL) end

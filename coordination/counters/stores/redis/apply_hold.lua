@@ -3,7 +3,7 @@
 --     ARGV[4] initial   the counter's value if it has never been written
 --     ARGV[5] note      as in add.lua
 --     Returns 'applied', 'cancelled' or 'gone'
---#hold_totals
+--#include hold_totals.lua
 local amount = redis.call('HGET', KEYS[5], ARGV[3])
 if not amount then return redis.call('GET', KEYS[2]) or 'gone' end
 
@@ -16,7 +16,7 @@ if current then
 end
 local after = string.format('%.0f', before + amount)
 version = string.format('%.0f', version + 1)
---#emit_event
+--#include emit_event.lua
 redis.call('SET', KEYS[1], after .. ' ' .. version)
 redis.call('HDEL', KEYS[5], ARGV[3])
 update_totals(tonumber(amount), -1)

@@ -2,7 +2,7 @@
 --
 --     ARGV[4] ttl   how long to reject late holds, in milliseconds
 --     Returns 'cancelled' or 'applied'
---#hold_totals
+--#include hold_totals.lua
 local amount = redis.call('HGET', KEYS[5], ARGV[3])
 if amount then
     redis.call('HDEL', KEYS[5], ARGV[3])

@@ -14,8 +14,8 @@ from coordination.counters.core.capacity_holds import bound_exceeded_error
 from coordination.counters.core.events import event_note, json_prefix
 from coordination.counters.core.types import CounterReading, CounterRules
 from coordination.counters.stores.redis.store import (
+    LUA,
     RedisCounterStore,
-    lua_source,
     shard_of,
     shard_prefix,
 )
@@ -30,7 +30,7 @@ class RedisCounterHolds:
     def __init__(self, counters: RedisCounterStore) -> None:
         self._counters = counters
         self._hold, self._apply, self._cancel = (
-            counters.redis.script(lua_source(name))
+            counters.redis.script(LUA.source(name))
             for name in ("create_hold", "apply_hold", "cancel_hold")
         )
 

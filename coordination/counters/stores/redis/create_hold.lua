@@ -4,7 +4,7 @@
 --     ARGV[6] deadline  the transaction's deadline in microseconds by this server's clock. A
 --                       duplicate of this call that arrives after it reserves nothing.
 --     Returns 'held', 'late', 'applied', 'cancelled' or 'exceeded value version'
---#hold_totals
+--#include hold_totals.lua
 local outcome = redis.call('GET', KEYS[2])
 if outcome then return outcome end
 if redis.call('HEXISTS', KEYS[5], ARGV[3]) == 1 then return 'held' end

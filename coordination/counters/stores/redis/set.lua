@@ -9,7 +9,7 @@
 --     ARGV[10] note      as in add.lua
 --     Returns "status value version signature"; status is done, mismatch, exceeded or unknown
 local KIND, EXPECTED, SIGNATURE, NOTE = ARGV[5], ARGV[7], ARGV[8], ARGV[10]
---#stored_result
+--#include stored_result.lua
 
 local initial, low, high = string.match(ARGV[9], '^(%S+) (%S+) (%S+)$')
 local before, version = initial, '0'
@@ -29,7 +29,7 @@ if rejection then
     return result
 end
 version = string.format('%.0f', version + 1)
---#emit_event
+--#include emit_event.lua
 redis.call('SET', KEYS[1], after .. ' ' .. version)
 local result = 'done ' .. after .. ' ' .. version .. ' ' .. SIGNATURE
 if save_result then save_result(result, TTL) end

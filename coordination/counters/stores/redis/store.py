@@ -7,12 +7,11 @@ over 16 groups of keys, also called shards. The keys of each group share a Redis
 
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar
 
 from coordination import conf
-from coordination.connections.redis.op_id_results import with_op_id_results
+from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import Command, RedisStore, Script
 from coordination.counters.core.events import event_note, json_prefix, parse_packed
 from coordination.counters.core.types import (
@@ -40,19 +39,10 @@ Must match the number in emit_event.lua.
 PAGE = 1_000
 RETRY_MARKER = f"-{RETRY_TTL_MS}"
 UNKNOWN = b"unknown"
-_HERE = Path(__file__).parent
+LUA = LuaFolder(Path(__file__).parent)
 
 T = TypeVar("T")
 _STATUSES = {status.encode(): status for status in ChangeStatus}
-
-
-@cache
-def lua_source(script_name: str) -> str:
-    """Return a Lua script's text, with each `--#name` line replaced by the file `name.lua`."""
-    text = (_HERE / f"{script_name}.lua").read_text()
-    for part in ("stored_result", "find_first_attempt", "emit_event", "hold_totals"):
-        text = text.replace(f"--#{part}\n", (_HERE / f"{part}.lua").read_text())
-    return with_op_id_results(text)
 
 
 class RedisCounterStore:
@@ -63,8 +53,8 @@ class RedisCounterStore:
         self.deadline_ms = store.deadline_ms
         self.redis = store
         self.node = node
-        self.add = store.script(lua_source("add"))
-        self.write = store.script(lua_source("set"))
+        self.add = store.script(LUA.source("add"))
+        self.write = store.script(LUA.source("set"))
 
     def cell(self, rules: CounterRules) -> "RedisCounter":
         return RedisCounter(self, rules)

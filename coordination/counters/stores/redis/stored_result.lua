@@ -6,13 +6,13 @@ if stored_result then return stored_result end
 
 local TTL, save_result = ARGV[4], nil
 if TTL ~= '' then
---#op_id_results
+--#include op_id_results.lua
     stored_result, save_result = open_result(KEYS[2])
     if stored_result then return stored_result end
 end
 if string.byte(TTL) == 45 then
     TTL = string.sub(TTL, 2)
---#find_first_attempt
+--#include find_first_attempt.lua
     stored_result = find_first_attempt(SIGNATURE)
     if stored_result then
         save_result(stored_result, TTL)

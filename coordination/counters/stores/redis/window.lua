@@ -14,7 +14,7 @@ local AMOUNT = tonumber(ARGV[2])
 local signature = ARGV[2] .. '/' .. ARGV[3]
 local stored_result, save_result
 if AMOUNT > 0 and ARGV[6] == '1' then
---#op_id_results
+--#include op_id_results.lua
     stored_result, save_result = open_result(KEYS[2])
 elseif AMOUNT > 0 then
     stored_result = redis.call('GET', KEYS[2])

@@ -6,7 +6,7 @@ One Lua script does the counting, using the Redis server's clock.
 from coordination import conf
 from coordination.connections.redis.store import RedisStore
 from coordination.counters.core.types import RETRY_TTL_MS, WindowResult, WindowSpec
-from coordination.counters.stores.redis.store import lua_source, shard_of, shard_prefix
+from coordination.counters.stores.redis.store import LUA, shard_of, shard_prefix
 from coordination.kernel.names import quote_name
 from coordination.runtime.retry import retry_if_unknown
 
@@ -17,7 +17,7 @@ class RedisWindows:
     def __init__(self, store: RedisStore) -> None:
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms
-        self._count = store.script(lua_source("window"))
+        self._count = store.script(LUA.source("window"))
 
     def count(
         self, span: WindowSpec, amount: int, *, limit: int, id_: str, op_id: bool = False

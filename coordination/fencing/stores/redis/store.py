@@ -1,10 +1,9 @@
 """Fenced values in Redis. One Lua script compares the token, writes and emits the event."""
 
 import zlib
-from functools import cache
 from pathlib import Path
 
-from coordination.connections.redis.op_id_results import with_op_id_results
+from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import Command, RedisStore
 from coordination.fencing.core.types import FencedWriteId, FencedWriteResult
 from coordination.kernel.names import quote_name
@@ -17,11 +16,7 @@ TOMBSTONE_TTL_MS = 7 * 24 * 3_600_000
 
 This must be longer than a former lock holder could stay paused.
 """
-
-
-@cache
-def _source() -> str:
-    return with_op_id_results((Path(__file__).parent / "write.lua").read_text())
+LUA = LuaFolder(Path(__file__).parent)
 
 
 class RedisFencedValueStore:
@@ -31,7 +26,7 @@ class RedisFencedValueStore:
         self.alias = store.alias
         self._store = store
         self._node = node
-        self._write = store.script(_source())
+        self._write = store.script(LUA.source("write"))
 
     def read(self, name: str) -> tuple[str | None, int]:
         key = f"{_shard(name)}value:{name}"

@@ -22,7 +22,7 @@ local VALUE, RESULT, POSITION, EVENTS = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local NAME, NODE, OP, OPERATION, TOKEN = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[6]
 local EVENTS_KEPT = 100000
 
---#op_id_results
+--#include op_id_results.lua
 local stored_result, save_text = open_result(RESULT)
 if stored_result then return cjson.decode(stored_result) end
 

@@ -16,6 +16,7 @@
 --     {'busy', microseconds until the current lease expires}
 --     {'over', token}      this request has already finished
 --     {'parties', limit}   the barrier's waiters passed another number; nothing was changed
+--#include prelude.lua
 local id, mode, ttl, waiter_ttl = ARGV[4], ARGV[5], tonumber(ARGV[7]), tonumber(ARGV[8])
 
 -- Fast path for a new request on a free lock. It comes before the shared functions, because

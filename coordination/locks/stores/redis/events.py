@@ -24,12 +24,12 @@ from coordination.locks.stores.event_source import (
     stored_holders,
 )
 from coordination.locks.stores.redis.store import (
+    LUA,
     SHARDS,
     STREAM_LENGTH,
     keys_of,
     parse_claimants,
     parse_info,
-    script_source,
     shard_of,
     shard_prefix,
 )
@@ -51,7 +51,7 @@ class RedisLockEvents:
     def __init__(self, store: RedisStore) -> None:
         self.alias = store.alias
         self._store = store
-        self._info = store.script(script_source("info"))
+        self._info = store.script(LUA.source("info"))
 
     def shard_of(self, resource: Resource) -> int:
         return shard_of(resource.name)

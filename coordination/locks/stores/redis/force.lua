@@ -4,6 +4,7 @@
 --     ARGV[5] result_ttl  how long the result is remembered, in ms
 --
 -- Returns the tokens of the removed holders. Every later token is greater.
+--#include prelude.lua
 
 --#include wait_queue.lua
 

@@ -6,6 +6,7 @@
 --
 -- Returns {now, one string for each resource}. Its lines are the microseconds until the queue must
 -- be served again, and the id of each request that is no longer waiting.
+--#include prelude.lua
 
 --#include wait_queue.lua
 

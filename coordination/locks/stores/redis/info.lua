@@ -1,6 +1,7 @@
 -- Read the holders and the waiters in order. The only write is a cleanup of the contended set.
 --
 -- Returns {now, {id, record, …} of holders, {id, record, …} of waiters, id of the last event}.
+--#include prelude.lua
 local waiters = {}
 for _, id in ipairs(redis.call('ZRANGE', QUEUE, 0, 999)) do
     local packed = redis.call('HGET', WAITING, id)

@@ -1,4 +1,4 @@
--- The store prepends this file to every lock script.
+-- The script of every lock operation includes this file first.
 --
 --     KEYS[1] held       hash    request id → holder record, see `pack`
 --     KEYS[2] queue      zset    request ids, scored by time of arrival
@@ -83,3 +83,4 @@ local function pack(state, mode, limit, token, since, ends, ttl, revoke, index, 
         .. ends .. '\n' .. ttl .. '\n' .. revoke .. '\n' .. index .. '\n' .. channel
         .. '\n' .. requester
 end
+--#include $op_id

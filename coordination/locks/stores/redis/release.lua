@@ -5,6 +5,7 @@
 --     ARGV[6] details     JSON for the history
 --
 -- Returns 'released', 'left' (the request was waiting) or 'lost' (it expired or was never granted).
+--#include prelude.lua
 local id = ARGV[4]
 
 -- Fast paths for a live holder. The general path below reads every holder, and there may be many.

@@ -5,6 +5,7 @@
 --     ARGV[6] result_ttl  how long the result is remembered, in ms
 --
 -- Returns the string built by `granted_reply`, or {'lost'} if the lease expired or was removed.
+--#include prelude.lua
 
 local id = ARGV[4]
 local packed = redis.call('HGET', HELD, id)

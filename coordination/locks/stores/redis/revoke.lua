@@ -4,6 +4,7 @@
 --     ARGV[5] details   JSON with the actor and the reason
 --
 -- Returns the number of holders.
+--#include prelude.lua
 
 --#include wait_queue.lua
 

@@ -15,15 +15,15 @@ import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
-from functools import cache, lru_cache
+from functools import lru_cache
 from json.encoder import encode_basestring_ascii as quoted
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from coordination.connections.redis.errors import raise_batch_error
+from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.notifier import RedisNotifier
-from coordination.connections.redis.op_id_results import with_op_id_results
 from coordination.connections.redis.store import Argument, Command, RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.kernel.timestamps import from_us
@@ -63,24 +63,9 @@ STREAM_LENGTH = 10_000
 
 This must equal STREAM_LENGTH in prelude.lua.
 """
-_HERE = Path(__file__).parent
+LUA = LuaFolder(Path(__file__).parent)
 OPERATIONS = ("acquire", "release", "renew", "force", "revoke", "info", "heartbeat")
 _RELEASE_RESULTS = {result.encode(): result for result in ReleaseResult}
-
-
-@cache
-def script_source(operation: str, *, op_id: bool = False) -> str:
-    """Return the Lua script of a lock operation, combined with the helper scripts that it uses.
-
-    With `op_id`, also include `op_id.lua`. A call needs it if Redis must keep the call's result for
-    longer than `RESULT_TTL_MS`, so that a late retry still gets that result.
-    """
-    prelude, wait_queue, own = (
-        (_HERE / f"{name}.lua").read_text() for name in ("prelude", "wait_queue", operation)
-    )
-    if op_id:
-        prelude += with_op_id_results((_HERE / "op_id.lua").read_text())
-    return prelude + own.replace("--#include wait_queue.lua\n", wait_queue)
 
 
 class _ShardHeartbeat(NamedTuple):
@@ -102,15 +87,14 @@ class RedisLocks:
         self.deadline_ms = store.deadline_ms
         self._store = store
         self._node = node
-        self._scripts = {
-            operation: store.script(script_source(operation)) for operation in OPERATIONS
-        }
+        self._scripts = {operation: store.script(LUA.source(operation)) for operation in OPERATIONS}
+        # For calls whose result must outlast `RESULT_TTL_MS`, so that a late retry still gets it.
         self._op_id_scripts = {
-            operation: store.script(script_source(operation, op_id=True))
+            operation: store.script(LUA.source(operation, op_id=LUA.source("op_id")))
             for operation in ("acquire", "release", "force")
         }
         self._notifier = RedisNotifier(store, preload=self._scripts["renew"])
-        self._raise = store.script((_HERE / "raise_tokens.lua").read_text())
+        self._raise = store.script(LUA.source("raise_tokens"))
 
     def acquire(
         self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None

@@ -6,20 +6,16 @@ removes expired members.
 
 import json
 import math
-from functools import cache
 from pathlib import Path
 from typing import Any
 
+from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import RedisStore
 from coordination.membership.core.types import HeartbeatReply, Member, MemberSnapshot
 from coordination.runtime import clock
 
 LEASE_MS = 5_000
-
-
-@cache
-def _source() -> str:
-    return (Path(__file__).parent / "heartbeat.lua").read_text()
+LUA = LuaFolder(Path(__file__).parent)
 
 
 class RedisMemberStore:
@@ -36,7 +32,7 @@ class RedisMemberStore:
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms
         self._store = store
-        self._heartbeat = store.script(_source())
+        self._heartbeat = store.script(LUA.source("heartbeat"))
 
     def heartbeat(
         self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int

@@ -21,10 +21,10 @@ from coordination.failpoints import hit
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
 from coordination.queues.core.types import RESULT_TTL_MS, Declaration, OutgoingMessage
 from coordination.queues.stores.rabbitmq.redis_delivery_state import (
+    LUA,
     key_stem,
     pin_key,
     record_key,
-    script_source,
 )
 from coordination.queues.stores.rabbitmq.store import RabbitMQQueues
 from coordination.runtime.retry import retry_if_unknown
@@ -38,7 +38,7 @@ class RabbitMQQueueHolds:
     def __init__(self, queues: RabbitMQQueues, redis: RedisStore) -> None:
         self._queues = queues
         self._redis = redis
-        self._script = redis.script(script_source("hold"))
+        self._script = redis.script(LUA.source("hold"))
 
     def hold(
         self,

@@ -6,13 +6,13 @@ Each message has one small Redis hash, and each operation is one Lua script.
 import json
 import re
 from collections.abc import Iterator, Sequence
-from functools import cache
 from itertools import compress
 from pathlib import Path
 from typing import NamedTuple
 
 from coordination import conf
 from coordination.connections.redis.hash_scan import field_pairs
+from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.queues.core import declarations
@@ -27,7 +27,7 @@ from coordination.queues.stores.rabbitmq.delivery_state import (
     Disposition,
 )
 
-_HERE = Path(__file__).parent / "lua"
+LUA = LuaFolder(Path(__file__).parent / "lua")
 _GRACE_MS = 500
 """How long a message still counts as delayed in the statistics after its retry is due.
 
@@ -70,7 +70,7 @@ class RedisDeliveryState:
             "count_delayed",
             "outflow",
         )
-        self._scripts = {name: store.script(script_source(name)) for name in names}
+        self._scripts = {name: store.script(LUA.source(name)) for name in names}
 
     def declare(
         self, queue: Declaration, *, replace: bool, deadline_ms: int | None = None
@@ -268,9 +268,3 @@ def _attempt_start(
             disposition, attempts, suspect=False, error="", reserved_by=text, left_ms=left_ms
         )
     return AttemptStart(disposition, attempts, suspect == 1, text, left_ms=left_ms)
-
-
-@cache
-def script_source(name: str) -> str:
-    """Return the source of a Lua script."""
-    return (_HERE / f"{name}.lua").read_text()

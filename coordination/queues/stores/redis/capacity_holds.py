@@ -20,7 +20,7 @@ from coordination.queues.stores.redis.keys import (
     shard_of,
     shard_prefix,
 )
-from coordination.queues.stores.redis.scripts import script_source
+from coordination.queues.stores.redis.scripts import LUA
 from coordination.queues.stores.redis.store import RedisQueues
 from coordination.queues.stores.result_codes import hold_rejected
 from coordination.runtime.retry import retry_if_unknown
@@ -36,7 +36,7 @@ class RedisQueueHolds:
         self._store = store
         self._node = node
         names = ("hold", "apply", "cancel")
-        self._scripts = {name: store.script(script_source(f"holds/{name}")) for name in names}
+        self._scripts = {name: store.script(LUA.source(f"holds/{name}")) for name in names}
 
     def hold(
         self,

@@ -10,7 +10,7 @@ from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.stores.protocol import IDS_MAX, QueueStore
 from coordination.queues.stores.redis import codec
 from coordination.queues.stores.redis.keys import RESULT_KEY_INDEX, keys_of
-from coordination.queues.stores.redis.scripts import script_source
+from coordination.queues.stores.redis.scripts import LUA
 
 BLOCKS_MAX: Final = 40_000
 """The maximum number of blocks (groups of messages stored as one value) that the script counts one
@@ -25,7 +25,7 @@ class RedisMessageCounter:
         self.alias = store.alias
         self._queues = queues
         self._store = store
-        self._script = store.script(script_source("count_messages"))
+        self._script = store.script(LUA.source("count_messages"))
 
     def names(self) -> list[str]:
         return self._queues.names()

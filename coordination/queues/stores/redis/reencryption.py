@@ -1,19 +1,18 @@
 """Re-encrypts the messages of a Redis store. `lua/prelude.lua` documents the keys."""
 
 import json
-from pathlib import Path
 from typing import Final
 
 from coordination.connections.redis.hash_scan import field_pairs
 from coordination.connections.redis.store import RedisStore
 from coordination.queues.stores.message_reencryption import MessageRewrite
 from coordination.queues.stores.redis.keys import key_of
+from coordination.queues.stores.redis.scripts import LUA
 from coordination.queues.stores.redis.store import RedisQueues
 from coordination.security.reencryption import ScannedBatch
 
 _PAGE_SIZES: Final = {"blocks": 10, "taken": 100, "messages": 100}
 """The hashes that hold messages and errors, in scan order: a split block moves to `messages`."""
-_SCRIPT: Final = Path(__file__).parent / "lua" / "replace_ending.lua"
 
 
 class RedisMessageScanner:
@@ -26,7 +25,7 @@ class RedisMessageScanner:
 
     def __init__(self, queues: RedisQueues, store: RedisStore) -> None:
         self._queues, self._store = queues, store
-        self._replace_ending = store.script(_SCRIPT.read_text())
+        self._replace_ending = store.script(LUA.source("replace_ending"))
 
     def scan(self, cursor: str | None, rewrite: bool) -> ScannedBatch:
         """Count the next page of messages by encryption key. With `rewrite`, re-encrypt them."""

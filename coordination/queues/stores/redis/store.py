@@ -49,7 +49,7 @@ from coordination.queues.stores.redis.keys import (
     keys_of,
     names_key,
 )
-from coordination.queues.stores.redis.scripts import SCRIPT_NAMES, script_source
+from coordination.queues.stores.redis.scripts import LUA, SCRIPT_NAMES
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup
 
@@ -72,7 +72,7 @@ class RedisQueues(DeclaringStore):
 
         It is stored in a dict with a single key, so that `setdefault` can set it atomically.
         """
-        self._scripts = {name: store.script(script_source(name)) for name in SCRIPT_NAMES}
+        self._scripts = {name: store.script(LUA.source(name)) for name in SCRIPT_NAMES}
 
     def publish(
         self,

@@ -5,9 +5,9 @@ One Lua script compares the version, writes the value and emits the event.
 
 import zlib
 from contextlib import AbstractContextManager, nullcontext
-from functools import cache
 from pathlib import Path
 
+from coordination.connections.redis.lua import LuaFolder
 from coordination.connections.redis.store import Command, RedisStore
 from coordination.runtime.retry import retry_if_unknown
 from coordination.versions.core.types import ABSENT, VersionSnapshot
@@ -19,11 +19,7 @@ RETRY_TTL_MS = 20_000
 
 All retries of a write end much sooner than this.
 """
-
-
-@cache
-def _source() -> str:
-    return (Path(__file__).parent / "write.lua").read_text()
+LUA = LuaFolder(Path(__file__).parent)
 
 
 class RedisVersions:
@@ -33,7 +29,7 @@ class RedisVersions:
         self.alias = store.alias
         self._store = store
         self._node = node
-        self._write = store.script(_source())
+        self._write = store.script(LUA.source("write"))
 
     def block(self) -> AbstractContextManager[None]:
         """Return a no-op context manager, because Redis cannot roll back an attempt's work."""

@@ -10,6 +10,7 @@
 -- `written` is the value, or false for a deletion, and `ttl` is in milliseconds. Entries are
 -- counted so that a lost one is detected.
 --#key_types 6 stream hash - string
+local written, ttl = $arguments
 if ttl == -1 then ttl = '' end
 local count = redis.call('INCR', KEYS[9])
 local header = head .. ' ' .. string.format('%.0f', count) .. ' ' .. ttl

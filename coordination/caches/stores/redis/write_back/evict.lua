@@ -5,6 +5,6 @@
 --   → as delete.lua
 redis.call('DEL', KEYS[4], KEYS[8])   -- a value that is being loaded may be outdated
 local existed = redis.call('DEL', KEYS[1])
---#next_version
+--#include next_version.lua
 redis.call('PUBLISH', ARGV[3], ARGV[4] .. head .. '\n' .. ARGV[6])
 return existed .. ' ' .. head

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from coordination.caches.core.journal_check import ShardCounts, Watermark
-from coordination.caches.stores.redis.store import SHARDS, lua_source
+from coordination.caches.stores.redis.store import LUA, SHARDS
 from coordination.caches.stores.redis.write_back.store import JournalValueStore
 from coordination.exceptions import CoordinationError
 
@@ -57,9 +57,9 @@ class WriteBackJournal:
         self._values = values
         self._leases = f"{values.prefix}leases"
         self._flushers = f"{values.prefix}flushers"
-        self._assign_shards = self._store.script(lua_source("write_back/assign_shards"))
-        self._acknowledge = self._store.script(lua_source("write_back/acknowledge"))
-        self._count_entries = self._store.script(lua_source("write_back/count_entries"))
+        self._assign_shards = self._store.script(LUA.source("write_back/assign_shards"))
+        self._acknowledge = self._store.script(LUA.source("write_back/acknowledge"))
+        self._count_entries = self._store.script(LUA.source("write_back/count_entries"))
 
     def name(self) -> str:
         """Return the id of the cache's journal, or "" if the journal has no id yet.

@@ -9,9 +9,9 @@ if ARGV[7] ~= '' then
 elseif redis.call('GET', KEYS[8]) ~= ARGV[8] or redis.call('HEXISTS', KEYS[7], ARGV[6]) == 1 then
     return false
 end
---#current_value
+--#include current_value.lua
 if stored then return false end
---#next_version
+--#include next_version.lua
 if ARGV[2] == '' then
     redis.call('SET', KEYS[1], head .. '\n' .. ARGV[1])
 else

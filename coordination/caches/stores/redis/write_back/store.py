@@ -8,10 +8,8 @@ the cache's backing storage (SOURCE). The value is then cached in Redis, unless 
 changed in the meantime.
 """
 
-import re
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache, partial
-from pathlib import Path
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from coordination.caches.core.partial_writes import after_write
@@ -19,11 +17,10 @@ from coordination.caches.core.pubsub_messages import INVALIDATED
 from coordination.caches.core.types import StoredValue, ValueVersion, cache_context
 from coordination.caches.stores.redis.store import (
     ABSENT,
+    LUA,
     SHARDS,
     BatchedScript,
     RedisValueStore,
-    expand_includes,
-    lua_source,
     parse_deletions,
     parse_version,
     shard_of,
@@ -36,8 +33,6 @@ LOAD_TOKEN_MS = 10_000
 """The time limit for loading a missing value from SOURCE. A slower result is not cached."""
 ATTEMPTS = 3
 FULL = -1
-_HERE = Path(__file__).parent
-_JOURNAL_MARKER = re.compile(r"--#journal (.*)\n")
 
 Send = Callable[[], Any]
 ScriptCall = tuple[Sequence[Argument], Sequence[Argument]]
@@ -48,24 +43,20 @@ Keys that the source does not have are left out.
 """
 
 
-@cache
 def journal_lua(operation: str, *, capacity: int | None = None) -> str:
     """Return an operation's Lua source, extended to append the change to the write-back journal.
 
     With `capacity`, the script rejects the change if the journal shard already has that many
     entries.
     """
-    text = expand_includes((_HERE.parent / f"{operation}.lua").read_text(), ["set"])
-    text = text.replace("--#allow_when_oom\n", "")  # a journal entry needs memory
+    check_capacity = ""
     if capacity is not None:
-        # Check first, so that a rejected change does not use up a sequence number.
-        limit = (_HERE / "check_capacity.lua").read_text()
-        text = text.replace(
-            "--#next_version\n", f"local capacity = {capacity}\n{limit}--#next_version\n"
-        )
-    entry = (_HERE / "append_entry.lua").read_text()
-    return expand_includes(
-        _JOURNAL_MARKER.sub(lambda found: f"local written, ttl = {found[1]}\n{entry}", text)
+        check_capacity = f"local capacity = {capacity}\n" + LUA.source("write_back/check_capacity")
+    return LUA.source(
+        operation,
+        journal=LUA.source("write_back/append_entry"),
+        check_capacity=check_capacity,
+        allow_when_oom="",  # a journal entry needs memory
     )
 
 
@@ -183,9 +174,9 @@ class JournalValueStore(RedisValueStore):
         self._can_load = can_load
         self.loaded_ttl_ms: int | None = None
         """The time to live in Redis of values loaded from the cache's SOURCE (backing storage)."""
-        self._locate_missing = store.script(lua_source("write_back/locate_missing"))
-        self._restore = store.script(lua_source("write_back/restore"))
-        self._evict = store.script(lua_source("write_back/evict"))
+        self._locate_missing = store.script(LUA.source("write_back/locate_missing"))
+        self._restore = store.script(LUA.source("write_back/restore"))
+        self._evict = store.script(LUA.source("write_back/evict"))
 
     def mutation_script(self, operation: str) -> Script:
         """Return an operation's Lua script, extended to append its change to the journal."""

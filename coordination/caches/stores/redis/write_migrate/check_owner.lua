@@ -20,7 +20,7 @@ local NODE, EPOCH, NEXT_OWNER, MODE, TTL, NODES, KEY = unpack(ARGV, #ARGV - 6)
 local KEYS, ARGV = {unpack(KEYS, 1, #KEYS - 1)}, {unpack(ARGV, 1, #ARGV - 7)}
 
 local function change()
---#change
+--#include $change
 end
 
 -- All keys of a cache share a hash slot, including the node leases.

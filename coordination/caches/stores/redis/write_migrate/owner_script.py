@@ -10,7 +10,7 @@ from itertools import zip_longest
 from typing import Any
 
 from coordination import runtime
-from coordination.caches.stores.redis.store import BatchedScript, lua_source
+from coordination.caches.stores.redis.store import LUA, BatchedScript
 from coordination.caches.stores.redis.write_migrate.ownership import NodeOwnership, OwnedKey
 from coordination.connections.redis.store import Argument, RedisStore, Script
 from coordination.exceptions import CoordinationError, StoreUnavailable
@@ -85,7 +85,7 @@ class OwnerCheckedScript(BatchedScript):
         """
         super().__init__(
             store,
-            lua_source("write_migrate/check_owner").replace("--#change\n", lua_source(operation)),
+            LUA.source("write_migrate/check_owner", change=LUA.source(operation)),
         )
         self._ownership = ownership
         self._next_owner = next_owner

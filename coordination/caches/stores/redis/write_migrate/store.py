@@ -8,9 +8,9 @@ from enum import Enum
 from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import StoredValue
 from coordination.caches.stores.redis.store import (
+    LUA,
     RedisValueStore,
     escape_glob,
-    lua_source,
     parse_stored,
 )
 from coordination.caches.stores.redis.write_migrate.owner_script import (
@@ -101,8 +101,8 @@ class OwnedValueStore(RedisValueStore):
         self._fetch = self._fetch_script(lambda _: ownership.node, PASSIVE)
         self._steal = self._fetch_script(lambda _: ownership.node, REQUEST)
         self._request_release = self._fetch_script(lambda _: None, REQUEST)
-        self._release = store.script(lua_source("write_migrate/release_key"))
-        self._renew_lease = store.script(lua_source("write_migrate/renew_node_lease"))
+        self._release = store.script(LUA.source("write_migrate/release_key"))
+        self._renew_lease = store.script(LUA.source("write_migrate/renew_node_lease"))
 
     def mutation_script(self, operation: str) -> Script:
         """Return the Lua script for an operation that changes values, such as "set".

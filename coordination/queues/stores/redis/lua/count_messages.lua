@@ -4,6 +4,7 @@
 --   Returns    {now, '1' if the count is exact, individual messages, their entries in the state
 --              sets, ready blocks, blocks in flight, block bodies, messages in ready blocks,
 --              messages in blocks in flight, config…}
+--#include prelude.lua
 local max_blocks = tonumber(ARGV[4])
 local ready_heads, in_flight = redis.call('LLEN', KEYS[14]), redis.call('HLEN', KEYS[15])
 local counted = ready_heads + in_flight <= max_blocks

@@ -4,6 +4,7 @@
 --   ARGV[5]    name of the dead-letter queue, whose keys are KEYS[17…]
 --   ARGV[6]    error text, as JSON
 --   Returns    the ids of the messages that were dead-lettered
+--#include prelude.lua
 --#key_types 17 hash hash zset zset zset hash zset hash zset zset
 redis.call('ZREM', KEYS[10], '')   -- allows writes at maxmemory: see prelude.lua
 --#include messages.lua

@@ -3,6 +3,7 @@
 --   ARGV[4]    the declaration, as JSON
 --   ARGV[5]    '1' to replace an existing declaration
 --   Returns    the declaration now in effect
+--#include prelude.lua
 local current = redis.call('HGET', KEYS[1], 'd')
 if current and ARGV[5] ~= '1' then return current end
 if current ~= ARGV[4] then

@@ -3,6 +3,7 @@
 --   ARGV[4]    the lease, in microseconds
 --   ARGV[5…]   for each message, its id and the 'attempts\nop' from its receipt
 --   Returns    one digit per message: 1 if extended, 0 if the receipt is stale
+--#include prelude.lua
 redis.call('ZREM', KEYS[10], '')   -- allows writes at maxmemory: see prelude.lua
 local results, leases, ids = {}, {}, {}
 local ends = text(now + ARGV[4])

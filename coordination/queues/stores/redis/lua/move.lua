@@ -8,6 +8,7 @@
 --   ARGV[9]    name of the target queue, whose keys are KEYS[17…]
 --   ARGV[10]   the target's max_length, or '' for no limit
 --   Returns    'undeclared' | 'full' | '<count> <cursor>'
+--#include prelude.lua
 --#key_types 17 hash hash zset zset zset hash zset hash zset zset
 local saved = redis.call('GET', KEYS[11])
 if saved then return saved end

@@ -4,6 +4,7 @@
 --   ARGV[5]    the same for consuming
 --   ARGV[6]    actor and reason as JSON, for the event
 --   Returns    'undeclared' | 'ok'
+--#include prelude.lua
 if redis.call('HEXISTS', KEYS[1], 'd') == 0 then return 'undeclared' end
 redis.call('ZREM', KEYS[10], '')   -- allows writes at maxmemory: see prelude.lua
 redis.call('HSET', KEYS[1], 'pp', ARGV[4], 'pc', ARGV[5])

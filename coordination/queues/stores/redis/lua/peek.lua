@@ -3,6 +3,7 @@
 --   ARGV[4]    'ready', 'delayed' or 'in_flight'
 --   ARGV[5]    the maximum number of messages
 --   Returns    for each message: its id, its score, its entry in `taken`, and its record
+--#include prelude.lua
 local reply = {}
 
 local function collect(key, limit, id_of)

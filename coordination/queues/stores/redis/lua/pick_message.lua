@@ -7,6 +7,7 @@
 --   ARGV[8]    name of the target queue, whose keys are KEYS[17…]; '' to delete the message
 --   ARGV[9]    the target's max_length, or '' for no limit
 --   Returns    'undeclared' | 'full' | 'far' (too deep in the queue) | '1' | '0'
+--#include prelude.lua
 local saved = redis.call('GET', KEYS[11])
 if saved then return saved end
 local deleting = ARGV[8] == ''

@@ -1,4 +1,4 @@
--- The prelude that the store prepends to every queue script.
+-- The script of every queue operation includes this file first.
 --
 --   KEYS[1]  config    hash    d: declaration, s: last sequence number, v: number of events,
 --                              pp / pc: 1 while publishing / consuming is paused,

@@ -11,6 +11,7 @@
 --   KEYS[17…]  the dedup key of each message that has a dedup id, in order
 --   Returns    'ok' | 'as <id> <id> …', where a duplicate has the id of its original
 --              | 'undeclared' | 'paused' | 'full'
+--#include prelude.lua
 local state = redis.call('HMGET', KEYS[1], 'd', 'pp', 'fifo', 'held', 'rooms')
 if not state[1] then return 'undeclared' end
 --#include saved_result.lua

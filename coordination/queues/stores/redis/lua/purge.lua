@@ -5,6 +5,7 @@
 --   ARGV[6]    the previous step's cursor, or '' for the first step
 --   ARGV[7]    actor and reason as JSON, for the event
 --   Returns    '<count> <cursor>'
+--#include prelude.lua
 local saved = redis.call('GET', KEYS[11])
 if saved then return saved end
 redis.call('ZREM', KEYS[10], '')   -- allows writes at maxmemory: see prelude.lua

@@ -2,6 +2,7 @@
 --
 --   ARGV[4…]   the ids
 --   Returns    for each message found: its state, and the four values that `peek.lua` returns
+--#include prelude.lua
 local reply = {}
 for index, record in ipairs(redis.call('HMGET', KEYS[2], unpack(ARGV, 4))) do
     if record then

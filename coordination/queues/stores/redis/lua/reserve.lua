@@ -12,6 +12,7 @@
 --              this call hit its cleanup limit and should be repeated;
 --              then either 'block', the block heads and each block's lines,
 --              or for each message its id, attempts, suspect flag, error and record
+--#include prelude.lua
 local state = redis.call('HMGET', KEYS[1], 'd', 'pc', 'fifo')
 if not state[1] then return 'undeclared' end
 

@@ -4,7 +4,7 @@
 -- others are gone within seconds, and a key of their own is faster.
 local saved, save_result
 if tonumber(ARGV[4]) > 20000 then
-    --#op_id_results
+    --#include op_id_results.lua
     saved, save_result = open_result(KEYS[11])
 else
     saved = redis.call('GET', KEYS[11])

@@ -9,6 +9,7 @@
 --
 -- HSCAN returns every message that stays in the queue, whichever states it passes through. It does
 -- not see into blocks, so the first pages only split those.
+--#include prelude.lua
 --#include messages.lua
 
 local last, cursor = tonumber(ARGV[4]), ARGV[5]

@@ -7,6 +7,7 @@
 --              'full': the same, followed by the action, the delay in us, and the error
 --   ARGV[6]    name of the dead-letter queue, whose keys are KEYS[17…]; '' if there is none
 --   Returns    'undeclared', or one digit per message: 1 if settled, 0 if the receipt is stale
+--#include prelude.lua
 --#key_types 17 hash hash zset zset zset hash zset hash zset zset
 --#include saved_result.lua
 if saved then return saved end

@@ -3,6 +3,7 @@
 --   KEYS[17…]  the keys of the dead-letter queue, if there is one
 --   Returns    {now, messages, ready, delayed, in flight, waiting for their group, dead letters,
 --              publication time of the oldest ready message or '', config…}
+--#include prelude.lua
 local oldest
 -- Check the first message of each priority, and the first suspect.
 local bands = {{'-inf', '(0'}}

@@ -5,6 +5,7 @@
 --   ARGV[4]    the dedup window, in milliseconds
 --   ARGV[5…]   eight values per message, as in publish.lua
 --   Returns    'applied' | 'cancelled' | 'gone'
+--#include prelude.lua
 local reserved = redis.call('HGET', KEYS[17], OP)
 if not reserved then return redis.call('GET', KEYS[18]) or 'gone' end
 --#include messages.lua

@@ -3,6 +3,7 @@
 --   KEYS[17], KEYS[18] and ARGV[3] are as in hold.lua
 --   ARGV[4]    how long to block late calls, in milliseconds
 --   Returns    'cancelled' | 'applied'
+--#include prelude.lua
 local reserved = redis.call('HGET', KEYS[17], OP)
 if reserved then
     redis.call('HDEL', KEYS[17], OP)

@@ -7,6 +7,7 @@
 --   ARGV[5]    max_length, or '' for no limit
 --   ARGV[6]    the transaction's deadline on the server's clock. A later call reserves nothing
 --   Returns    'held' | 'late' | 'applied' | 'cancelled' | 'undeclared' | 'paused' | 'full'
+--#include prelude.lua
 local state = redis.call('HMGET', KEYS[1], 'd', 'pp')
 if not state[1] then return 'undeclared' end
 local finished = redis.call('GET', KEYS[18])

@@ -173,11 +173,9 @@ class LiveListSet(Generic[Row]):
         changes_with_time: Callable[[Row], bool],
         reread_ms: int | None = None,
     ) -> None:
-        self._first_rows, self._changes_with_time, self._reread_ms = (
-            first_rows,
-            changes_with_time,
-            reread_ms,
-        )
+        self._first_rows = first_rows
+        self._changes_with_time = changes_with_time
+        self._reread_ms = reread_ms
         self._views: dict[str, LiveList[Row]] = {}
         self._time_dependent: dict[str, Row] = {}
 

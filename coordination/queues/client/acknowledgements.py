@@ -114,15 +114,14 @@ def try_settle(
     if not settlements:
         return []
     op_id = op_ids.new() if op is None else op
-    settled = retry_if_unknown(
+    accepted = retry_if_unknown(
         lambda deadline_ms: store.settle(
             declared, settlements, op=op_id, result_ttl_ms=result_ttl_ms, deadline_ms=deadline_ms
         ),
         deadline_ms=store.deadline_ms,
     )
-    return [
-        each.receipt for each, is_valid in zip(settlements, settled, strict=True) if not is_valid
-    ]
+    results = zip(settlements, accepted, strict=True)
+    return [settlement.receipt for settlement, was_accepted in results if not was_accepted]
 
 
 def extend(

@@ -135,7 +135,7 @@ class QueueAuditor:
         position = self._repository.position()
         if self._saved_until != position.after:  # The last pass failed, or was another auditor's.
             for store in self._stores:
-                store.checked.clear()
+                store.baselines.clear()
         self._saved_until = None
         until, events = self._repository.events(position)
         messages = sorted(
@@ -199,7 +199,7 @@ class QueueAuditor:
         names = {key.removeprefix(prefix) for key in active if key.startswith(prefix)}
         store.used |= names
         for name in names:  # A store that went back to this count must not look unchanged.
-            store.checked.pop(name, None)
+            store.baselines.pop(name, None)
         return [prefix + name for name in store.due(now, limit=QUEUES_MAX)]
 
     def _count_queues(
@@ -223,12 +223,12 @@ class QueueAuditor:
                     counts = self._count(store.counter, name, queue_state, audit, caught_up)
                     snapshot = counts.totals, counts.held
                     (store.too_large.discard if counts.exact else store.too_large.add)(name)
-                    store.checked[name] = counts
+                    store.baselines[name] = counts
                     if (
                         counts.version > queue_state.version
                         or counts.missing != queue_state.missing
                     ):
-                        del store.checked[name]
+                        del store.baselines[name]
             except CoordinationError as error:
                 store.fail(error)
                 store.schedule.postpone(name, started)

@@ -1,4 +1,14 @@
-"""Tracks which queues of a store the auditor has counted, and which it counts next."""
+"""Tracks which queues of a store the auditor has counted, and which it counts next.
+
+To *count* a queue is to read its numbers of messages from the store during an audit pass. Each
+queue has its own schedule, and the queues of a store share one time budget.
+
+While all queues are idle, the auditor *rechecks* them instead of running passes: it reads their
+numbers again, and only compares them with a *baseline*, the last count that a pass has checked.
+
+Two clocks are in use. `now` and the times in `pending` and `counted` come from the database,
+because they are saved with the verdict. The schedule and the budget use monotonic seconds.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +25,14 @@ from coordination.runtime import clock
 
 NAMES_LISTED_PER_S: Final = 500
 """A store with more queues than this is asked for their names less often than once a second."""
-ROUND_TRIP_S, ROUND_TRIP_COST_S = 0.01, 0.001
-"""A count's first 10 ms are mostly waiting and cost 1 ms: that is 100 small queues a second."""
-RECHECK_QUEUES_MAX, RECHECK_MESSAGES_MAX = 100, 100_000
+ROUND_TRIP_S: Final = 0.01
+"""The first part of a count's duration, which is mostly waiting and puts no load on the store."""
+ROUND_TRIP_COST_S: Final = 0.001
+"""What the budget is charged for that part. This allows 100 small queues a second."""
 COUNT_COST_MAX_S: Final = 0.75
-"""A slower count delays its queue's next count no further, or one stall would make that overdue."""
+"""The highest cost that the schedule sees, so that one stall cannot make the next count overdue."""
+RECHECK_QUEUES_MAX: Final = 100
+RECHECK_MESSAGES_MAX: Final = 100_000
 
 
 @dataclass
@@ -28,63 +41,85 @@ class CountProgress:
 
     counter: MessageCounter | DepthReader
     used: set[str]
-    """The queues that have had messages. They are counted even if the store has forgotten them."""
+    """The queues that have had messages. They are counted even if the store does not list them."""
     schedule: PollSchedule = field(default_factory=PollSchedule)
     budget: TimeBudget = field(default_factory=TimeBudget)
     pending: dict[str, float] = field(default_factory=dict)
-    """When each queue that has not been counted yet was found, on the database's clock."""
+    """The queues that have never been counted, and when each was found."""
     counted: dict[str, float] = field(default_factory=dict)
-    """When each other queue was last counted."""
+    """All other queues, and when each was last counted."""
     too_large: set[str] = field(default_factory=set)
+    """The queues that have too many messages for an exact count."""
     error: str = ""
-    checked: dict[str, QueueCounts] = field(default_factory=dict)
-    """The last count of each queue, if it left the auditor with nothing to wait for."""
-    _listed: list[str] = field(default_factory=list)
-    _list_at: float = 0.0
+    """Why the store could not be read in the current pass, or "" if it could."""
+    baselines: dict[str, QueueCounts] = field(default_factory=dict)
+    """The last count of each queue, unless it showed events or a loss that are still unchecked."""
+    _listed_names: list[str] = field(default_factory=list)
+    _next_listing_at: float = 0.0
 
     def due(self, now: datetime, *, limit: int) -> list[str]:
-        """Return the names of the queues whose messages are due to be counted again."""
-        started, self.error = clock.monotonic(), ""
-        if started >= self._list_at:
-            try:
-                self._listed = self.counter.names()
-            except CoordinationError as error:
-                self.fail(error)
-                return []
-            self._list_at = started + len(self._listed) // NAMES_LISTED_PER_S
-        names = self.used.union(self._listed)
+        """Start a pass, and return the names of up to `limit` queues that it should count."""
+        started = clock.monotonic()
+        self.error = ""
+        try:
+            names = self._queue_names(started)
+        except CoordinationError as error:
+            self.fail(error)
+            return []
+        self._track_only(names, now)
+        if not self.budget.allows(started):
+            return []
+        return self.schedule.due(names, started, limit=limit)
+
+    def _queue_names(self, started: float) -> set[str]:
+        """Return the names of all queues, after listing them again if that is due."""
+        if started >= self._next_listing_at:
+            self._listed_names = self.counter.names()
+            pause_s = len(self._listed_names) // NAMES_LISTED_PER_S
+            self._next_listing_at = started + pause_s
+        return self.used.union(self._listed_names)
+
+    def _track_only(self, names: set[str], now: datetime) -> None:
+        """Drop the queues that are not in `names`, and add the new ones as pending."""
         self.counted = {name: at for name, at in self.counted.items() if name in names}
-        self.checked = {name: each for name, each in self.checked.items() if name in names}
-        self.pending = {
-            name: self.pending.get(name, now.timestamp()) for name in names - self.counted.keys()
-        }
-        return self.schedule.due(names, started, limit=limit) if self.budget.allows(started) else []
+        self.baselines = {name: counts for name, counts in self.baselines.items() if name in names}
+        uncounted = names - self.counted.keys()
+        self.pending = {name: self.pending.get(name, now.timestamp()) for name in uncounted}
 
     def record_count(self, name: str, started: float, snapshot: object) -> None:
-        """Charge for a count that has just ended, and schedule the queue's next one."""
-        now = clock.monotonic()
-        cost_s = ROUND_TRIP_COST_S + max(0.0, now - started - ROUND_TRIP_S)
-        self.budget.spend(now - cost_s, now)
-        self.schedule.record_poll(
-            name, now, took_s=min(cost_s, COUNT_COST_MAX_S), snapshot=snapshot
-        )
+        """Charge the budget for a count that has just ended, and schedule the queue's next one.
+
+        `snapshot` summarizes the result. A queue is counted more often while its snapshot changes.
+        """
+        ended = clock.monotonic()
+        beyond_round_trip_s = max(0.0, ended - started - ROUND_TRIP_S)
+        cost_s = ROUND_TRIP_COST_S + beyond_round_trip_s
+        self.budget.spend(started=ended - cost_s, now=ended)
+        capped_cost_s = min(cost_s, COUNT_COST_MAX_S)
+        self.schedule.record_poll(name, ended, took_s=capped_cost_s, snapshot=snapshot)
 
     def can_recheck(self) -> bool:
-        """Return whether `is_unchanged` is cheap, and has a count to compare each queue with."""
-        return (
-            self.counted.keys() <= self.checked.keys()
-            and len(self.counted) <= RECHECK_QUEUES_MAX
-            and sum(self.checked[name].held for name in self.counted) <= RECHECK_MESSAGES_MAX
-        )
+        """Return whether every counted queue has a baseline, and rechecking them all is cheap."""
+        if len(self.counted) > RECHECK_QUEUES_MAX:
+            return False
+        if any(name not in self.baselines for name in self.counted):
+            return False
+        messages = sum(self.baselines[name].held for name in self.counted)
+        return messages <= RECHECK_MESSAGES_MAX
 
     def is_unchanged(self, now: datetime) -> bool:
-        """Count all queues, and return whether each is as it was. Raises the store's errors."""
-        if self.used.union(self.counter.names()) != self.counted.keys():
+        """Recheck the store: return whether it has the same queues, each equal to its baseline.
+
+        Call this only if `can_recheck()`. Raises the store's errors.
+        """
+        names = self.used.union(self.counter.names())
+        if names != self.counted.keys():
             return False
         for name in self.counted:
-            assert not isinstance(self.counter, DepthReader)
-            known = self.checked[name]
-            if replace(self.counter.count(name), at_us=known.at_us) != known:
+            assert not isinstance(self.counter, DepthReader)  # its queues have no baselines
+            baseline = self.baselines[name]
+            current = self.counter.count(name)
+            if replace(current, at_us=baseline.at_us) != baseline:  # only the time may differ
                 return False
             self.counted[name] = now.timestamp()
         return True
@@ -94,18 +129,24 @@ class CountProgress:
         self.error = f"queues of {self.counter.alias} cannot be counted: {error}"
 
     def comparison(self, saved: Comparison, now: datetime) -> Comparison:
-        """Return `saved` with the times of this auditor's oldest and newest counts."""
+        """Return `saved`, the progress that is stored with the verdict, brought up to date.
+
+        A `Comparison` describes rounds through all names. Queues are not counted in rounds, so the
+        time from the oldest count to the newest stands for one.
+        """
         if not self.counted:
-            return (
-                saved.failed(self.error) if self.error or self.pending else saved.advanced(now, 0)
-            )
-        oldest, newest = min(self.counted.values()), max(self.counted.values())
+            if self.error or self.pending:
+                return saved.failed(self.error)
+            return saved.advanced(now, count=0)  # without queues, the round is complete
+        oldest_count_at = min(self.counted.values())
+        newest_count_at = max(self.counted.values())
+        is_round_complete = not self.pending
         return replace(
             saved,
-            batch_at_s=newest,
-            all_since_s=saved.all_since_s if self.pending else oldest,
+            batch_at_s=newest_count_at,
+            all_since_s=oldest_count_at if is_round_complete else saved.all_since_s,
             names=len(self.counted) + len(self.pending),
-            round_s=newest - oldest,
-            started_s=min([oldest, *self.pending.values()]),
+            round_s=newest_count_at - oldest_count_at,
+            started_s=min([oldest_count_at, *self.pending.values()]),
             error=self.error,
         )

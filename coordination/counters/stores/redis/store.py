@@ -145,7 +145,13 @@ class RedisCounter:
         self, change: CounterChange, *, is_retry: bool = False
     ) -> tuple[Command, Command]:
         """Return the keys and arguments that add.lua and set.lua expect."""
-        result_ttl = self._op_id_ttl_ms if change.op_id else RETRY_MARKER if is_retry else ""
+        result_ttl: int | str
+        if change.op_id:
+            result_ttl = self._op_id_ttl_ms
+        elif is_retry:
+            result_ttl = RETRY_MARKER
+        else:
+            result_ttl = ""
         keys = (self._value, self._result_prefix + change.id, self._events, self._held)
         common = (self._rules.name, self._store.node, change.id, result_ttl)
         note = json_prefix(event_note(self._rules, change)) if change.actor else self._note

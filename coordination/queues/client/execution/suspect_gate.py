@@ -1,18 +1,27 @@
-"""Keeps a suspect apart from the other messages of all consumers in this process.
+"""Keeps a message that may crash the process apart from the process's other messages.
 
-A suspect is a message whose last lease expired, so it may crash the process again. A crash costs
-every message that the process holds an attempt, and makes it a suspect too. Two rules limit that:
+A crash costs every message that the process holds an attempt, whichever message caused it.
 
-- A suspect starts once the other messages are settled, and nothing is reserved until it ends.
-  Neither wait applies to a handler that has run for `ALONE_S`, so none of them is long.
-- The process never holds a *fragile* message, which is another suspect or one on its last attempt,
-  while a suspect runs. One of the two is postponed instead, which costs no attempt.
+- A message is *held* from the time a consumer reserves it until it is settled or released.
+- A *suspect* is a message whose last lease expired, so it may have caused a crash. After a crash,
+  every message that was held is a suspect.
+- A *fragile* message must not lose an attempt to another message's crash. It is either a suspect
+  itself or on its last attempt.
+
+All consumers of a process share one gate, and follow two rules:
+
+1. A suspect starts once the other messages are settled, and the gate is *closed* while it runs: no
+   consumer reserves messages. Neither wait applies to a handler that has already run for
+   `ALONE_S`, so a slow handler cannot stall the process.
+2. The process never holds a fragile message while a suspect runs. The consumer postpones one of the
+   two instead, which costs no attempt.
 
 Suspects together therefore cost a healthy message one attempt at most, and never its last.
 """
 
+import math
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from coordination import runtime
@@ -22,9 +31,12 @@ from coordination.queues.core.types import Declaration
 from coordination.runtime import clock
 
 ALONE_S: Final = 1.0
+"""How long a handler may keep other messages waiting."""
 
 
 class _Batch(NamedTuple):
+    """The reserve call that returned a held message. Its time is in monotonic seconds."""
+
     consumer: object
     declared: Declaration
     reserved_at: float
@@ -42,67 +54,93 @@ class SuspectGate:
         self._changed = threading.Condition(self._mutex)
         self._held: dict[Delivery, _Batch] = {}
         self._reserving: set[object] = set()
+        """The consumers that have a reserve call in progress."""
         self._closed_until = 0.0
         self.suspect: Delivery | None = None
         """The suspect that is running or about to."""
 
     def begin_reserve(self, consumer: object) -> None:
-        """Wait while a suspect is alone. The consumer must then reserve, and call `end_reserve`."""
+        """Wait until the gate is open. The consumer must then reserve, and call `end_reserve`."""
         with self._mutex:
-            while (left_s := self._closed_until - clock.monotonic()) > 0:
-                self._changed.wait(left_s)
+            self._wait_until(lambda: self._closed_until)
             self._reserving.add(consumer)
 
     def end_reserve(
         self, consumer: object, declared: Declaration, deliveries: Iterable[Delivery] = ()
     ) -> None:
         """Record the messages that the consumer has reserved."""
-        batch = _Batch(consumer, declared, clock.monotonic())
+        batch = _Batch(consumer=consumer, declared=declared, reserved_at=clock.monotonic())
         with self._mutex:
             self._reserving.discard(consumer)
             self._held |= dict.fromkeys(deliveries, batch)
             self._changed.notify_all()
 
     def remove(self, deliveries: Sequence[Delivery]) -> None:
-        """Record that the process no longer holds these messages."""
+        """Record that these messages are no longer held. Open the gate if one is the suspect."""
         with self._mutex:
-            for each in deliveries:
-                self._held.pop(each, None)
-            if self.suspect is not None:
-                if self.suspect not in self._held:
-                    self.suspect, self._closed_until = None, 0.0
-                self._changed.notify_all()
+            for delivery in deliveries:
+                self._held.pop(delivery, None)
+            if self.suspect is None:
+                return  # no thread is waiting
+            if self.suspect not in self._held:
+                self.suspect = None
+                self._closed_until = 0.0
+            self._changed.notify_all()
 
     def leave(self, consumer: object) -> None:
-        """Drop whatever is left of a consumer that has ended."""
+        """Remove a consumer that has stopped, and the messages that it still held."""
         with self._mutex:
             self._reserving.discard(consumer)
-            left = [each for each, batch in self._held.items() if batch.consumer is consumer]
-        self.remove(left)
+            abandoned = [
+                delivery for delivery, batch in self._held.items() if batch.consumer is consumer
+            ]
+        self.remove(abandoned)
 
     def isolate(self, suspect: Delivery) -> bool:
-        """Wait briefly until `suspect` is alone. Return False if it must be postponed instead."""
+        """Close the gate, and wait briefly for the other messages to be settled.
+
+        Return True if `suspect` may run, and False if the caller must postpone it. In both cases,
+        the caller must `remove` it afterwards.
+        """
         with self._mutex:
             started = clock.monotonic()
-            if self.suspect is not None or self._has_fragile(suspect, before=started - ALONE_S):
+            if self.suspect is not None:
                 return False
-            self.suspect, self._closed_until = suspect, started + 3 * ALONE_S
-            while (left_s := self._busy_until(suspect, started) - clock.monotonic()) > 0:
-                self._changed.wait(left_s)
+            if self._holds_fragile(besides=suspect, reserved_before=started - ALONE_S):
+                return False  # that message's handler is slow, so waiting would not help
+
+            # One `ALONE_S` for reserve calls in progress, and one for the messages they return.
+            give_up_at = started + 2 * ALONE_S
+            self.suspect = suspect
+            self._closed_until = give_up_at + ALONE_S
+            self._wait_until(lambda: min(self._others_busy_until(suspect, started), give_up_at))
+
+            # The suspect's own time begins now, which may open the gate sooner than planned.
             self._closed_until = clock.monotonic() + ALONE_S
             self._changed.notify_all()
-            return not self._has_fragile(suspect, before=self._closed_until)
+            return not self._holds_fragile(besides=suspect)
 
-    def _busy_until(self, suspect: Delivery, started: float) -> float:
-        others = (batch.reserved_at for each, batch in self._held.items() if each is not suspect)
-        newest = max(others, default=-ALONE_S)
-        return min(max(newest, started) if self._reserving else newest, started + ALONE_S) + ALONE_S
+    def _wait_until(self, get_deadline: Callable[[], float]) -> None:
+        """Release the mutex and wait for a deadline that other threads may move meanwhile."""
+        while (left_s := get_deadline() - clock.monotonic()) > 0:
+            self._changed.wait(left_s)
 
-    def _has_fragile(self, suspect: Delivery, *, before: float) -> bool:
+    def _others_busy_until(self, suspect: Delivery, started: float) -> float:
+        """Return when every other message will have been held for `ALONE_S`, or 0 without any."""
+        reserve_times = [
+            batch.reserved_at for delivery, batch in self._held.items() if delivery is not suspect
+        ]
+        if self._reserving:  # A reserve call in progress may still return messages.
+            reserve_times.append(started)
+        if not reserve_times:
+            return 0.0
+        return max(reserve_times) + ALONE_S
+
+    def _holds_fragile(self, *, besides: Delivery, reserved_before: float = math.inf) -> bool:
         return any(
-            each.suspect or is_last_attempt(batch.declared, each.attempts)
-            for each, batch in self._held.items()
-            if each is not suspect and batch.reserved_at < before
+            delivery.suspect or is_last_attempt(batch.declared, delivery.attempts)
+            for delivery, batch in self._held.items()
+            if delivery is not besides and batch.reserved_at < reserved_before
         )
 
 

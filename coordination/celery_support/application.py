@@ -13,7 +13,7 @@ from django.apps import apps
 from django.conf import settings
 
 from coordination.celery_support import default_routes
-from coordination.connections import celery_compat
+from coordination.connections import celery_compat, celery_patches
 from coordination.kernel.urls import is_well_formed
 
 NO_BROKER: Final = "no Celery broker is configured (CELERY_BROKER_URL)"
@@ -48,8 +48,7 @@ def install() -> None:
     if app is not None:
         adopt(app)
     # The project may create its app later, for example in wsgi.py.
-    celery: Any = Celery
-    celery.builtin_fixups.add(f"{__name__}:adopt_if_current")
+    celery_patches.call_for_each_new_app(f"{__name__}:adopt_if_current")
 
 
 def adopt(app: Any) -> None:

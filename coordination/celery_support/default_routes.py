@@ -9,6 +9,7 @@ from celery.app.routes import Router
 from celery.signals import celeryd_after_setup
 
 from coordination import conf
+from coordination.connections import celery_patches
 
 TASK_PREFIX: Final = "coordination."
 RUN_GRANTED_TASK: Final = "coordination.lock.run_granted"
@@ -43,17 +44,7 @@ def install(app: Any) -> None:
 
     The setting `task_routes` stays as it is, so the project can still read and replace it.
     """
-    amqp = app.amqp
-    if "flush_routes" in vars(amqp):
-        return
-    build_table = amqp.flush_routes
-
-    def flush_routes() -> None:
-        build_table()
-        amqp._rtable = [*amqp._rtable, DefaultRoute(app)]
-
-    amqp.flush_routes, amqp._rtable = flush_routes, None
-    vars(amqp).pop("router", None)
+    celery_patches.append_router(app, DefaultRoute(app))
 
 
 @celeryd_after_setup.connect(dispatch_uid=__name__)

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 from celery import current_app
 
 from coordination import runtime
+from coordination.connections import celery_patches
 from coordination.connections.celery_broker import CONNECTIONS_MAX, BoundedCall, broker_of
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime.semaphore import SignalSafeSemaphore
@@ -75,11 +76,11 @@ def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
         OutcomeUnknown: a task may have been sent, or only some tasks of a group were.
     """
     runtime.check_fork()
-    _divert(app, "producer_or_acquire", _acquire_producer)
+    celery_patches.divert(app, "producer_or_acquire", _acquire_producer, when=_is_confirming)
     for name in _SUBSCRIPTIONS:
-        _divert(app.backend, name, lambda *_, **__: None)
+        celery_patches.divert(app.backend, name, lambda *_, **__: None, when=_is_confirming)
     for name in _CHORD_WRITES:
-        _divert(app.backend, name, _chord_writer.write)
+        celery_patches.divert(app.backend, name, _chord_writer.write, when=_is_confirming)
     producer, previous = _ConfirmingProducer(app), _producer.get()
     try:
         _producer.set(producer)
@@ -92,18 +93,9 @@ def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
         _producer.set(previous)
 
 
-def _divert(owner: Any, name: str, replacement: Callable[..., Any]) -> None:
-    """Make a method of `owner` call `replacement`, with the original first, during `confirmed`."""
-    original = getattr(owner, name, None)
-    if original is None or name in vars(owner):
-        return
-
-    def method(*args: Any, **kwargs: Any) -> Any:
-        if (producer := _producer.get()) is None or not producer.applies:
-            return original(*args, **kwargs)
-        return replacement(original, *args, **kwargs)
-
-    setattr(owner, name, method)
+def _is_confirming() -> bool:
+    producer = _producer.get()
+    return producer is not None and producer.applies
 
 
 def _acquire_producer(original: Callable[..., Any], producer: Any = None) -> Any:

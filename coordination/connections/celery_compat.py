@@ -17,6 +17,7 @@ import celery
 from celery.canvas import _chain
 from celery.utils.collections import ConfigurationView
 
+from coordination.connections import celery_patches
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -77,7 +78,6 @@ def call_repeatedly(consumer: Any, interval_s: float, function: Callable[[], obj
 
     Before 5.7, a worker drops all its timers when it loses the broker, and no signal reports that.
     """
-    on_ready = consumer.on_ready
 
     def start() -> Any:
         function()
@@ -87,11 +87,10 @@ def call_repeatedly(consumer: Any, interval_s: float, function: Callable[[], obj
 
     def restart() -> None:
         nonlocal timer
-        on_ready()
         timer.cancel()
         timer = start()
 
-    consumer.on_ready = restart
+    celery_patches.after_each_reconnect(consumer, restart)
 
 
 class RedisPollWatchdog:
@@ -127,13 +126,12 @@ class RedisPollWatchdog:
                 sock.shutdown(socket.SHUT_RDWR)
 
     def _time_polls(self, channel: Any) -> None:
-        send = channel._brpop_start
+        self._channel = channel
+        self._record_poll()
+        celery_patches.after_each_poll_request(channel, self._record_poll)
 
-        def timed() -> None:
-            send()
-            self._sent_at = clock.monotonic()
-
-        self._channel, self._sent_at, channel._brpop_start = channel, clock.monotonic(), timed
+    def _record_poll(self) -> None:
+        self._sent_at = clock.monotonic()
 
 
 def daylight_saving_problem(app: Any) -> str | None:

@@ -5,17 +5,14 @@ notices a plain fork, or a `patch_all()` that comes after it was imported.
 """
 
 import os
-import selectors
 import weakref
 from typing import Any
 
-from celery import _state
 from django.core.signals import request_started
 from django.db.backends.signals import connection_created
-from kombu import pools
-from psycopg import waiting
 
 from coordination import runtime
+from coordination.connections import celery_patches, psycopg_patches
 from coordination.connections.django_db import patches
 
 _opened_by: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
@@ -49,13 +46,11 @@ def _drop_inherited_connections() -> None:
         if not hasattr(wrapper, "vendor"):
             continue
         if (pool := patches.detach_inherited_pool(wrapper, inherited)) is not None:
-            pool._closed = True  # `close()` would end the parent's sessions
+            psycopg_patches.mark_pool_closed(pool)
             _inherited.append(pool)
         if wrapper.connection is not None and wrapper.autocommit and not wrapper.in_atomic_block:
             close_socket(wrapper.connection)
-            wrapper.connection = None
-            if hasattr(wrapper, "search_path_set_schemas"):  # as django-tenants does in `close()`
-                wrapper.search_path_set_schemas = None
+            patches.drop_session(wrapper)
 
 
 def close_socket(connection: Any) -> None:
@@ -72,38 +67,15 @@ def close_socket(connection: Any) -> None:
         os.close(null)
 
 
-def _drop_broker_connections() -> None:
-    """Drop the Celery broker connections that a forked child inherited from its parent.
-
-    Celery itself drops them only if `multiprocessing` made the fork.
-    """
-    pools.connections.clear()
-    pools.producers.clear()
-    for app in list(_state._get_active_apps()):  # type: ignore[attr-defined]
-        app._pool = None
-        if "amqp" in vars(app):
-            app.amqp._producer_pool = None
-
-
-def _make_psycopg_cooperative() -> None:
-    """Switch psycopg to a wait function that lets other greenlets run, after gevent's patching.
-
-    psycopg chose its C wait function on import, and that one blocks all greenlets.
-    """
-    waiting.DefaultSelector = selectors.DefaultSelector  # type: ignore[attr-defined]
-    if "PSYCOPG_WAIT_FUNC" not in os.environ:
-        waiting.wait = waiting.wait_poll
-
-
 def _check_fork(**_: Any) -> None:
     runtime.check_fork()
 
 
 runtime.register(after_fork=_drop_inherited_connections)
-runtime.register(reset=_drop_broker_connections)
+runtime.register(reset=celery_patches.drop_broker_connections)
 runtime.register(before_patch=patches.resolve_uninstalled_admin_site)
 runtime.register(after_patch=patches.make_connections_greenlet_local)
-runtime.register(after_patch=_make_psycopg_cooperative)
+runtime.register(after_patch=psycopg_patches.make_cooperative)
 connection_created.connect(note_connection, dispatch_uid=__name__)
 # A uWSGI worker closes the master's sockets on its first request, even one that does not use
 # Concord.

@@ -5,10 +5,11 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
 from coordination.connections import tracing
 from coordination.exceptions import CoordinationError
+from coordination.runtime.patches import logging_patches
 from coordination.security import encryption
 from coordination.security.redaction import redact, redact_text
 
@@ -23,21 +24,18 @@ def install() -> None:
     This wraps the log record factory instead of adding a filter, because a logger's filters do not
     apply to its child loggers, and the handlers belong to the project.
     """
-    create = logging.getLogRecordFactory()
-
-    def create_redacted(*args: Any, **kwargs: Any) -> logging.LogRecord:
-        record = create(*args, **kwargs)
-        package = str(record.name).partition(".")[0]
-        if package in _PACKAGES or (package == "dashboard" and _is_own_dashboard()):
-            _redact_log_record(record)
-        elif package == "celery" and isinstance(record.args, dict) and _is_own_task(record.args):
-            # Celery passes the same dict to the handlers as `extra`, so it is changed in place.
-            record.args.update(redact(record.args))
-            _redact_log_record(record)
-        return record
-
-    logging.setLogRecordFactory(create_redacted)
+    logging_patches.edit_each_record(_redact_own_record)
     tracing.set_redaction(redact_text, _exception_for_span)
+
+
+def _redact_own_record(record: logging.LogRecord) -> None:
+    package = str(record.name).partition(".")[0]
+    if package in _PACKAGES or (package == "dashboard" and _is_own_dashboard()):
+        _redact_log_record(record)
+    elif package == "celery" and isinstance(record.args, dict) and _is_own_task(record.args):
+        # Celery passes the same dict to the handlers as `extra`, so it is changed in place.
+        record.args.update(redact(record.args))
+        _redact_log_record(record)
 
 
 def _exception_for_span(error: BaseException) -> BaseException:

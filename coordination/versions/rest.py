@@ -10,6 +10,7 @@ from rest_framework.fields import SkipField
 
 from coordination.exceptions import ConflictError
 from coordination.fencing_versions_base.last_read_state import is_versioned
+from coordination.versions import rest_framework_patches
 from coordination.versions.client.version_check import FIELD
 from coordination.versions.fields import SubmittedVersion, VersionField
 
@@ -112,4 +113,4 @@ def _as_http_conflict() -> Iterator[None]:
 
 def register() -> None:
     """Register `VersionSerializerField` as every ModelSerializer's field for a `VersionField`."""
-    serializers.ModelSerializer.serializer_field_mapping[VersionField] = VersionSerializerField
+    rest_framework_patches.map_model_field(VersionField, VersionSerializerField)

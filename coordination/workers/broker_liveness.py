@@ -8,7 +8,7 @@ from typing import Any, Final
 from celery.signals import celeryd_after_setup, worker_ready
 
 from coordination import conf
-from coordination.connections import celery_compat
+from coordination.connections import celery_compat, celery_patches
 
 HEARTBEAT_S: Final = 5
 """RabbitMQ's heartbeat. Each side closes the connection after two such intervals of silence."""
@@ -26,7 +26,7 @@ def shorten_timeouts(worker: Any) -> None:
     # Only the prefork pool sends heartbeats whatever its tasks do.
     is_prefork = worker.pool_cls.__module__ == "celery.concurrency.prefork"
     if is_prefork and not celery_compat.is_set(app, "broker_heartbeat") and consumer.amqheartbeat:
-        consumer.amqheartbeat = HEARTBEAT_S
+        celery_patches.set_heartbeat(consumer, HEARTBEAT_S)
     if app.connection_for_read().get_transport_cls().driver_type != "redis":
         return
     options = REDIS_OPTIONS | dict(app.conf.broker_transport_options or {})
@@ -35,7 +35,7 @@ def shorten_timeouts(worker: Any) -> None:
         connection = app.connection_for_read(heartbeat=heartbeat, transport_options=options)
         return consumer.ensure_connected(connection)
 
-    consumer.connection_for_read = connection_for_read
+    celery_patches.replace_connection_for_read(consumer, connection_for_read)
     worker_ready.connect(
         celery_compat.RedisPollWatchdog.start, sender=consumer, weak=False, dispatch_uid=__name__
     )

@@ -7,6 +7,7 @@ from typing import Any
 from celery.signals import worker_process_init, worker_process_shutdown
 
 from coordination.celery_support.worker_jobs import confine_signal_actions
+from coordination.connections import celery_patches
 from coordination.runtime.attempt_context import run_attempt
 from coordination.runtime.children import log_handlers, telemetry
 
@@ -18,7 +19,7 @@ def install(app: Any) -> None:
     def set_up(**_: Any) -> None:
         for task in app.tasks.values():
             # The tracer includes Celery's signals, whose receivers must share the task's context.
-            task.__trace__ = partial(_trace, task.__trace__)
+            celery_patches.wrap_tracer(task, _trace)
         telemetry.restart()
         log_handlers.restart(listeners)
 

@@ -15,11 +15,10 @@ from typing import Any
 import psycopg
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg import pq
-from psycopg.adapt import AdaptersMap
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import PollingStatus
 
-from coordination.connections import tls
+from coordination.connections import psycopg_patches, tls
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.errors import discard
 from coordination.connections.django_db.lifecycle import is_pooled
@@ -66,7 +65,7 @@ def connect_by(
         if not is_pooled(connection):
             patches.set_driver(connection, driver)
         elif options.get("pool"):
-            patches.hook_pool(connection.pool, getconn=_take_pooled, check=_check_pooled)
+            psycopg_patches.hook_pool(connection.pool, getconn=_take_pooled, check=_check_pooled)
         connect(connection)
     except BaseException:
         discard(connection)  # the session may be set up only in part
@@ -142,22 +141,21 @@ class DeadlineDriver:
             raw.cursor_factory = params.get("cursor_factory") or raw.cursor_factory
             raw.row_factory = params.get("row_factory") or raw.row_factory
             if (context := params.get("context")) is not None:
-                raw._adapters = AdaptersMap(context.adapters)
+                psycopg_patches.copy_adapters(raw, context.adapters)
         return self.limit(raw)
 
     def limit(self, raw: psycopg.Connection[Any]) -> psycopg.Connection[Any]:
         """Apply the deadline to the statements of `raw` until `lift_deadline`, and return `raw`."""
         wait = partial(wait_until, raw, self.until)
         self._limited = raw, wait
-        raw.wait = wait  # type: ignore[method-assign]
+        psycopg_patches.replace_wait(raw, wait)
         return raw
 
     def lift_deadline(self) -> None:
         """Undo `limit`, unless another deadline has replaced this one."""
         if self._limited is not None:
             (raw, wait), self._limited = self._limited, None
-            if vars(raw).get("wait") is wait:
-                del raw.wait
+            psycopg_patches.restore_wait(raw, only_if=wait)
 
     def _connect_first(self, conninfo: str, params: dict[str, Any]) -> pq.abc.PGconn:
         """Connect to the first server that accepts. Each gets an equal share of the time left."""

@@ -21,6 +21,7 @@ from psycopg.generators import fetch_many
 from psycopg.pq import TransactionStatus
 from psycopg.waiting import Ready, Wait, wait_poll
 
+from coordination.connections import psycopg_patches
 from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.connecting import cancel_within, connect_by
 from coordination.connections.django_db.database import (
@@ -274,9 +275,9 @@ def _apply(connection: BaseDatabaseWrapper, limit: _Limit | None) -> None:
     if (raw := connection.connection) is None:
         return
     if limit is None:
-        vars(raw).pop("wait", None)
+        psycopg_patches.restore_wait(raw)
     else:
-        raw.wait = partial(_wait, connection, raw)
+        psycopg_patches.replace_wait(raw, partial(_wait, connection, raw))
 
 
 def _connect(connection: BaseDatabaseWrapper, limit: _Limit) -> None:

@@ -8,7 +8,7 @@ private names used here still exist.
 import sys
 import threading
 from collections.abc import Callable, Container, Mapping
-from functools import cache, partial, wraps
+from functools import cache, wraps
 from typing import Any
 
 from asgiref.local import Local
@@ -19,6 +19,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
 
 from coordination import runtime
+from coordination.connections import psycopg_patches
 
 # Commits and rollbacks
 
@@ -181,11 +182,16 @@ def detach_session(connection: Any) -> dict[str, Any]:
         "pg_version": connection.connection.info.server_version,
         "concord_pipeline": vars(connection).pop("concord_pipeline", None),
     }
-    vars(connection.connection).pop("wait", None)  # this thread's deadline
+    psycopg_patches.restore_wait(connection.connection)  # this thread's deadline
+    drop_session(connection)
+    return state
+
+
+def drop_session(connection: Any) -> None:
+    """Remove the session from a connection object. Django's `close()` would end the session."""
     connection.connection = None
     if hasattr(connection, "search_path_set_schemas"):  # as django-tenants does in `close()`
         connection.search_path_set_schemas = None
-    return state
 
 
 def attach_session(connection: Any, raw: object, state: Mapping[str, Any]) -> None:
@@ -223,18 +229,6 @@ def intercept_connect(connection: BaseDatabaseWrapper, connect: Callable[[], Non
         connection.__dict__.pop("connect", None)
     else:
         connection.connect = connect  # type: ignore[method-assign]
-
-
-def hook_pool(pool: Any, *, getconn: Callable[..., Any], check: Callable[..., None]) -> None:
-    """Wrap two functions of Django's connection pool, once and permanently.
-
-    Django cannot pass a timeout to either. The pool then calls `getconn(pool, original, timeout)`
-    and `check(original, connection)`.
-    """
-    with _hook_lock:
-        if "getconn" not in vars(pool):
-            pool.getconn = partial(getconn, pool, pool.getconn)
-            pool._check = pool._check and partial(check, pool._check)
 
 
 # Migrations
@@ -292,6 +286,14 @@ def resolve_uninstalled_admin_site() -> None:
     admin = sys.modules.get("django.contrib.admin")
     if admin is not None and apps.ready and not apps.is_installed("django.contrib.admin"):
         admin.site._wrapped = admin.AdminSite()
+
+
+# Responses
+
+
+def call_on_close(response: Any, callback: Callable[[], object]) -> None:
+    """Call `callback` when Django closes the response. `request_finished` does not name it."""
+    response._resource_closers.append(callback)
 
 
 # The shell

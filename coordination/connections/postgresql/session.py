@@ -14,6 +14,7 @@ from django.db import connections
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
+from coordination.connections import psycopg_patches
 from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.connections.django_db.connecting import DeadlineDriver, Host, by_host, one_line
@@ -91,9 +92,8 @@ def open_session(alias: str, until: float, *, preferred: Sequence[Host] = ()) ->
             behind_pooler=behind_pooler,
         )
         wrapper.connection = None
-        # A `connection_created` receiver may have kept psycopg's connection object. Detach it, so
-        # that it can neither use nor close the session.
-        raw.pgconn = _closed_pgconn()
+        # A `connection_created` receiver may have kept psycopg's connection object.
+        psycopg_patches.detach_pgconn(raw)
         driver.lift_deadline()
     return session
 
@@ -130,9 +130,3 @@ def _private_wrapper(alias: str, driver: DeadlineDriver) -> Iterator[Any]:
             patches.unset_connection(alias)
         patches.restore_use(wrapper)
         wrapper.close()
-
-
-def _closed_pgconn() -> pq.abc.PGconn:
-    pgconn = pq.PGconn.connect_start(b"=")  # invalid, so nothing is opened
-    pgconn.finish()
-    return pgconn

@@ -15,9 +15,9 @@ import struct
 from typing import Any
 
 import amqp
-from amqp.method_framing import frame_writer
 
 from coordination.connections import tls
+from coordination.connections.rabbitmq import amqp_patches
 from coordination.connections.rabbitmq.address import RabbitMQAddress
 from coordination.connections.rabbitmq.channel import Channel
 from coordination.connections.rabbitmq.errors import NOT_FOUND, RabbitMQLost, RabbitMQRefused
@@ -74,7 +74,7 @@ class RabbitMQConnection:
             raise RabbitMQLost(f"cannot connect: {failure}", reason=str(error)) from error
         self._socket: socket.socket = self._connection.sock
         self._socket.setblocking(False)
-        self._connection.frame_writer = frame_writer(self._connection, self)
+        amqp_patches.redirect_frames(self._connection, self)
 
     @property
     def fd(self) -> int:

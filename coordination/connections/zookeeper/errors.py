@@ -2,17 +2,10 @@
 
 from kazoo import exceptions as kazoo
 
+from coordination.connections.zookeeper import kazoo_patches
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 
-# kazoo 2.10 lacks these replies of ZooKeeper, and an unknown one kills its connection thread.
-for _code, _name in {
-    -12: "UnknownSessionError",
-    -120: "EphemeralOnLocalSessionError",
-    -122: "RequestTimeoutError",
-    -124: "SessionClosedRequireSaslError",
-    -127: "ThrottledOpError",
-}.items():
-    kazoo.EXCEPTIONS.setdefault(_code, type(_name, (kazoo.ZookeeperError,), {"code": _code}))
+kazoo_patches.add_missing_errors()
 SessionClosedRequireSaslError: type[Exception] = kazoo.EXCEPTIONS[-124]
 
 

@@ -14,6 +14,7 @@ from kazoo.protocol import serialization as wire
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, make_acl, make_digest_acl_credential
 
 from coordination.connections import tls
+from coordination.connections.zookeeper import kazoo_patches
 from coordination.connections.zookeeper.errors import SessionClosedRequireSaslError
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.zookeeper import SASL, ZooKeeperSecurity
@@ -88,22 +89,24 @@ class ZooKeeperConnector:
         self._security, self._timeout_s = security, timeout_s
         self._host = ""
         self._failures: dict[tuple[str, int], str] = {}
-        connection, handler = client._connection, client.handler
-        self._kazoo_connect, connection._connect = connection._connect, self._connect
-        self._kazoo_open = handler.create_connection
-        handler.create_connection = self._open_tls if security.tls else self._open_plain
+        kazoo_patches.wrap_connect(client, self._connect)
         if security.tls:
-            self._kazoo_select, handler.select = handler.select, self._select
+            kazoo_patches.wrap_create_connection(client, self._open_tls)
+            kazoo_patches.wrap_select(client, self._select)
+        else:
+            kazoo_patches.wrap_create_connection(client, self._open_plain)
 
     @property
     def failure(self) -> str:
         """Why the client could not connect to each server, or "" if no attempt has failed."""
         return LOGIN_FAILED if self.login_failed else "; ".join(sorted({*self._failures.values()}))
 
-    def _connect(self, host: str, address: str, port: int) -> Any:
+    def _connect(
+        self, kazoo_connect: Callable[..., Any], host: str, address: str, port: int
+    ) -> Any:
         self.is_logged_in, self._host = False, host
         try:
-            timeouts = self._kazoo_connect(host, address, port)
+            timeouts = kazoo_connect(host, address, port)
         except (AuthFailedError, SASLException, SessionClosedRequireSaslError) as error:
             self.login_failed = True
             # kazoo handles only AuthFailedError. The others would kill its thread.
@@ -118,11 +121,15 @@ class ZooKeeperConnector:
         self.is_logged_in = True
         return timeouts
 
-    def _open_plain(self, *, address: tuple[str, int], **_: object) -> socket.socket:
-        plain: socket.socket = self._kazoo_open(address=address, timeout=self._timeout_s())
+    def _open_plain(
+        self, kazoo_open: Callable[..., Any], *, address: tuple[str, int], **_: object
+    ) -> socket.socket:
+        plain: socket.socket = kazoo_open(address=address, timeout=self._timeout_s())
         return plain
 
-    def _open_tls(self, *, address: tuple[str, int], **_: object) -> socket.socket:
+    def _open_tls(
+        self, kazoo_open: Callable[..., Any], *, address: tuple[str, int], **_: object
+    ) -> socket.socket:
         # The files are read for each connection, so a renewed certificate needs no restart.
         security = self._security
         if problem := tls.file_problem(security.files):
@@ -130,14 +137,14 @@ class ZooKeeperConnector:
         context = ssl.create_default_context(cafile=security.ca or None)
         if security.certificate:
             context.load_cert_chain(security.certificate, security.key or None)
-        with contextlib.closing(self._open_plain(address=address)) as plain:
+        with contextlib.closing(self._open_plain(kazoo_open, address=address)) as plain:
             plain.settimeout(self._timeout_s())
             return context.wrap_socket(plain, server_hostname=self._host)
 
-    def _select(self, readers: list[Any], *arguments: Any) -> Any:
+    def _select(self, kazoo_select: Callable[..., Any], readers: list[Any], *arguments: Any) -> Any:
         """Like `select`, but a socket with decrypted data in its TLS buffer counts as readable.
 
         Otherwise, when two replies arrive in one TLS record, kazoo would leave the second unread.
         """
         decrypted = [each for each in readers if hasattr(each, "pending") and each.pending()]
-        return (decrypted, [], []) if decrypted else self._kazoo_select(readers, *arguments)
+        return (decrypted, [], []) if decrypted else kazoo_select(readers, *arguments)

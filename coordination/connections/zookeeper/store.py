@@ -28,6 +28,7 @@ from kazoo.protocol.states import KazooState, KeeperState
 
 from coordination import runtime
 from coordination.connections import per_test_namespace
+from coordination.connections.zookeeper import kazoo_patches
 from coordination.connections.zookeeper.errors import (
     CONNECTION_ERRORS,
     ReplyLost,
@@ -518,10 +519,10 @@ class _SessionClient:
 
     def _wrap_handshake(self) -> None:
         """Patch kazoo's handshake to time out sooner, and to record the granted session timeout."""
-        connection = self.client._connection
-        invoke = connection._invoke
 
-        def invoke_and_record(timeout: float, request: object, xid: int | None = None) -> Any:
+        def invoke_and_record(
+            invoke: Callable[..., Any], timeout: float, request: object, xid: int | None = None
+        ) -> Any:
             if isinstance(request, Connect):
                 timeout = min(timeout, self._attempt_timeout_s())
             sent_at = clock.monotonic()
@@ -532,7 +533,7 @@ class _SessionClient:
                     store.session_ms = granted_ms
             return reply
 
-        connection._invoke = invoke_and_record
+        kazoo_patches.wrap_handshake(self.client, invoke_and_record)
 
     def retire(self) -> threading.Thread:
         """Close the session in a separate thread, because that can take a whole session timeout."""

@@ -21,6 +21,7 @@ from typing import Any
 
 from django.http import StreamingHttpResponse
 
+from coordination.connections.django_db import patches
 from coordination.kernel.callables import generator_of
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.lease_renewal import lease_renewer
@@ -108,7 +109,7 @@ def hand_over(lock: BaseLock, result: Any, wrapper: Wrapper) -> Any:
     scope = HeldScope(lock, result.streaming_content)
     result.streaming_content = wrapper(scope)
     # Django closes a response whose client has disconnected, but not its async iterator.
-    result._resource_closers.append(scope.release)  # type: ignore[attr-defined]
+    patches.call_on_close(result, scope.release)
     return result
 
 

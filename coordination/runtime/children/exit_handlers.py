@@ -2,15 +2,14 @@
 
 import atexit
 import logging
-import multiprocessing.process
 import multiprocessing.util
 import threading
-import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
 from coordination.runtime.children import log_handlers, telemetry
+from coordination.runtime.patches import python_patches
 
 THREADS_EXIT_S: Final = 3.0
 """How long the threads that handlers have left running may delay the exit handlers."""
@@ -29,9 +28,8 @@ def share_with_children() -> None:
 
 def disown_inherited() -> None:
     """Keep this child's exit from deleting the parent's temporary files or ending its processes."""
-    for finalizer in list(weakref.finalize._registry):  # type: ignore[attr-defined]
-        finalizer.atexit = False
-    multiprocessing.process._children.clear()  # type: ignore[attr-defined]
+    python_patches.skip_existing_finalizers_at_exit()
+    python_patches.clear_child_processes()
     multiprocessing.util._run_after_forkers()  # type: ignore[attr-defined]
 
 
@@ -40,7 +38,7 @@ def run_afterwards() -> Iterator[None]:
     """Flush logs and telemetry after the block, which is the whole work of a pool's child."""
     disown_inherited()
     if not _are_shared:
-        atexit._clear()
+        python_patches.clear_exit_handlers()
         atexit.register(logging.shutdown)
         atexit.register(multiprocessing.util._exit_function)  # type: ignore[attr-defined]
         atexit.register(telemetry.flush)

@@ -1,14 +1,14 @@
 """Keeps the logging handlers that have a thread, a buffer or a socket working in a forked child."""
 
-import logging
 import queue
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from logging.handlers import BufferingHandler, QueueListener, SocketHandler
+from logging.handlers import QueueListener
 from typing import Any, Final
 
 from coordination.runtime.children.inheritance import listener_of
+from coordination.runtime.patches import logging_patches
 
 FULL_QUEUE_POLL_S: Final = 0.01
 
@@ -27,7 +27,7 @@ def paused_listeners() -> Iterator[list[QueueListener]]:
         _request_stop(listener)
     for listener in local:
         listener._thread.join()
-        listener._thread = None
+        logging_patches.mark_stopped(listener)
     try:
         yield listeners
     finally:
@@ -43,19 +43,18 @@ def drain_listeners() -> None:
 
 def restart(listeners: Sequence[Any]) -> None:
     """In a child, drop the parent's unwritten records and start the parent's `listeners` again."""
-    for reference in list(logging._handlerList):  # type: ignore[attr-defined]
-        _reset_handler(reference())
+    logging_patches.reset_inherited_handlers()
     served = [listener.queue for listener in running_listeners()]  # by a hook of the project
     stopped = []
     for listener in listeners:
         if not _has_local_queue(listener):
             # The parent's listener receives this child's records, and must outlive the child.
-            listener.enqueue_sentinel = lambda: None
+            logging_patches.disable_stop(listener)
         elif listener.queue not in served:
             _empty(listener.queue)
             stopped.append(listener)
     for listener in stopped:
-        listener._thread = None
+        logging_patches.mark_stopped(listener)
         QueueListener.start(listener)
 
 
@@ -76,11 +75,3 @@ def _empty(records: Any) -> None:
         queue.Queue.__init__(records, records.maxsize)  # also replaces its lock and its waiters
     while not records.empty():
         records.get_nowait()
-
-
-def _reset_handler(handler: logging.Handler | None) -> None:
-    if isinstance(handler, BufferingHandler):
-        handler.buffer.clear()
-    elif isinstance(handler, SocketHandler) and handler.sock is not None:
-        handler.sock.close()
-        handler.sock = None

@@ -3,6 +3,8 @@
 import sys
 from typing import Final
 
+from coordination.runtime.patches import sentry_patches
+
 _OPENTELEMETRY_PROVIDERS: Final = {
     "opentelemetry.trace": "get_tracer_provider",
     "opentelemetry.metrics": "get_meter_provider",
@@ -13,10 +15,7 @@ _OPENTELEMETRY_PROVIDERS: Final = {
 
 def restart() -> None:
     """Give Sentry its own queue and connections. OpenTelemetry has fork hooks of its own."""
-    get_client = getattr(sys.modules.get("sentry_sdk"), "get_client", None)
-    if get_client is not None and get_client().transport is not None:
-        client = get_client()
-        client.transport = sys.modules["sentry_sdk.transport"].make_transport(client.options)
+    sentry_patches.replace_transport()
 
 
 def flush() -> None:

@@ -1,0 +1,116 @@
+"""Every monkeypatch that Concord applies to Celery and its messaging library, kombu.
+
+Each patch lasts as long as the patched object. Callers hold the logic.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from celery import Celery, _state
+from celery.signals import task_postrun, task_prerun
+from kombu import pools
+
+# Apps
+
+
+def call_for_each_new_app(function_path: str) -> None:
+    """Make Celery call the function "module:name" with every app that is created from now on."""
+    app_class: Any = Celery
+    app_class.builtin_fixups.add(function_path)
+
+
+def append_router(app: Any, router: object) -> None:
+    """Append `router` to the app's routing table whenever Celery builds it, once for each app."""
+    amqp = app.amqp
+    if "flush_routes" in vars(amqp):
+        return
+    build_table = amqp.flush_routes
+
+    def flush_routes() -> None:
+        build_table()
+        amqp._rtable = [*amqp._rtable, router]
+
+    amqp.flush_routes = flush_routes
+    # Celery may have cached the table and its router already.
+    amqp._rtable = None
+    vars(amqp).pop("router", None)
+
+
+def divert(
+    owner: Any, name: str, replacement: Callable[..., Any], *, when: Callable[[], bool]
+) -> None:
+    """Divert a method of an app or result backend to `replacement` whenever `when()` is true.
+
+    `replacement` receives the original method as its first argument. Does nothing if `owner` lacks
+    the method, or if it was replaced already.
+    """
+    original = getattr(owner, name, None)
+    if original is None or name in vars(owner):
+        return
+
+    def method(*args: Any, **kwargs: Any) -> Any:
+        if when():
+            return replacement(original, *args, **kwargs)
+        return original(*args, **kwargs)
+
+    setattr(owner, name, method)
+
+
+def drop_broker_connections() -> None:
+    """Drop the Celery broker connections that a forked child inherited from its parent.
+
+    Celery itself drops them only if `multiprocessing` made the fork.
+    """
+    pools.connections.clear()
+    pools.producers.clear()
+    for app in list(_state._get_active_apps()):  # type: ignore[attr-defined]
+        app._pool = None
+        if "amqp" in vars(app):
+            app.amqp._producer_pool = None
+
+
+# Workers
+
+
+def wrap_tracer(task: Any, wrapper: Callable[..., Any]) -> None:
+    """Run a task, with its signals, as `wrapper(tracer, *args, **kwargs)`."""
+    task.__trace__ = partial(wrapper, task.__trace__)
+
+
+def replace_fixup_receivers(
+    fixup: Any, *, before_task: Callable[..., None], after_task: Callable[..., None]
+) -> None:
+    """Replace the receivers with which Celery closes Django's connections around each task."""
+    task_prerun.disconnect(fixup.on_task_prerun)
+    task_postrun.disconnect(fixup.on_task_postrun)
+    task_prerun.connect(before_task, weak=False)
+    task_postrun.connect(after_task, weak=False)
+
+
+def set_heartbeat(consumer: Any, interval_s: float) -> None:
+    """Change a worker's AMQP heartbeat, which it has already read from the settings."""
+    consumer.amqheartbeat = interval_s
+
+
+def replace_connection_for_read(consumer: Any, connect: Callable[..., Any]) -> None:
+    """Open a worker's consuming connections with `connect`. A setting would affect senders too."""
+    consumer.connection_for_read = connect
+
+
+def after_each_reconnect(consumer: Any, callback: Callable[[], None]) -> None:
+    """Call `callback` whenever a worker is ready again. `worker_ready` is sent only once."""
+    consumer.on_ready = _followed_by(consumer.on_ready, callback)
+
+
+def after_each_poll_request(channel: Any, callback: Callable[[], None]) -> None:
+    """Call `callback` whenever kombu's Redis channel has sent a BRPOP."""
+    channel._brpop_start = _followed_by(channel._brpop_start, callback)
+
+
+def _followed_by(method: Callable[[], object], callback: Callable[[], None]) -> Callable[[], None]:
+    def call_both() -> None:
+        method()
+        callback()
+
+    return call_both

@@ -1,0 +1,68 @@
+"""Every monkeypatch that Concord applies to psycopg and its connection pool."""
+
+import os
+import selectors
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from psycopg import pq, waiting
+from psycopg.adapt import AdaptersMap
+
+from coordination import runtime
+
+_hook_lock = runtime.mutex()
+
+
+def replace_wait(raw: Any, wait: Callable[..., Any]) -> None:
+    """Make a connection wait for the server with `wait`, until `restore_wait`.
+
+    psycopg's own method has no timeout.
+    """
+    raw.wait = wait
+
+
+def restore_wait(raw: Any, *, only_if: object = None) -> None:
+    """Undo `replace_wait`, if it is in effect. With `only_if`, remove no other function."""
+    attributes = vars(raw)
+    if only_if is None or attributes.get("wait") is only_if:
+        attributes.pop("wait", None)
+
+
+def copy_adapters(raw: Any, adapters: AdaptersMap) -> None:
+    """Give a connection that Concord opened its adapters, as `psycopg.connect()` would."""
+    raw._adapters = AdaptersMap(adapters)
+
+
+def detach_pgconn(raw: Any) -> None:
+    """Make a connection object look closed, so that it can neither use nor end its session."""
+    closed = pq.PGconn.connect_start(b"=")  # invalid, so nothing is opened
+    closed.finish()
+    raw.pgconn = closed
+
+
+def hook_pool(pool: Any, *, getconn: Callable[..., Any], check: Callable[..., None]) -> None:
+    """Wrap two functions of Django's connection pool, once and permanently.
+
+    Django cannot pass a timeout to either. The pool then calls `getconn(pool, original, timeout)`
+    and `check(original, connection)`.
+    """
+    with _hook_lock:
+        if "getconn" not in vars(pool):
+            pool.getconn = partial(getconn, pool, pool.getconn)
+            pool._check = pool._check and partial(check, pool._check)
+
+
+def mark_pool_closed(pool: Any) -> None:
+    """Disable a pool that a forked child inherited. `close()` would end the parent's sessions."""
+    pool._closed = True
+
+
+def make_cooperative() -> None:
+    """Switch psycopg to a wait function that lets other greenlets run, after gevent's patching.
+
+    psycopg chose its C wait function on import, and that one blocks all greenlets.
+    """
+    waiting.DefaultSelector = selectors.DefaultSelector  # type: ignore[attr-defined]
+    if "PSYCOPG_WAIT_FUNC" not in os.environ:
+        waiting.wait = waiting.wait_poll

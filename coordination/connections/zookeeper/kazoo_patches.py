@@ -1,0 +1,46 @@
+"""Every monkeypatch that Concord applies to kazoo.
+
+The `wrap_` functions patch one of Concord's own clients before it starts. Each wrapper receives
+kazoo's original method as its first argument.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from kazoo import exceptions
+
+_MISSING_ERRORS: Final = {
+    -12: "UnknownSessionError",
+    -120: "EphemeralOnLocalSessionError",
+    -122: "RequestTimeoutError",
+    -124: "SessionClosedRequireSaslError",
+    -127: "ThrottledOpError",
+}
+
+
+def add_missing_errors() -> None:
+    """Add the error codes that kazoo 2.10 lacks. An unknown code kills its connection thread."""
+    for code, name in _MISSING_ERRORS.items():
+        error_class = type(name, (exceptions.ZookeeperError,), {"code": code})
+        exceptions.EXCEPTIONS.setdefault(code, error_class)
+
+
+def wrap_connect(client: Any, wrapper: Callable[..., Any]) -> None:
+    """Wrap each attempt to connect and log in to a server. kazoo only logs why one fails."""
+    client._connection._connect = partial(wrapper, client._connection._connect)
+
+
+def wrap_handshake(client: Any, wrapper: Callable[..., Any]) -> None:
+    """Wrap each request of the handshake. kazoo has no setting for its timeout."""
+    client._connection._invoke = partial(wrapper, client._connection._invoke)
+
+
+def wrap_create_connection(client: Any, wrapper: Callable[..., Any]) -> None:
+    """Wrap the opening of each socket. kazoo does not accept an `SSLContext`."""
+    client.handler.create_connection = partial(wrapper, client.handler.create_connection)
+
+
+def wrap_select(client: Any, wrapper: Callable[..., Any]) -> None:
+    """Wrap each wait for a socket. kazoo overlooks data that TLS has already decrypted."""
+    client.handler.select = partial(wrapper, client.handler.select)

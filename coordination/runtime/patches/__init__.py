@@ -1,0 +1,1 @@
+"""Monkeypatches of the standard library and Sentry. `connections` has those of the clients."""

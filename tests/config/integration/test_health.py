@@ -4,8 +4,10 @@ import os
 import signal
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
+from celery import Celery
 from django.conf import settings
 from django.db import connection
 from django.test import AsyncClient, Client
@@ -13,6 +15,7 @@ from django.test import AsyncClient, Client
 from config import health
 from config.servers import Servers
 from config.servers.ports import free_port
+from coordination.health.probes.broker_check import BrokerConnection
 from tests.support.deadlines import within
 
 pytestmark = pytest.mark.django_db(databases=["default", "bank_a", "bank_b"], transaction=True)
@@ -56,7 +59,7 @@ async def test_readyz_answers_in_time_while_a_server_is_frozen(frozen_redis: Non
 
 async def test_readyz_names_each_database_that_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(settings.DATABASES["bank_b"], "PORT", str(free_port()))
-    assert await ready() == (503, {"bank_b": "OperationalError"})
+    assert await ready() == (503, {"bank_b": "StoreUnavailable"})
 
 
 async def test_readyz_is_200_while_one_of_several_hosts_is_silent(
@@ -90,14 +93,23 @@ async def test_readyz_names_the_broker(
     monkeypatch: pytest.MonkeyPatch, settings: object, rabbitmq_url: str
 ) -> None:
     settings.BROKER = "rabbitmq"
-    settings.RABBITMQ_URL = rabbitmq_url
-    assert await ready() == (200, {})
-    settings.RABBITMQ_URL = f"amqp://127.0.0.1:{free_port()}//"
-    assert await ready() == (503, {"rabbitmq": "ConnectionRefusedError"})
+    monkeypatch.delenv("CELERY_BROKER_URL", raising=False)
+
+    async def ready_with(url):
+        with closing(
+            BrokerConnection(Celery(broker=url, set_as_current=False, fixups=[]))
+        ) as broker:
+            monkeypatch.setattr(health, "_broker", lambda: broker)
+            return await ready()
+
+    monkeypatch.setattr(health, "PROBE_TIMEOUT_S", 30)
+    assert await ready_with(rabbitmq_url) == (200, {})
+    closed_port = f"amqp://127.0.0.1:{free_port()}//"
+    assert await ready_with(closed_port) == (503, {"rabbitmq": "StoreUnavailable"})
 
 
 def test_problem_does_not_reveal_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(settings.DATABASES["bank_b"], "PORT", str(free_port()))
     text = Client().get("/readyz").content.decode()
     assert "127.0.0.1" not in text
-    assert connection.settings_dict["USER"] not in text.replace("OperationalError", "")
+    assert connection.settings_dict["USER"] not in text

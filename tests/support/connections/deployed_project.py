@@ -1,6 +1,5 @@
 """Tries each client of the project in `config`, in a process with the given server URLs."""
 
-import asyncio
 import json
 import os
 import subprocess
@@ -26,8 +25,10 @@ def _outcome(client):
     from django.core.cache import cache
     from django.db import connection
 
-    from config import celery_app, health
+    from config import celery_app
     from coordination import counter
+    from coordination.health.probes.broker_check import BrokerConnection
+    from coordination.health.probes.store_pings import ping_redis
 
     def publish():
         with celery_app.connection_for_write() as broker:
@@ -40,8 +41,8 @@ def _outcome(client):
             "cache": lambda: cache.set("deployed", 1),
             "broker": publish,
             "results": lambda: celery_app.backend.client.ping(),  # noqa: PLW0108 - lazy
-            "redis_probe": lambda: asyncio.run(health._probe_redis()),
-            "rabbitmq_probe": lambda: asyncio.run(health._probe_rabbitmq()),
+            "redis_probe": lambda: ping_redis("redis"),
+            "rabbitmq_probe": BrokerConnection(celery_app).ping,
         }[client]()
     except Exception as error:  # noqa: BLE001 - each client has its own errors
         return str(error)

@@ -254,12 +254,6 @@ class QueueBackend(BaseTaskBackend):
         return _cached_envelope(*usual)
 
 
-def queue_backends() -> dict[str, QueueBackend]:
-    """Return Concord's backends in the TASKS setting, by alias."""
-    backends = task_backends.all()
-    return {backend.alias: backend for backend in backends if isinstance(backend, QueueBackend)}
-
-
 def _encode_envelope(
     queue_name: str,
     store: str,

@@ -15,8 +15,9 @@ from coordination.connections.django_db import transaction_events
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import result_changes
-from coordination.django_tasks.backend import QueueBackend, queue_backends
+from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.errors import TaskCancelled
+from coordination.django_tasks.operator.backends import task_backends
 from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError, InvalidArgument
@@ -47,7 +48,10 @@ def cancel(result_id: str) -> bool:
     """
     ids = [_checked(result_id)]
     metadata = audit_metadata("", "cancel() was called")
-    return any(cancel_many(ids, using=using, metadata=metadata) for using in _databases())
+    return any(
+        cancel_many(ids, using=using, metadata=metadata)
+        for using in task_backends(strict=True).databases
+    )
 
 
 def retry(result_id: str) -> bool:
@@ -60,7 +64,10 @@ def retry(result_id: str) -> bool:
     """
     ids = [_checked(result_id)]
     metadata = audit_metadata("", "retry() was called")
-    return any(retry_many(ids, using=using, metadata=metadata) for using in _databases())
+    return any(
+        retry_many(ids, using=using, metadata=metadata)
+        for using in task_backends(strict=True).databases
+    )
 
 
 def cancel_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -> list[str]:
@@ -93,13 +100,9 @@ def _checked(result_id: object) -> str:
     return storable(result_id)
 
 
-def _databases() -> list[str]:
-    return sorted({backend.database for backend in queue_backends().values()})
-
-
 def _backend_of(row: TaskRow, using: str) -> QueueBackend:
     alias = row.call["backend"]
-    backend = queue_backends().get(alias)
+    backend = task_backends().named(alias)
     if backend is None or backend.database != using:
         raise InvalidArgument(
             f"Task {row.pk} was enqueued with TASKS[{alias!r}], which is no longer a QueueBackend "

@@ -13,7 +13,7 @@ from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import results
 from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered
 from coordination.django_tasks.row_encryption import converted, with_current_key
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import TaskRow, has_lost_worker
 
 RowVersion = tuple[int, bool]
 """A row's `retries` and `is_cancelled`. Each cancel or retry changes one of them."""
@@ -21,12 +21,12 @@ RowVersion = tuple[int, bool]
 
 def is_waiting(using: str) -> Q:
     """Return the condition for the tasks that `get_result()` reports as READY."""
-    return Q(status=results.READY) | (results.has_lost_worker(using) & Q(is_last=False))
+    return Q(status=results.READY) | (has_lost_worker(using) & Q(is_last=False))
 
 
 def is_failed(using: str) -> Q:
     """Return the condition for the tasks that `get_result()` reports as FAILED."""
-    return Q(status=results.FAILED) | (results.has_lost_worker(using) & Q(is_last=True))
+    return Q(status=results.FAILED) | (has_lost_worker(using) & Q(is_last=True))
 
 
 def lock(ids: Collection[str], condition: Q, *, using: str) -> list[TaskRow]:

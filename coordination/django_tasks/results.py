@@ -11,12 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final, ParamSpec, TypeVar
 
-from django.db import IntegrityError, connections
-from django.db.models import Q, QuerySet
-from django.db.models.functions import Now
+from django.db import IntegrityError
+from django.db.models import QuerySet
 from django.utils import timezone
 
 from coordination import conf
@@ -39,10 +38,10 @@ from coordination.django_tasks.row_encryption import (
     converted_call,
     with_current_key,
 )
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import TaskRow, has_lost_worker, shared_now
 from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core.resent_ids import number_of, original_of
-from coordination.runtime.datetimes import for_database, for_orm
+from coordination.runtime.datetimes import for_orm
 from coordination.runtime.process_identity import identity
 from coordination.security.encryption import decrypt_json
 from coordination.security.tracebacks import traceback_text
@@ -242,7 +241,7 @@ def renew_heartbeats(receipts: Mapping[str, str], *, using: str) -> None:
     id.
     """
     rows = TaskRow.objects.using(using).filter(pk__in=receipts.values(), receipt__in=receipts)
-    running, until = rows.filter(status=RUNNING), _shared_now(using) + HEARTBEAT_TIMEOUT
+    running, until = rows.filter(status=RUNNING), shared_now(using) + HEARTBEAT_TIMEOUT
     retry_read_committed(lambda: running.update(heard_until=until), using=using)
 
 
@@ -251,7 +250,7 @@ def prune(*, using: str, at_most: int) -> int:
     old = TaskRow.objects.using(using).filter(
         forget_at__lt=timezone.now(), has_obsolete_message=False
     )
-    old = old.exclude(status=RUNNING, heard_until__gt=_shared_now(using))
+    old = old.exclude(status=RUNNING, heard_until__gt=shared_now(using))
     with read_committed(using):
         # Skip locked rows, because all workers prune concurrently.
         locked = old.select_for_update(skip_locked=True).order_by("forget_at")
@@ -271,28 +270,13 @@ def _mark_running(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_las
     if not is_marked:
         fail_if_worker_lost(row, redelivered=True)
         mark_started(row, receipt=receipt, is_last=is_last, at=timezone.now(), worker=identity())
-    row.heard_until = _shared_now(rows.db) + HEARTBEAT_TIMEOUT
+    row.heard_until = shared_now(rows.db) + HEARTBEAT_TIMEOUT
     return _save_fields(
         row,
         rows,
         *("status", "receipt", "is_last", "started_at", "last_attempted_at", "finished_at"),
         *("heard_until", "workers", "errors", "retries", "is_cancelled"),
     )
-
-
-def _shared_now(using: str) -> Any:
-    """Return the current time for heartbeats, which one host writes and others judge.
-
-    Only on PostgreSQL does the database's own time not depend on a time zone setting.
-    """
-    if connections[using].vendor == "postgresql":
-        return Now()
-    return for_database(datetime.now(UTC), using=using)
-
-
-def has_lost_worker(using: str) -> Q:
-    """Return the condition for the running tasks whose heartbeats have stopped."""
-    return Q(status=RUNNING, heard_until__lt=_shared_now(using))
 
 
 def _has_missed_heartbeats(row: TaskRow) -> bool:

@@ -5,17 +5,35 @@ Its table is in the database whose commits enqueue the tasks.
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from django.core import checks
-from django.db import models
+from django.db import connections, models
+from django.db.models.functions import Now
 from django.utils.translation import gettext_lazy as _
 
 from coordination.columns import ExactTextField
 from coordination.queues.core.resent_ids import resent
+from coordination.runtime.datetimes import for_database
 
 IS_OPEN: Final = models.Q(finished_at=None) | models.Q(has_obsolete_message=True)
 """The rows that the sweeper compares with the queues."""
+
+
+def shared_now(using: str) -> Any:
+    """Return the current time for heartbeats, which one host writes and others judge.
+
+    Only on PostgreSQL does the database's own time not depend on a time zone setting.
+    """
+    if connections[using].vendor == "postgresql":
+        return Now()
+    return for_database(datetime.now(UTC), using=using)
+
+
+def has_lost_worker(using: str) -> models.Q:
+    """Return the condition for the running tasks whose heartbeats have stopped."""
+    return models.Q(status="RUNNING", heard_until__lt=shared_now(using))
 
 
 class TaskRow(models.Model):

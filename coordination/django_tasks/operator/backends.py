@@ -33,8 +33,11 @@ class TaskBackends:
         return next((backend for backend in self.usable if backend.alias == alias), None)
 
 
-def task_backends() -> TaskBackends:
-    """Return Concord's task backends from Django's `TASKS` setting, without any I/O."""
+def task_backends(*, strict: bool = False) -> TaskBackends:
+    """Return Concord's task backends from Django's `TASKS` setting, without any I/O.
+
+    With `strict`, an entry with invalid settings raises its error instead of being listed.
+    """
     try:
         from coordination.django_tasks import backend, framework
     except ImportError:
@@ -46,5 +49,7 @@ def task_backends() -> TaskBackends:
             if isinstance(configured, backend.QueueBackend) and configured.database:
                 usable.append(configured)
         except (CoordinationError, ImproperlyConfigured) as error:
+            if strict:
+                raise
             errors.append(f"TASKS[{alias!r}]: {error}")
     return TaskBackends(usable=tuple(usable), errors=tuple(errors))

@@ -6,14 +6,13 @@ from collections.abc import Collection
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from django.db import connections
 from django.db.models import BooleanField, Case, Func, Q, QuerySet, TextField, Value, When
 from django.db.models.fields.json import KT
-from django.db.models.functions import Cast, Lower, Now, Replace
+from django.db.models.functions import Cast, Lower, Replace
 from django.utils import timezone
 from django.utils.translation import pgettext_lazy
 
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import TaskRow, has_lost_worker
 from coordination.translatable import Text
 
 STATE_LABELS: Final[dict[str, Text]] = {
@@ -62,8 +61,7 @@ def call_text(key: str) -> Cast:
 
 def _conditions(using: str) -> dict[str, Q]:
     """Return each state's condition. As in `get_result()`, an attempt fails with its heartbeat."""
-    now = Now() if connections[using].vendor == "postgresql" else timezone.now()
-    is_silent = Q(heard_until__lt=now)
+    is_silent = has_lost_worker(using)
     is_lost = with_status("RUNNING") & is_silent
     is_unstarted = with_status("READY") & Q(receipt="")
     is_deferred = Q(_IsFuture(call_text("run_after")))

@@ -5,7 +5,8 @@ from datetime import datetime
 from typing import Final
 
 from coordination.connections.django_db.deadlines import translate_connection_errors
-from coordination.django_tasks.backend import QueueBackend, queue_backends
+from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks.operator.backends import task_backends
 from coordination.django_tasks.schedule import repository
 from coordination.django_tasks.schedule.declarations import (
     TASK_MODULES,
@@ -43,7 +44,7 @@ def statuses() -> list[ScheduleStatus]:
     """Return the project's schedules. Raises StoreUnavailable or OutcomeUnknown."""
     TASK_MODULES.load()
     found = []
-    for backend in queue_backends().values():
+    for backend in task_backends(strict=True).usable:
         tasks = periodic_tasks(backend.alias)
         if not tasks:
             continue
@@ -60,7 +61,7 @@ def run_now(name: str) -> str:
     Raises InvalidArgument for an unknown name, and the errors of `Queue.publish`.
     """
     TASK_MODULES.load()
-    backends = queue_backends()
+    backends = {backend.alias: backend for backend in task_backends(strict=True).usable}
     tasks = periodic_tasks(*backends) if backends else {}
     if name not in tasks:
         raise InvalidArgument(unknown_message("periodic task", name, list(tasks)))

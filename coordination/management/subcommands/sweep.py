@@ -96,15 +96,18 @@ def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | T
     """Return the jobs for Django's tasks. A mistake in those must not stop the other loops."""
     if not task_queues():
         return []
-    from coordination.django_tasks.backend import queue_backends
+    from coordination.django_tasks.operator.backends import task_backends
     from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
     from coordination.django_tasks.schedule.scheduler import TaskScheduler
 
     for module, error in TASK_MODULES.load_errors():
         logger.error("The periodic tasks of %s do not run.", module, exc_info=error)
     jobs: list[TaskReconciler | TaskScheduler] = []
+    backends = task_backends()
+    for message in backends.errors:
+        logger.error("The sweeper cannot use %s", message)
     try:
-        for backend in queue_backends().values():
+        for backend in backends.usable:
             jobs.append(TaskReconciler(backend, pollers.get(backend.database)))
             if periodic_tasks(backend.alias):
                 jobs.append(TaskScheduler(backend))

@@ -14,7 +14,7 @@ UNKNOWN: Final = (
     "The action may or may not have taken effect: check the current state before you rely on it "
     "or try again."
 )
-_NO_EFFECT_SENTENCE: Final = re.compile(r"\bNothing was \w+\.")
+_NO_EFFECT_SENTENCE: Final = re.compile(r" ?\bNothing was \w+\.")
 _NO_EFFECT_CLAUSE: Final = re.compile(r"\bnothing was \w+", re.IGNORECASE)
 
 
@@ -36,8 +36,10 @@ def describe_error(error: CoordinationError) -> str:
         )
         return message if UNKNOWN in message else f"{message} {outcome}"
     outcome = gettext("Nothing was done.")
-    if _NO_EFFECT_SENTENCE.search(message):
-        return _NO_EFFECT_SENTENCE.sub(outcome, message)
+    if first := _NO_EFFECT_SENTENCE.search(message):
+        # An error that quotes another can have the sentence twice.
+        rest = _NO_EFFECT_SENTENCE.sub("", message[first.end() :])
+        return f"{message[: first.start()]} {outcome}{rest}".lstrip()
     if states_no_effect(message) and outcome == NOTHING_DONE:
         return message  # a reader of another language still needs the translated sentence
     return f"{message} {outcome}"

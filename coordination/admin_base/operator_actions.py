@@ -11,7 +11,6 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Final, TypedDict, TypeVar
 
 from django.contrib import messages
-from django.utils.text import format_lazy
 
 from coordination.admin_base.access import RequestedAction
 from coordination.audit.actions import Action
@@ -70,10 +69,6 @@ class ActionAttempt(RequestedAction):
     def audit(self) -> AuditArguments:
         """The actor and the reason."""
         return {"actor": self.actor, "reason": self.reason}
-
-    def text(self, text: Text, /, *, admin: Text | None = None, **values: object) -> Text:
-        """Format `text` lazily. In the admin, format `admin` instead if it is given."""
-        return format_lazy(admin if self.in_admin and admin is not None else text, **values)
 
 
 @dataclass(frozen=True, slots=True)

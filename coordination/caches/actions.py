@@ -3,6 +3,7 @@
 from operator import attrgetter
 
 from django.contrib import messages
+from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
@@ -35,14 +36,13 @@ def invalidate(attempt: ActionAttempt, alias: str) -> ActionResult:
             "{count} values removed so far. Invalidate the prefix again to remove the rest.",
             n,
         )
-        admin = _("Values removed so far: {count}. Invalidate the prefix again to remove the rest.")
-        return ActionResult(attempt.text(text, admin=admin, count=count), level=messages.WARNING)
+        return ActionResult(format_lazy(text, count=count), level=messages.WARNING)
     if not n:
         return ActionResult(_("Redis had no such value. Any local copies were removed."))
     text = ngettext_lazy(
         "{count} value removed from every tier.", "{count} values removed from every tier.", n
     )
-    return ActionResult(attempt.text(text, count=count))
+    return ActionResult(format_lazy(text, count=count))
 
 
 @operator_action(
@@ -58,13 +58,11 @@ def invalidate(attempt: ActionAttempt, alias: str) -> ActionResult:
 def flush(attempt: ActionAttempt, alias: str) -> ActionResult:
     """Write the cache's pending changes to the database."""
     if operations.flush(alias, **attempt.audit):
-        text = _("All pending writes were flushed to the database.")
-        return ActionResult(attempt.text(text, admin=_("All earlier writes are in the database.")))
-    text = _("The flush is taking too long to wait for. The flushers will complete it.")
-    admin = _(
+        return ActionResult(_("All earlier writes are in the database."))
+    text = _(
         "The flush did not finish in time. Running `concord flush` processes will continue it."
     )
-    return ActionResult(attempt.text(text, admin=admin), level=messages.WARNING)
+    return ActionResult(text, level=messages.WARNING)
 
 
 def _has_nodes(row: CacheRecord) -> bool:
@@ -81,11 +79,10 @@ def migrate(attempt: ActionAttempt, alias: str) -> ActionResult:
     """Transfer the ownership of a key to another node."""
     key, node = attempt.form.get("key", ""), attempt.form.get("to", "")
     if operations.migrate(alias, key, to=node, **attempt.audit):
-        text, admin = _("{node} now owns {key}."), _("Node {node} now owns {key}.")
-        return ActionResult(attempt.text(text, admin=admin, node=node, key=key))
-    text = _("The key {key} has no value, so nothing was migrated.")
-    admin = _("Key {key} has no cached value, so nothing was migrated.")
-    return ActionResult(attempt.text(text, admin=admin, key=key), level=messages.WARNING)
+        text = _("Node {node} now owns {key}.")
+        return ActionResult(format_lazy(text, node=node, key=key))
+    text = _("Key {key} has no cached value, so nothing was migrated.")
+    return ActionResult(format_lazy(text, key=key), level=messages.WARNING)
 
 
 @operator_action(
@@ -98,5 +95,5 @@ def drain(attempt: ActionAttempt, alias: str) -> ActionResult:
     """Make a node release all keys that it owns, and take no new ones."""
     node = attempt.form.get("node", "")
     operations.drain(alias, node, **attempt.audit)
-    text, admin = _("{node} no longer owns any keys."), _("Node {node} no longer owns any keys.")
-    return ActionResult(attempt.text(text, admin=admin, node=node))
+    text = _("Node {node} no longer owns any keys.")
+    return ActionResult(format_lazy(text, node=node))

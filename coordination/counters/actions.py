@@ -5,6 +5,7 @@ The value of each result is the counter's new value.
 
 import secrets
 
+from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.operator_actions import (
@@ -18,7 +19,6 @@ from coordination.audit.actions import Action
 from coordination.counters import operations
 from coordination.counters.operations import DisplayedCounter
 from coordination.kernel.json_values import INTEGER_MAX
-from coordination.kernel.reprs import short_repr
 
 _OP_ID_CHARS = 64
 
@@ -39,9 +39,7 @@ def _amount(attempt: ActionAttempt) -> int:
     amount = _parse_int(text)
     if amount is None or abs(amount) > INTEGER_MAX:
         message = _("The amount must be a whole number, not “{text}”.")
-        admin = _("The amount must be a whole number, not {text}.")
-        shown = short_repr(text, 40) if attempt.in_admin else text[:40]
-        raise ActionInputError(attempt.text(message, admin=admin, text=shown))
+        raise ActionInputError(format_lazy(message, text=text[:40]))
     return amount
 
 
@@ -76,8 +74,7 @@ def adjust(attempt: ActionAttempt, amount: int) -> ActionResult:
     counter = _counter(attempt, before)
     value = operations.adjust(counter, amount, op_id=_op_id(attempt), **attempt.audit)
     text = _("Adjusted by {amount}. The value is now {value}.")
-    admin = _("The counter was adjusted by {amount}. Its value is now {value}.")
-    message = attempt.text(text, admin=admin, amount=f"{amount:+,}", value=f"{value:,}")
+    message = format_lazy(text, amount=f"{amount:+,}", value=f"{value:,}")
     return ActionResult(message, value=value)
 
 
@@ -92,6 +89,5 @@ def reset(attempt: ActionAttempt, before: int) -> ActionResult:
     """Reset a counter to its initial value, if it still has the value that the page displayed."""
     value = operations.reset(_counter(attempt, before), op_id=_op_id(attempt), **attempt.audit)
     text = _("Reset from {before}. The value is now {value}.")
-    admin = _("The counter was reset from {before}. Its value is now {value}.")
-    message = attempt.text(text, admin=admin, before=f"{before:,}", value=f"{value:,}")
+    message = format_lazy(text, before=f"{before:,}", value=f"{value:,}")
     return ActionResult(message, value=value)

@@ -1,5 +1,6 @@
 """The actions on locks that the admin and the dashboard offer."""
 
+from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
@@ -15,7 +16,6 @@ from coordination.locks.operations import GRACE_S, ExpectedLockState
 
 _TOKENS_MAX = 10_000
 _TOKEN_DIGITS = 20
-_NOT_HELD = _("The lock was no longer held.")
 
 
 def _holder_tokens(attempt: ActionAttempt) -> str:
@@ -48,7 +48,7 @@ def request_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionRe
     count = operations.request_revoke(lock, **attempt.audit)
     if not count:
         text = _("The lock is no longer held, so no request was sent.")
-        return ActionResult(attempt.text(text, admin=_NOT_HELD), changed=False)
+        return ActionResult(text, changed=False)
     text = (
         _("The holder was asked to release the lock. Lease renewal stops in {seconds} s.")
         if count == 1
@@ -56,12 +56,7 @@ def request_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionRe
             "{count} holders were asked to release the lock. Lease renewal stops in {seconds} s."
         )
     )
-    admin = ngettext_lazy(
-        "{count} holder was asked to release the lock.",
-        "{count} holders were asked to release the lock.",
-        count,
-    )
-    return ActionResult(attempt.text(text, admin=admin, count=count, seconds=GRACE_S))
+    return ActionResult(format_lazy(text, count=count, seconds=GRACE_S))
 
 
 @operator_action(
@@ -76,15 +71,10 @@ def force_release(attempt: ActionAttempt, lock: ExpectedLockState) -> ActionResu
     tokens = [str(token) for token in operations.force_release(lock, **attempt.audit)]
     if not tokens:
         text = _("The lock is no longer held, so nothing was released.")
-        return ActionResult(attempt.text(text, admin=_NOT_HELD), changed=False)
+        return ActionResult(text, changed=False)
     text = ngettext_lazy(
         "Force-released token {tokens}. The next grant will have a higher token.",
         "Force-released tokens {tokens}. The next grant will have a higher token.",
         len(tokens),
     )
-    admin = ngettext_lazy(
-        "The grant with token {tokens} was force-released.",
-        "The grants with tokens {tokens} were force-released.",
-        len(tokens),
-    )
-    return ActionResult(attempt.text(text, admin=admin, tokens=", ".join(tokens)), value=tokens)
+    return ActionResult(format_lazy(text, tokens=", ".join(tokens)), value=tokens)

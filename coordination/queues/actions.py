@@ -4,6 +4,8 @@ from collections.abc import Mapping
 
 from django.contrib import messages
 from django.core.exceptions import BadRequest
+from django.utils.functional import lazy
+from django.utils.text import format_lazy
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
@@ -24,11 +26,7 @@ from coordination.queues.bulk.steps import STEP_SIZE
 from coordination.queues.bulk.tables import BulkAction, BulkState
 from coordination.queues.observe.records import QueueRecord
 from coordination.queues.operations import BULK_ACTIONS, BulkRequest, QueueRef
-from coordination.queues.result_texts import (
-    describe_for_admin,
-    describe_progress,
-    describe_selection,
-)
+from coordination.queues.result_texts import describe_progress, describe_selection
 from coordination.queues.selection import Selection, apply, preview
 from coordination.translatable import Text
 
@@ -53,14 +51,14 @@ def pause(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
     publishing, consuming = (attempt.form.get(each) == "1" for each in ("publishing", "consuming"))
     if not operations.pause(queue, publishing=publishing, consuming=consuming, **attempt.audit):
         text = _("Nothing was changed: the queue is already paused in this way.")
-        return ActionResult(attempt.text(text, admin=_("Consuming was already paused.")))
+        return ActionResult(text)
     if not publishing:
         text = _("Paused consuming. Consumers can still settle messages in flight.")
     elif not consuming:
         text = _("Paused publishing. Queued messages are still delivered.")
     else:
         text = _("Paused publishing and consuming. Consumers can still settle messages in flight.")
-    return ActionResult(attempt.text(text, admin=_("Consuming is paused.")))
+    return ActionResult(text)
 
 
 @operator_action(
@@ -73,10 +71,8 @@ def pause(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
 def resume(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
     """Resume publishing and consuming."""
     if operations.resume(queue, **attempt.audit):
-        text = _("Resumed publishing and consuming.")
-        return ActionResult(attempt.text(text, admin=_("The queue was resumed.")))
-    text = _("Nothing was changed: the queue is no longer paused.")
-    return ActionResult(attempt.text(text, admin=_("The queue was not paused.")))
+        return ActionResult(_("Resumed publishing and consuming."))
+    return ActionResult(_("The queue was not paused."))
 
 
 def posted_selection(
@@ -115,9 +111,10 @@ def posted_selection(
 def _dead_letter_queue(queue: QueueRef, record: QueueRecord | None) -> QueueRef:
     if name := (record or queue.queue.declared).dead_letter:
         return QueueRef(store=queue.store, name=name)
+    text = format_lazy(_("Queue {name} has no dead-letter queue."), name=queue.name)
     if record:
-        raise ActionInputError(_("The queue has no dead-letter queue, so nothing was done."))
-    raise InvalidArgument(gettext("Queue {name} has no dead-letter queue.").format(name=queue.name))
+        raise ActionInputError(text)
+    raise InvalidArgument(str(text))
 
 
 def _selection(attempt: ActionAttempt) -> Selection:
@@ -157,11 +154,7 @@ def _on_selection(verb: BulkAction, *admin: AdminAction) -> OperatorAction:
             level = messages.ERROR
         else:
             level = messages.WARNING if BulkState.RUNNING in states else messages.SUCCESS
-        text = (
-            describe_for_admin(selection, verb, result, at_most=shown)
-            if attempt.in_admin
-            else describe_selection(selection, verb, result)
-        )
+        text = lazy(describe_selection, str)(selection, verb, result)
         return ActionResult(text, level=level, value=(selection, result))
 
     return action

@@ -6,6 +6,7 @@ The attempt names the queue in which the operator saw the message.
 from dataclasses import replace
 
 from django.contrib import messages
+from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.operator_actions import (
@@ -22,11 +23,8 @@ from coordination.queues.operations import QueueRef
 
 
 def _unavailable(attempt: ActionAttempt) -> ActionResult:
-    text = _(
-        "Nothing was changed: the message is no longer in the queue, or a consumer has reserved it."
-    )
-    admin = _("The message is no longer in {queue}, or is reserved, so nothing was done.")
-    return ActionResult(attempt.text(text, admin=admin, queue=attempt.name), level=messages.WARNING)
+    text = _("The message is no longer in {queue}, or is reserved, so nothing was done.")
+    return ActionResult(format_lazy(text, queue=attempt.name), level=messages.WARNING)
 
 
 @operator_action(
@@ -46,8 +44,7 @@ def requeue(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
     if not operations.requeue(source, attempt.record.message, **attempt.audit):
         return _unavailable(attempt)
     text = _("Requeued to {queue}. The attempt count was reset.")
-    admin = _("The dead letter is back in {queue}.")
-    return ActionResult(attempt.text(text, admin=admin, queue=source.name))
+    return ActionResult(format_lazy(text, queue=source.name))
 
 
 @operator_action(Action.MOVE_MESSAGE, queue_ref)
@@ -56,7 +53,7 @@ def move(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
     to = attempt.form.get("to", "").strip()
     if not operations.move(queue, attempt.record.message, to=to, **attempt.audit):
         return _unavailable(attempt)
-    return ActionResult(attempt.text(_("Moved to {queue}. The attempt count was reset."), queue=to))
+    return ActionResult(format_lazy(_("Moved to {queue}. The attempt count was reset."), queue=to))
 
 
 @operator_action(
@@ -68,5 +65,5 @@ def discard(attempt: ActionAttempt, queue: QueueRef) -> ActionResult:
     """Delete a message."""
     if not operations.discard(queue, attempt.record.message, **attempt.audit):
         return _unavailable(attempt)
-    text, admin = _("Discarded the message."), _("The message was deleted from {queue}.")
-    return ActionResult(attempt.text(text, admin=admin, queue=queue.name))
+    text = _("The message was deleted from {queue}.")
+    return ActionResult(format_lazy(text, queue=queue.name))

@@ -3,6 +3,7 @@
 from operator import attrgetter
 
 from django.contrib import messages
+from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
@@ -31,11 +32,9 @@ def retry(attempt: ActionAttempt, gid: str) -> ActionResult:
     """Resend a transaction's pending requests immediately. This action is idempotent."""
     reason = attempt.reason if attempt.in_admin else "retried from the dashboard"
     if operations.retry_now([gid], actor=attempt.actor, reason=reason):
-        admin = _("The pending messages were sent again.")
-        return ActionResult(attempt.text(_("Retried the pending requests."), admin=admin))
+        return ActionResult(_("Retried the pending requests."))
     text = _("The transaction has already finished, so there is nothing to retry.")
-    admin = _("The transaction has already finished, so nothing was sent.")
-    return ActionResult(attempt.text(text, admin=admin), changed=False)
+    return ActionResult(text, changed=False)
 
 
 @operator_action(Action.RETRY_ALL_TRANSACTIONS, _gid, needs_reason=False)
@@ -44,7 +43,7 @@ def retry_all(attempt: ActionAttempt, _gid: str) -> ActionResult:
     count = operations.retry_all_now(actor=attempt.actor, reason="retried all from the dashboard")
     if not count:
         return ActionResult(_("No transaction has pending requests."))
-    return ActionResult(attempt.text(_("Transactions retried: {count}."), count=count))
+    return ActionResult(format_lazy(_("Transactions retried: {count}."), count=count))
 
 
 def _chosen_outcome(attempt: ActionAttempt) -> str:
@@ -77,18 +76,13 @@ def resolve(attempt: ActionAttempt, outcome: str) -> ActionResult:
     """Commit or abort an in-doubt transaction. An earlier decision wins."""
     result = operations.resolve(attempt.name, outcome=outcome, **attempt.audit)
     if result.outcome == "committed":
-        done, now = _("Resolved: committed."), _("The transaction is now committed.")
-        lost = _("Nothing was changed: the transaction was already committed.")
-        already = _("The transaction was already committed.")
+        now = _("The transaction is now committed.")
+        already = _("Nothing was changed: the transaction was already committed.")
     else:
-        done, now = _("Resolved: aborted."), _("The transaction is now aborted.")
-        lost = _("Nothing was changed: the transaction was already aborted.")
-        already = _("The transaction was already aborted.")
-    admin = now if result.changed else already
-    if result.outcome == outcome:
-        return ActionResult(attempt.text(done, admin=admin))
-    level = messages.WARNING if attempt.in_admin else messages.ERROR
-    return ActionResult(attempt.text(lost, admin=admin), level=level)
+        now = _("The transaction is now aborted.")
+        already = _("Nothing was changed: the transaction was already aborted.")
+    level = messages.SUCCESS if result.outcome == outcome else messages.ERROR
+    return ActionResult(now if result.changed else already, level=level)
 
 
 def _chosen_branch(attempt: ActionAttempt) -> int:
@@ -112,7 +106,7 @@ def mark_done_by_hand(attempt: ActionAttempt, seq: int) -> ActionResult:
     """End a compensation, confirm or cancel that cannot succeed."""
     operations.mark_done_by_hand(attempt.name, branch=seq, **attempt.audit)
     text = _("Branch {seq} is marked as done by hand, and will not be retried.")
-    return ActionResult(attempt.text(text, seq=seq))
+    return ActionResult(format_lazy(text, seq=seq))
 
 
 @operator_action(
@@ -128,7 +122,7 @@ def mark_done_by_hand(attempt: ActionAttempt, seq: int) -> ActionResult:
 def acknowledge(attempt: ActionAttempt, gid: str) -> ActionResult:
     """Record that the operator has dealt with a branch that contradicted the outcome."""
     count = operations.acknowledge(gid, **attempt.audit)
-    admin = ngettext_lazy(
-        "{count} violation was acknowledged.", "{count} violations were acknowledged.", count
+    text = ngettext_lazy(
+        "Acknowledged {count} violation.", "Acknowledged {count} violations.", count
     )
-    return ActionResult(attempt.text(_("Acknowledged: {count}."), admin=admin, count=count))
+    return ActionResult(format_lazy(text, count=count))

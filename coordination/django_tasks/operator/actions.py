@@ -121,4 +121,4 @@ retry = operator_action(
 def run_now(attempt: ActionAttempt, name: str) -> ActionResult:
     """Enqueue an extra run of a periodic task."""
     result_id = operations.run_schedule(name, **attempt.audit)
-    return ActionResult(attempt.text(_("Enqueued {name} as task {id}."), name=name, id=result_id))
+    return ActionResult(format_lazy(_("Enqueued {name} as task {id}."), name=name, id=result_id))

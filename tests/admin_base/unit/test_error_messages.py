@@ -13,6 +13,7 @@ from coordination.exceptions import InvalidArgument, OutcomeUnknown
         ("Too high.", "Too high. Nothing was done."),
         ("Too high. Nothing was done.", "Too high. Nothing was done."),
         ("Too high. Nothing was written.", "Too high. Nothing was done."),
+        ("Too high. Nothing was written. Nothing was done.", "Too high. Nothing was done."),
         ("Reused. Nothing was counted. Retry.", "Reused. Nothing was done. Retry."),
         ("Full, so nothing was published.", "Full, so nothing was published."),
         ("Nothing was changed, because of x.", "Nothing was changed, because of x."),

@@ -141,7 +141,7 @@ def test_operator_flushes_from_the_dashboard(stock: WriteBackCache) -> None:
     assert 'id="flush-submit"' in page
     form = {"reason": "before the database moves, OPS-4410"}
     text = client.post("/cache-flushed/stock", form, follow=True).content.decode()
-    assert "All pending writes were flushed" in text
+    assert "All earlier writes are in the database" in text
     assert also() == "1 acknowledged: 1 in the database, 0 in the journal"
 
 

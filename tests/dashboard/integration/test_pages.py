@@ -196,7 +196,7 @@ def test_an_operator_aborts_a_transaction_once_and_is_recorded() -> None:
     observe()
     overview = client.get("/").content.decode()
 
-    assert "Resolved: aborted." in response.content.decode()
+    assert "The transaction is now aborted." in response.content.decode()
     assert TransactionRecord.objects.get(gid=gid).outcome == "aborted"
     assert "otto" in overview
     assert REASON in overview
@@ -234,7 +234,7 @@ def test_a_heuristic_outcome_is_acknowledged_from_its_page() -> None:
     short = client.post(f"/transactions/{gid}/acknowledge", {"reason": "ok"}, follow=True)
     assert "10 to 500 characters" in short.content.decode()
     response = client.post(f"/transactions/{gid}/acknowledge", {"reason": REASON}, follow=True)
-    assert "Acknowledged: 2." in response.content.decode()
+    assert "Acknowledged 2 violations." in response.content.decode()
     assert "to be acknowledged" not in response.content.decode()
 
 

@@ -104,7 +104,7 @@ def test_a_queue_is_paused_as_asked_and_resumed(q: Queue) -> None:
     stats = q.stats()
     assert (stats.publishing_paused, stats.consuming_paused) == (False, True)
     assert "Resumed" in said(client, to(q, "resume"), form())
-    assert "Nothing was changed" in said(client, to(q, "resume"), form())
+    assert "was not paused" in said(client, to(q, "resume"), form())
     assert ERROR_BANNER in said(client, to(q, "pause"), form())
     assert not q.stats().consuming_paused
 
@@ -135,8 +135,12 @@ def test_a_purge_is_limited_to_the_displayed_count_and_is_idempotent(
 ) -> None:
     q.publish_many(range(5))
     client, fields = signed_in(queue_operator()), counted(3)
-    assert "3 purged. Newer messages were not affected." in said(client, to(q, "purge"), fields)
-    assert "3 purged. Newer messages were not affected." in said(client, to(q, "purge"), fields)
+    assert "Purged 3 messages. Newer messages were not affected." in said(
+        client, to(q, "purge"), fields
+    )
+    assert "Purged 3 messages. Newer messages were not affected." in said(
+        client, to(q, "purge"), fields
+    )
     assert q.stats().ready == 2
     row = QueueSweep.objects.get()
     assert (row.actor, row.reason, row.state) == ("quinn", REASON, BulkState.DONE)
@@ -146,9 +150,9 @@ def test_a_purge_is_limited_to_the_displayed_count_and_is_idempotent(
 def test_dead_letters_are_redriven_and_messages_moved(q: Queue) -> None:
     bury(q, 4)
     client = signed_in(queue_operator())
-    assert "4 redriven" in said(client, to(q, "redrive"), form(shown=4))
+    assert "Redrove 4 dead letters." in said(client, to(q, "redrive"), form(shown=4))
     other = f"{q.name}:to"
-    assert "4 moved" in said(client, to(q, "move"), counted(4, to=other))
+    assert "Moved 4 messages." in said(client, to(q, "move"), counted(4, to=other))
     assert (q.stats().held, q.stats().dead) == (0, 0)
     assert queue(other, using="redis").stats().ready == 4
     q.publish("x")
@@ -177,7 +181,7 @@ def test_a_large_purge_can_be_stopped_and_resumed_from_the_page(q: Queue) -> Non
     assert "Stopped: 200 of at most 600 purged" in said(client, to(q, "stop"), {"op": expected.op})
     runner.advance_all()
     assert q.stats().ready == 2 * STEP_SIZE
-    assert "600 purged" in said(client, to(q, "go-on"), {"op": expected.op})
+    assert "Purged 600 messages." in said(client, to(q, "go-on"), {"op": expected.op})
     assert q.stats().ready == 0
     assert "unknown-1" in said(client, to(q, "stop"), {"op": "unknown-1"})
 
@@ -197,9 +201,9 @@ def test_one_message_can_be_requeued_moved_or_discarded(q: Queue) -> None:
         return said(client, address, form(queue=letters.name, **fields))
 
     assert f"Requeued to {q.name}" in act(first, "requeue")
-    assert "Nothing was changed" in act(first, "requeue")
+    assert "nothing was done" in act(first, "requeue")
     assert "10 to 500 characters" in act(second, "discard", reason="no")
-    assert "Discarded the message." in act(second, "discard")
+    assert "The message was deleted from" in act(second, "discard")
     assert "Moved to" in act(third, "transfer", to=f"{q.name}:to")
     assert (letters.stats().held, q.stats().ready) == (0, 1)
     assert queue(f"{q.name}:to", using="redis").stats().ready == 1

@@ -121,8 +121,8 @@ def test_purge_affects_at_most_the_count_shown_and_runs_once(q: Queue) -> None:
     q.publish_many(range(5))
     row, by = record(q.name, ready=3), signed_in(queue_operator())
     fields = confirmed(row, 3)
-    assert "3 ready or delayed messages were deleted." in act(by, LIST, "purge", row.pk, **fields)
-    assert "3 ready or delayed messages were deleted." in act(by, LIST, "purge", row.pk, **fields)
+    assert "Purged 3 messages." in act(by, LIST, "purge", row.pk, **fields)
+    assert "Purged 3 messages." in act(by, LIST, "purge", row.pk, **fields)
     assert q.stats().ready == 2
     assert "no messages" in act(by, LIST, "purge", row.pk, **confirmed(row, 0))
     assert QueueSweep.objects.get().actor == "quinn"
@@ -131,10 +131,10 @@ def test_purge_affects_at_most_the_count_shown_and_runs_once(q: Queue) -> None:
 def test_pause_resume_and_redrive(q: Queue) -> None:
     dead_letter(q, 2)
     row, by = record(q.name, dead=2), signed_in(queue_operator())
-    assert "Consuming is paused" in act(by, LIST, "pause", row.pk, **confirmed(row, 0))
+    assert "Paused consuming" in act(by, LIST, "pause", row.pk, **confirmed(row, 0))
     assert q.stats().consuming_paused
-    assert "resumed" in act(by, LIST, "resume", row.pk, **confirmed(row, 0))
-    assert "2 dead letters were redriven." in act(by, LIST, "redrive", row.pk, **confirmed(row, 2))
+    assert "Resumed" in act(by, LIST, "resume", row.pk, **confirmed(row, 0))
+    assert "Redrove 2 dead letters." in act(by, LIST, "redrive", row.pk, **confirmed(row, 2))
     assert (q.stats().ready, q.stats().dead) == (2, 0)
 
 
@@ -155,7 +155,7 @@ def test_purging_dead_letters_keeps_other_messages_of_their_queue(q: Queue) -> N
     page = act(by, LIST, "purge_dead_letters", row.pk)
     result = submit_confirmation(by, reverse(LIST), page, reason=REASON)
     assert {each.id for each in q.peek(10)} == kept
-    assert "2 dead letters were deleted." in result.text
+    assert "Purged 2 dead letters." in result.text
 
 
 @pytest.mark.parametrize("action", ["purge", "purge_dead_letters", "redrive"])
@@ -209,7 +209,7 @@ def test_dead_letter_is_requeued_or_discarded(q: Queue) -> None:
     here = message(record(q.name), "acked", message="gone")
     by = signed_in(queue_operator())
     response = {"confirmed": "yes", "reason": REASON}
-    assert f"back in {q.name}" in act(by, MESSAGES, "requeue", rows[0].pk, **response)
+    assert f"Requeued to {q.name}" in act(by, MESSAGES, "requeue", rows[0].pk, **response)
     assert "was deleted from" in act(by, MESSAGES, "discard", rows[1].pk, **response)
     assert "nothing was done" in act(by, MESSAGES, "discard", rows[1].pk, **response)
     assert "not a dead letter" in act(by, MESSAGES, "requeue", here.pk, **response)

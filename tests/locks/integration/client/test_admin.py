@@ -97,7 +97,7 @@ def test_action_lists_its_targets_and_requires_a_reason(taken: LockRecord) -> No
 
 def test_force_release_removes_the_displayed_holder(taken: LockRecord) -> None:
     said = act(client(), "force_release", taken, **shown(taken))
-    assert f"with token {taken.token}" in said
+    assert f"Force-released token {taken.token}" in said
     assert token_of(taken) is None
 
 
@@ -113,7 +113,7 @@ def test_new_holder_is_not_force_released(taken: LockRecord) -> None:
 def test_request_revoke_leaves_the_lock_with_its_holder(taken: LockRecord) -> None:
     said = act(client(), "request_revoke", taken, **shown(taken))
     (holder,) = lock(taken.name, using="redis").info().holders
-    assert "1 holder was asked" in said
+    assert "The holder was asked" in said
     assert holder.revoked_at is not None
 
 

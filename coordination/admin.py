@@ -4,8 +4,8 @@ from coordination.admin_base.audit_admin import AuditEntryAdmin
 from coordination.admin_base.failure_admin import FailureAdmin
 from coordination.caches.admin import CacheRecordAdmin
 from coordination.counters.admin import CounterRecordAdmin
-from coordination.django_tasks.message_admin import TaskMessageAdmin
 from coordination.django_tasks.operator.admin import TaskAdmin
+from coordination.django_tasks.operator.message_admin import TaskMessageAdmin
 from coordination.locks.admin import LockGrantAdmin, LockRecordAdmin
 from coordination.queues.admin import MessageRecordAdmin, QueueRecordAdmin, QueueSweepAdmin
 from coordination.transactions.admin import BranchAdmin, TransactionAdmin

@@ -16,8 +16,8 @@ from coordination.connections.django_db.deadlines import translate_connection_er
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import result_changes
 from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.errors import TaskCancelled
-from coordination.django_tasks.operator.backends import task_backends
 from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError, InvalidArgument

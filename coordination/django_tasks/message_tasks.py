@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from django.db import DatabaseError
 
 from coordination.connections.django_db.deadlines import statement_deadline
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core.resent_ids import original_of

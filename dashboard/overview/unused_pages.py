@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from coordination import conf
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.kernel.settings.values import DATABASE, RABBITMQ
 from coordination.supervisor.project import cache_aliases
 

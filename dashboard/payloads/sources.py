@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from coordination.caches.observe.records import CacheRecord
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import find_task, task_values
 from coordination.locks.observe.records import LockRecord
 from coordination.queues import operations

@@ -15,7 +15,7 @@ from django.utils.translation import gettext as _
 
 from coordination.caches.observe.records import CacheRecord
 from coordination.counters.observe.records import CounterRecord
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError
 from coordination.health.records import Incident
 from coordination.kernel.transaction_ids import is_gid, parse_branch_gid

@@ -10,8 +10,8 @@ from coordination.admin_base.operator_actions import ActionAttempt, ActionInputE
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
 from coordination.connections.django_db.deadlines import statement_deadlines
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator import actions
-from coordination.django_tasks.operator.backends import task_backends
 from coordination.django_tasks.operator.operations import audit_name
 from coordination.django_tasks.operator.selection import TaskSelection, select_tasks, tasks_with_ids
 

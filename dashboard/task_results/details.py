@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from itertools import chain, repeat
 from typing import Any
 
+from coordination.django_tasks.configured_backends import TaskBackends
 from coordination.django_tasks.errors import TaskCancelled
-from coordination.django_tasks.operator.backends import TaskBackends
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.tables import TaskRow
 from coordination.security.redaction import redact

@@ -8,7 +8,7 @@ from django.db import DatabaseError
 from django.utils.translation import gettext_lazy as _
 
 from coordination.connections.django_db.deadlines import statement_deadline
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.runtime.clock import monotonic
 
 from ..database import QueryTimeoutError

@@ -8,7 +8,7 @@ from typing import Any, Final
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 
-from coordination.django_tasks.operator.backends import TaskBackends
+from coordination.django_tasks.configured_backends import TaskBackends
 from coordination.django_tasks.operator.search import SearchCoverage
 from coordination.django_tasks.operator.states import STATE_LABELS
 from coordination.django_tasks.tables import TaskRow

@@ -10,8 +10,8 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_safe
 
 from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.django_tasks.configured_backends import TaskBackends, task_backends
 from coordination.django_tasks.operator import actions
-from coordination.django_tasks.operator.backends import TaskBackends, task_backends
 from coordination.django_tasks.operator.states import STATE_LABELS
 from coordination.exceptions import CoordinationError
 

@@ -17,7 +17,7 @@ from django.utils.translation import gettext_lazy as _
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.model_admins import InterventionAdmin
 from coordination.admin_base.operator_actions import AdminAction, OperatorAction
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.operator.search import search_tasks
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids

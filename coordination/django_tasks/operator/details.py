@@ -8,7 +8,7 @@ from typing import Any
 
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks import value_encoding
-from coordination.django_tasks.operator.backends import TaskBackends
+from coordination.django_tasks.configured_backends import TaskBackends
 from coordination.django_tasks.operator.states import listed_tasks
 from coordination.django_tasks.row_encryption import decrypt_for_display
 from coordination.django_tasks.tables import TaskRow

@@ -8,7 +8,7 @@ from typing import Final
 
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
 from coordination.runtime.clock import monotonic
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from django.db.models import QuerySet
 from django.utils.translation import gettext
 
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.states import STATE_LABELS, in_states, listed_tasks
 from coordination.kernel.text_sanitizer import storable
 from coordination.translatable import Text

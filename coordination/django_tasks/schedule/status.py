@@ -6,7 +6,7 @@ from typing import Final
 
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.django_tasks.backend import QueueBackend
-from coordination.django_tasks.operator.backends import task_backends
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.schedule import repository
 from coordination.django_tasks.schedule.declarations import (
     TASK_MODULES,

@@ -96,7 +96,7 @@ def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | T
     """Return the jobs for Django's tasks. A mistake in those must not stop the other loops."""
     if not task_queues():
         return []
-    from coordination.django_tasks.operator.backends import task_backends
+    from coordination.django_tasks.configured_backends import task_backends
     from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
     from coordination.django_tasks.schedule.scheduler import TaskScheduler
 

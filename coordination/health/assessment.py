@@ -31,7 +31,8 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
     `recent` holds the problems of earlier assessments, as returned by `remember()`.
     """
     ongoing = {key for key, seen in recent.items() if facts.now_ms - seen.at_ms < _ONGOING_MS}
-    found = _without_redundant(list(find_problems(facts, ongoing)), facts)
+    found = [Problem.from_raw(raw) for raw in find_problems(facts, ongoing)]
+    found = _without_redundant(found, facts)
     active = [each for each in found if each.status is not HealthStatus.OK]
     recovering = _recovering(active, recent, facts.now_ms)
     problems = root_causes.group([each for each in active if each not in recovering])

@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from coordination.health.types import AffectedObject, Cause, ObserverProgress, Problem, ProblemKey
+from coordination.health.causes import Cause
+from coordination.health.findings import AffectedObject, ObserverProgress, ProblemKey, RawProblem
 from coordination.supervisor.roles import Role
 from coordination.workers.types import LastHeartbeat, ProcessReports
 
@@ -76,7 +77,7 @@ class WaitingTasks(NamedTuple):
     """Since when their number has not fallen."""
 
 
-Finding = Problem | WaitingTasks
+Finding = RawProblem | WaitingTasks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -199,7 +200,7 @@ class HealthFacts:
     outages: Sequence[ServerOutage] = ()
     unanswered: frozenset[Cause] = frozenset()
     """The causes whose server or inspection has no result yet."""
-    inspected: Sequence[Problem] = ()
+    inspected: Sequence[RawProblem] = ()
     """The problems that the inspections have found."""
     waiting_tasks: Mapping[Role, WaitingTasks] = field(default_factory=dict)
     heartbeats: Sequence[LastHeartbeat] | None = None

@@ -71,7 +71,7 @@ def read_losses(*, incident: int | None = None) -> list[StoreLoss]:
     (result,) = database.run(conf.current().transactions.using, statement)
     rows = [database.load_json(text) for (text,) in result.rows]
     groups = [list(reports) for _, reports in groupby(rows, itemgetter("store"))]
-    return [StoreLoss(summarize(reports), reports) for reports in groups]
+    return [StoreLoss(Problem.from_raw(summarize(reports)), reports) for reports in groups]
 
 
 def acknowledge_loss(store: str, seen: str, *, actor: str, reason: str) -> int:

@@ -6,7 +6,7 @@ from typing import Final
 
 from coordination import conf, runtime
 from coordination.health import assessment
-from coordination.health.causes import KEY_CHECK_ID
+from coordination.health.causes import KEY_CHECK_ID, Cause
 from coordination.health.facts import (
     HealthFacts,
     ProjectNeeds,
@@ -14,11 +14,12 @@ from coordination.health.facts import (
     ServerUse,
     WaitingTasks,
 )
+from coordination.health.findings import RawProblem
 from coordination.health.probes.background_probe import HUNG_S, BackgroundProbe
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.reachability import ProbeHistory
 from coordination.health.server_checks import configured_checks
-from coordination.health.types import Cause, Health, Problem
+from coordination.health.types import Health
 from coordination.runtime import clock
 from coordination.supervisor import project
 from coordination.supervisor.roles import CHECK_IDS, needed_roles, on_demand_roles
@@ -121,7 +122,7 @@ def _to_facts(
     readings = (result.processes for server, result in results.items() if server.holds_heartbeats)
     reports = next(readings, None)
     findings = [finding for each in inspections for finding in each.findings]
-    inspected = [each for each in findings if isinstance(each, Problem)]
+    inspected = [each for each in findings if isinstance(each, RawProblem)]
     is_denied = any(each.key == (Cause.GRANT_MISSING, needs.coordinator) for each in inspected)
     return HealthFacts(
         now_ms=now_ms,

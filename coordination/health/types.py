@@ -3,84 +3,47 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field, fields
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.health.causes import Cause, HealthStatus
+from coordination.health.findings import (
+    AffectedObject,
+    ObserverProgress,
+    PageLink,
+    ProblemDescription,
+    ProblemKey,
+    RawProblem,
+)
+from coordination.health.rules.catalog import DEFINITIONS
 from coordination.supervisor.roles import Role
 from coordination.translatable import Text, join_sentences
 
-__all__ = ["AffectedObject", "Cause", "Health", "HealthStatus", "ObserverProgress", "Problem"]
-
-ProblemKey = tuple[Cause, str]
-
-
-class AffectedObject(NamedTuple):
-    """An object that a problem affects."""
-
-    kind: str
-    """One of `transaction`, `lock`, `counter`, `queue` and `cache`."""
-    key: str
-    """The object's identifier, such as a transaction's id (gid) or a queue's `<store> <name>`."""
-    name: str
-
-
-class PageLink(NamedTuple):
-    """A link to the dashboard's page on which the operator deals with a problem."""
-
-    label: Text
-    page: str
-    """The link's target: a URL name, or an object type such as `queue` if `key` names an object."""
-    suffix: str = ""
-    key: str = ""
-
-
-class ProblemDescription(NamedTuple):
-    """The lazily translated texts that explain a problem, and a command and a page that help."""
-
-    title: Text
-    effect: Text
-    fix: Text
-    command: str = ""
-    link: PageLink | None = None
+__all__ = [
+    "AffectedObject",
+    "Cause",
+    "Health",
+    "HealthStatus",
+    "ObserverProgress",
+    "PageLink",
+    "Problem",
+    "ProblemKey",
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Problem:
+class Problem(RawProblem):
     """A health problem, such as an unreachable database, with its effect and its fix.
 
     The texts are translated when they are shown.
     """
 
-    cause: Cause
-    subject: str = ""
-    """What the problem is about, such as a database alias or a queue's key. See `Cause`."""
-    status: HealthStatus
-    """The problem's severity.
-
-    OK means that the problem is only a notice: it is listed, but neither changes the system's
-    status nor opens an incident.
-    """
-    params: Mapping[str, Any] = field(default_factory=dict)
-    """The JSON values from which the texts, `affected` and `symptoms` are built."""
-    since_ms: int | None = None
-    """When the problem began, in milliseconds since the epoch, if that is known."""
-    was_shut_down: bool = False
-    """For a problem about a missing process, whether that process is known to have exited cleanly.
-
-    The value is not stored in the problem's `Incident` row.
-    """
-
-    @property
-    def key(self) -> ProblemKey:
-        """The pair that identifies this problem across health checks: its cause and its subject.
-
-        The subject is what the problem concerns, such as a store or a queue.
-        """
-        return self.cause, self.subject
+    @classmethod
+    def from_raw(cls, raw: RawProblem) -> Problem:
+        """Return the problem that a rule has found, with its texts."""
+        return cls(**{item.name: getattr(raw, item.name) for item in fields(raw)})
 
     @property
     def title(self) -> Text:
@@ -134,8 +97,6 @@ class Problem:
 
     @property
     def _description(self) -> ProblemDescription:
-        from coordination.health.rules.catalog import DEFINITIONS  # the rules import this module
-
         return DEFINITIONS[self.cause].describe(self.subject, self.params)
 
 
@@ -162,22 +123,3 @@ class Health:
     def problems_and_symptoms(self) -> tuple[Problem, ...]:
         """A flat sequence of all problems: each root cause, then the problems that it causes."""
         return tuple(each for problem in self.problems for each in (problem, *problem.symptoms))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ObserverProgress:
-    """How up to date the observer is: the process that turns events into monitoring records."""
-
-    is_stopped: bool
-    """Whether no observer has run recently, or ever."""
-    is_lagging: bool
-    """Whether an observer runs, but is far behind the events."""
-    as_of_ms: int | None
-    """The time up to which the observer has processed all events, or None if it has never run."""
-    age_ms: int | None
-    """How long ago `as_of_ms` was."""
-
-    @property
-    def is_stale(self) -> bool:
-        """Whether the observer is stopped or lagging, so that its records may be out of date."""
-        return self.is_stopped or self.is_lagging

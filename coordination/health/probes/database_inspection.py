@@ -18,14 +18,14 @@ from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
-from coordination.health.causes import GRANT_CHECK_ID
+from coordination.health.causes import GRANT_CHECK_ID, Cause
+from coordination.health.findings import RawProblem
 from coordination.health.probes import vacuum_queries
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.rules import database_problems, server_problems
 from coordination.health.rules.database_problems import BlockerWatch, OutboxRows
 from coordination.health.rules.vacuum_problems import DeadRows, VacuumWatch
 from coordination.health.sql import sql_ago, sql_ms
-from coordination.health.types import Cause, Problem
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.routers import CoordinationRouter
 from coordination.runtime import clock
@@ -123,7 +123,7 @@ class PostgreSQLInspection(Inspection):
         if not is_used:
             self.every_s = OTHER_DATABASES_S
 
-    def _find(self) -> Iterator[Problem]:
+    def _find(self) -> Iterator[RawProblem]:
         watched = (len(self._blockers),)
         row = self._pool.value(_CATALOGS, watched, deadline_ms=DEADLINE_MS)
         now_ms = clock.time_ms()
@@ -198,7 +198,7 @@ class OutboxInspection(Inspection):
         self._alias = alias
         self._outbox: list[OutboxRows] = []
 
-    def _find(self) -> Iterator[Problem]:
+    def _find(self) -> Iterator[RawProblem]:
         try:
             if has_table(self._alias, OutboxMessage._meta.db_table):
                 self._outbox = self._read()

@@ -12,9 +12,10 @@ from django.utils.module_loading import import_string
 
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadlines
+from coordination.health.causes import Cause
+from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.key_problems import missing_key
-from coordination.health.types import Cause, Problem
 from coordination.runtime import clock, deadlines
 from coordination.security.reencryption import ValueLocation
 
@@ -71,7 +72,7 @@ class KeyInspection(Inspection):
         super().expire()
         self._run_s = REQUESTED_RUN_S
 
-    def _find(self) -> Iterator[Problem]:
+    def _find(self) -> Iterator[RawProblem]:
         if not self._pending:
             self._begin_round()
         until, self._run_s = clock.monotonic() + self._run_s, RUN_S

@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator
 
+from coordination.health.causes import Cause
+from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.stall_problems import stalled_queues
-from coordination.health.types import Cause, Problem
 from coordination.runtime import clock
 from coordination.workers import stall_files
 
@@ -14,5 +15,5 @@ class StallInspection(Inspection):
 
     causes = frozenset({Cause.QUEUE_STALLED})
 
-    def _find(self) -> Iterator[Problem]:
+    def _find(self) -> Iterator[RawProblem]:
         return stalled_queues(stall_files.read(), clock.time_ms())

@@ -9,7 +9,15 @@ from django.utils.translation import ngettext_lazy
 
 from coordination import conf
 from coordination.health import thresholds
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts
+from coordination.health.findings import (
+    AffectedObject,
+    PageLink,
+    ProblemDescription,
+    ProblemKey,
+    RawProblem,
+)
 from coordination.health.rules.definitions import (
     CauseDefinition,
     Params,
@@ -19,15 +27,6 @@ from coordination.health.rules.definitions import (
 )
 from coordination.health.rules.text_parts import DOCTOR_COMMAND
 from coordination.health.sql import sql_ago, sql_ms
-from coordination.health.types import (
-    AffectedObject,
-    Cause,
-    HealthStatus,
-    PageLink,
-    Problem,
-    ProblemDescription,
-    ProblemKey,
-)
 
 TRANSACTIONS_MAX: Final = 10_000
 _BEGUN_WITHIN_MS: Final = 3 * thresholds.OUTCOME_WINDOW_MS
@@ -73,7 +72,7 @@ _ABORTED_LINK: Final = PageLink(_("View aborted transactions"), "transactions", 
 _CHECK_ID: Final = "concord.W142"
 
 
-def _find_aborts(facts: CoordinatorFacts, ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+def _find_aborts(facts: CoordinatorFacts, ongoing: Collection[ProblemKey]) -> Iterator[RawProblem]:
     """Yield a problem if transactions have stopped committing, or if aborts are spiking.
 
     A participant that votes no can be normal, so aborts are compared with the usual abort rate.
@@ -124,11 +123,11 @@ def _describe_spike(_subject: str, params: Params) -> ProblemDescription:
 
 def _find_participants(
     rows: list[dict[str, Any]], facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
-) -> Iterator[Problem]:
+) -> Iterator[RawProblem]:
     """Yield one problem for all the participants that have only failed since their last commit."""
     if failing := [row for row in rows if _is_failing(row, facts)]:
         worst = max(failing, key=lambda row: row["aborted"])
-        yield Problem(
+        yield RawProblem(
             cause=Cause.PARTICIPANT_FAILING,
             status=HealthStatus.DEGRADED,
             params={

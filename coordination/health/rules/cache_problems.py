@@ -8,7 +8,15 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.health import thresholds
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts
+from coordination.health.findings import (
+    AffectedObject,
+    PageLink,
+    ProblemDescription,
+    ProblemKey,
+    RawProblem,
+)
 from coordination.health.rules.definitions import (
     CauseDefinition,
     Params,
@@ -17,15 +25,6 @@ from coordination.health.rules.definitions import (
     problem_if_any,
 )
 from coordination.health.rules.text_parts import concord_command
-from coordination.health.types import (
-    AffectedObject,
-    Cause,
-    HealthStatus,
-    PageLink,
-    Problem,
-    ProblemDescription,
-    ProblemKey,
-)
 
 SQL: Final = """
 SELECT key, journal->'dead' AS dead, coalesce(journal->'new_dead', '0') AS new_dead
@@ -36,7 +35,7 @@ ORDER BY key"""
 
 def _find_dead_letters(
     rows: list[dict[str, Any]], _facts: CoordinatorFacts, ongoing: Collection[ProblemKey]
-) -> Iterator[Problem]:
+) -> Iterator[RawProblem]:
     """Yield a problem for each cache whose dead letters grow, and a notice for the others."""
     for row in rows:
         alias = row["key"]
@@ -44,7 +43,7 @@ def _find_dead_letters(
         limit = thresholds.NEW_DEAD_LETTERS_TO_CLEAR if is_ongoing else thresholds.NEW_DEAD_LETTERS
         grows = row["new_dead"] >= limit
         affected = [AffectedObject("cache", alias, alias)]
-        yield Problem(
+        yield RawProblem(
             cause=Cause.CACHE_DEAD_LETTERS,
             subject=alias,
             status=HealthStatus.DEGRADED if grows else HealthStatus.OK,
@@ -76,7 +75,9 @@ def _describe_dead_letters(alias: str, params: Params) -> ProblemDescription:
     )
 
 
-def _find_unflushed(facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+def _find_unflushed(
+    facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
+) -> Iterator[RawProblem]:
     for cache, changes in facts.unflushed.items():
         yield from problem_if_any(Cause.CACHE_UNFLUSHED, changes, subject=cache)
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from coordination.health.facts import CoordinatorFacts, HealthFacts
+from coordination.health.findings import RawProblem
 from coordination.health.rules import (
     abort_problems,
     cache_problems,
@@ -21,7 +22,6 @@ from coordination.health.rules import (
     verdict_problems,
 )
 from coordination.health.rules.definitions import Ongoing
-from coordination.health.types import Problem
 
 RULE_SETS: Final = (
     server_problems.RULES,
@@ -50,7 +50,7 @@ OBSERVED_CAUSES: Final = frozenset(
 )
 
 
-def find_problems(facts: HealthFacts, ongoing: Ongoing) -> Iterator[Problem]:
+def find_problems(facts: HealthFacts, ongoing: Ongoing) -> Iterator[RawProblem]:
     """Yield every problem and notice that the facts show."""
     for rules in RULE_SETS:
         if rules.find:
@@ -64,7 +64,7 @@ def find_problems(facts: HealthFacts, ongoing: Ongoing) -> Iterator[Problem]:
             yield problem
 
 
-def _find_in_coordinator(facts: CoordinatorFacts, ongoing: Ongoing) -> Iterator[Problem]:
+def _find_in_coordinator(facts: CoordinatorFacts, ongoing: Ongoing) -> Iterator[RawProblem]:
     for cause, rows in facts.rule_rows.items():
         yield from QUERY_RULES[cause].find(rows, facts, ongoing)
     for rules in RULE_SETS:

@@ -9,10 +9,10 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.exceptions import QueuePaused
 from coordination.health import thresholds
-from coordination.health.causes import ABORT_CAUSES, GRANT_CHECK_ID
+from coordination.health.causes import ABORT_CAUSES, GRANT_CHECK_ID, Cause, HealthStatus
+from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command, with_error
-from coordination.health.types import Cause, HealthStatus, PageLink, Problem, ProblemDescription
 
 Row = Mapping[str, Any]
 
@@ -27,12 +27,12 @@ class OutboxRows(NamedTuple):
     error: str
 
 
-def stalled_outbox(alias: str, queues: Sequence[OutboxRows]) -> Iterator[Problem]:
+def stalled_outbox(alias: str, queues: Sequence[OutboxRows]) -> Iterator[RawProblem]:
     """Yield a problem for old outbox rows, or a notice if they all wait for paused queues."""
     failing = [each for each in queues if not each.error.startswith(f"{QueuePaused.code}: ")]
     if waiting := failing or queues:
         oldest = min(waiting, key=lambda each: each.since_ms)
-        yield Problem(
+        yield RawProblem(
             cause=Cause.OUTBOX_STALLED,
             subject=alias,
             status=HealthStatus.DEGRADED if failing else HealthStatus.OK,
@@ -66,11 +66,11 @@ def _describe_outbox(alias: str, params: Params) -> ProblemDescription:
     )
 
 
-def missing_grants(alias: str, role: str, grants: Sequence[Sequence[str]]) -> Iterator[Problem]:
+def missing_grants(alias: str, role: str, grants: Sequence[Sequence[str]]) -> Iterator[RawProblem]:
     """Yield a problem if there are `grants`, each of which is (privileges, kind, name)."""
     if grants:
         listed = ["{} ON {} {}".format(*each) for each in grants[: thresholds.AFFECTED_MAX]]
-        yield Problem(
+        yield RawProblem(
             cause=Cause.GRANT_MISSING,
             subject=alias,
             status=HealthStatus.DEGRADED,
@@ -138,12 +138,12 @@ class BlockerWatch:
             elif known and now_ms - known.last_ms < thresholds.BLOCKED_MS:
                 self._blockers[each["id"]] = known
 
-    def problems(self, alias: str) -> Iterator[Problem]:
+    def problems(self, alias: str) -> Iterator[RawProblem]:
         """Yield a problem for the transaction that has blocked sessions the longest, if long."""
         worst = min(self._blockers.values(), key=lambda b: b.since_ms - b.last_ms, default=None)
         if worst and worst.last_ms - worst.since_ms >= thresholds.BLOCKED_MS:
             session = {key: worst.transaction[key] for key in ("pid", "user", "application")}
-            yield Problem(
+            yield RawProblem(
                 cause=Cause.SESSIONS_BLOCKED,
                 subject=alias,
                 status=HealthStatus.DEGRADED,

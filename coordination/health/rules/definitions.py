@@ -4,8 +4,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
 from typing import Any, NamedTuple
 
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts, HealthFacts, ObjectSample
-from coordination.health.types import Cause, HealthStatus, Problem, ProblemDescription, ProblemKey
+from coordination.health.findings import ProblemDescription, ProblemKey, RawProblem
 
 Params = Mapping[str, Any]
 Ongoing = Collection[ProblemKey]
@@ -19,7 +20,7 @@ class QueryRule(NamedTuple):
     """A subquery for the coordinator's database, and a function that finds problems in its rows."""
 
     sql: str
-    find: Callable[[list[dict[str, Any]], CoordinatorFacts, Ongoing], Iterable[Problem]]
+    find: Callable[[list[dict[str, Any]], CoordinatorFacts, Ongoing], Iterable[RawProblem]]
     """Called only if there are rows."""
 
 
@@ -51,8 +52,8 @@ class RuleSet:
     """
 
     causes: Mapping[Cause, CauseDefinition]
-    find: Callable[[HealthFacts], Iterable[Problem]] | None = None
-    find_in_coordinator: Callable[[CoordinatorFacts, Ongoing], Iterable[Problem]] | None = None
+    find: Callable[[HealthFacts], Iterable[RawProblem]] | None = None
+    find_in_coordinator: Callable[[CoordinatorFacts, Ongoing], Iterable[RawProblem]] | None = None
     """Called only if the coordinator's database could be read."""
 
 
@@ -63,10 +64,10 @@ def problem_if_any(
     subject: str = "",
     status: HealthStatus = HealthStatus.DEGRADED,
     **params: Any,
-) -> Iterator[Problem]:
+) -> Iterator[RawProblem]:
     """Yield a problem about the objects in `sample`, unless it is empty."""
     if sample.count:
         params |= {"count": sample.count, "affected": sample.objects}
-        yield Problem(
+        yield RawProblem(
             cause=cause, subject=subject, status=status, params=params, since_ms=sample.since_ms
         )

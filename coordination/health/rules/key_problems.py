@@ -7,17 +7,17 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.health import thresholds
-from coordination.health.causes import KEY_CHECK_ID
+from coordination.health.causes import KEY_CHECK_ID, Cause, HealthStatus
 from coordination.health.facts import HealthFacts
+from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command
-from coordination.health.types import Cause, HealthStatus, PageLink, Problem, ProblemDescription
 from coordination.workers.types import ProcessKind
 
 
-def missing_key(purpose: str, key_id: str, **where: Sequence[str]) -> Problem:
+def missing_key(purpose: str, key_id: str, **where: Sequence[str]) -> RawProblem:
     """Return the problem of a key for `encryption` or `signing`, with its places or processes."""
-    return Problem(
+    return RawProblem(
         cause=Cause.KEY_MISSING,
         subject=f"{purpose} {key_id}".strip(),
         status=HealthStatus.DEGRADED,
@@ -25,14 +25,14 @@ def missing_key(purpose: str, key_id: str, **where: Sequence[str]) -> Problem:
     )
 
 
-def _find(facts: HealthFacts) -> Iterator[Problem]:
+def _find(facts: HealthFacts) -> Iterator[RawProblem]:
     """Yield each key that a process lacks, unless it is already reported for stored values."""
     reported = {problem.key for problem in facts.inspected}
     lacking = {problem.key: problem for problem in _missing_in_processes(facts)}
     return (problem for key, problem in lacking.items() if key not in reported)
 
 
-def _missing_in_processes(facts: HealthFacts) -> Iterator[Problem]:
+def _missing_in_processes(facts: HealthFacts) -> Iterator[RawProblem]:
     """Yield a problem for each key that a running process would need to read another's work."""
     if not facts.needs.checks_keys:
         return

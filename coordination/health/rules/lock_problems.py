@@ -7,7 +7,15 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts
+from coordination.health.findings import (
+    AffectedObject,
+    PageLink,
+    ProblemDescription,
+    ProblemKey,
+    RawProblem,
+)
 from coordination.health.rules.definitions import (
     CauseDefinition,
     Params,
@@ -16,15 +24,6 @@ from coordination.health.rules.definitions import (
     problem_if_any,
 )
 from coordination.health.sql import sql_ago, sql_ms
-from coordination.health.types import (
-    AffectedObject,
-    Cause,
-    HealthStatus,
-    PageLink,
-    Problem,
-    ProblemDescription,
-    ProblemKey,
-)
 
 TIMEOUTS_MIN: Final = 3
 LASTING_MS: Final = 30_000
@@ -54,10 +53,10 @@ WHERE r.timed_out_at > {sql_ago(QUIET_MS_MAX)} ORDER BY first_ms, key LIMIT {LOC
 
 def _find_stuck(
     rows: list[dict[str, Any]], _facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
-) -> Iterator[Problem]:
+) -> Iterator[RawProblem]:
     """Yield a problem for each row of `SQL`."""
     for row in rows:
-        yield Problem(
+        yield RawProblem(
             cause=Cause.LOCK_STUCK,
             subject=row["key"],
             status=HealthStatus.DEGRADED,
@@ -97,7 +96,9 @@ def _describe_stuck(key: str, params: Params) -> ProblemDescription:
     )
 
 
-def _find_deadlocks(facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+def _find_deadlocks(
+    facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
+) -> Iterator[RawProblem]:
     return problem_if_any(Cause.DEADLOCK, facts.deadlocked)
 
 

@@ -11,20 +11,19 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.health import thresholds
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts
+from coordination.health.findings import (
+    AffectedObject,
+    PageLink,
+    ProblemDescription,
+    ProblemKey,
+    RawProblem,
+)
 from coordination.health.object_names import name_in
 from coordination.health.rules.definitions import CauseDefinition, Params, QueryRule, RuleSet
 from coordination.health.rules.text_parts import concord_command
 from coordination.health.sql import sql_ms
-from coordination.health.types import (
-    AffectedObject,
-    Cause,
-    HealthStatus,
-    PageLink,
-    Problem,
-    ProblemDescription,
-    ProblemKey,
-)
 from coordination.kernel.timestamps import from_us
 from coordination.translatable import Text, join_sentences
 
@@ -74,7 +73,7 @@ _GUARANTEES: Final = {
 
 def _find_losses(
     rows: list[dict[str, Any]], _facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
-) -> Iterator[Problem]:
+) -> Iterator[RawProblem]:
     """Yield a problem for each store in the rows of `SQL`."""
     for _store, reports in groupby(
         sorted(rows, key=itemgetter("store", "id")), itemgetter("store")
@@ -82,7 +81,7 @@ def _find_losses(
         yield summarize(list(reports))
 
 
-def summarize(reports: Sequence[Mapping[str, Any]]) -> Problem:
+def summarize(reports: Sequence[Mapping[str, Any]]) -> RawProblem:
     """Merge one store's reports, each with the fields of `COLUMNS`, into a problem."""
     lost: Counter[str] = Counter()
     for report in reports:
@@ -90,7 +89,7 @@ def summarize(reports: Sequence[Mapping[str, Any]]) -> Problem:
     names = list(dict.fromkeys(tuple(name) for each in reports for name in each["names"]))
     starts = [each["since_ms"] for each in reports if each["since_ms"]]
     is_total = any(each["kind"] == "emptied" and not each["since_ms"] for each in reports)
-    return Problem(
+    return RawProblem(
         cause=Cause.DATA_LOST,
         subject=reports[0]["store"],
         status=HealthStatus.DEGRADED,
@@ -130,10 +129,10 @@ def _describe_loss(subject: str, params: Params) -> ProblemDescription:
 
 def _find_gaps(
     rows: list[dict[str, Any]], _facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
-) -> Iterator[Problem]:
+) -> Iterator[RawProblem]:
     """Yield the notice for the rows of `GAPS_SQL`."""
     params = {"unproven": sorted(row["name"] for row in rows)}
-    yield Problem(cause=Cause.EVENTS_DROPPED, status=HealthStatus.OK, params=params)
+    yield RawProblem(cause=Cause.EVENTS_DROPPED, status=HealthStatus.OK, params=params)
 
 
 def _describe_gap(_subject: str, params: Params) -> ProblemDescription:

@@ -7,17 +7,11 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts
+from coordination.health.findings import PageLink, ProblemDescription, ProblemKey, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, QueryRule, RuleSet
 from coordination.health.rules.text_parts import concord_command
-from coordination.health.types import (
-    Cause,
-    HealthStatus,
-    PageLink,
-    Problem,
-    ProblemDescription,
-    ProblemKey,
-)
 
 SQL: Final = """
 SELECT d.key AS alias, sum((d.value->>'count')::int) AS count,
@@ -29,10 +23,10 @@ WHERE v.name = 'atomicity' GROUP BY d.key"""
 
 def _find(
     rows: list[dict[str, Any]], _facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
-) -> Iterator[Problem]:
+) -> Iterator[RawProblem]:
     """Yield the problems that the rows of `SQL` show."""
     for row in rows:
-        yield Problem(
+        yield RawProblem(
             cause=Cause.ORPHAN_BRANCH,
             subject=row["alias"],
             status=HealthStatus.DEGRADED,

@@ -9,11 +9,17 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.health import thresholds
-from coordination.health.causes import ROLE_CAUSES, TRANSACTION_CAUSES, UNFINISHED_CAUSES
+from coordination.health.causes import (
+    ROLE_CAUSES,
+    TRANSACTION_CAUSES,
+    UNFINISHED_CAUSES,
+    Cause,
+    HealthStatus,
+)
 from coordination.health.facts import HealthFacts, ObjectSample
+from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command, queue_label, queue_name
-from coordination.health.types import Cause, HealthStatus, PageLink, Problem, ProblemDescription
 from coordination.supervisor.roles import CHECK_IDS, Role, has_role
 from coordination.translatable import Text, join_sentences
 from coordination.workers.types import SILENT_MS, LastHeartbeat, ProcessStatus
@@ -21,7 +27,7 @@ from coordination.workers.types import SILENT_MS, LastHeartbeat, ProcessStatus
 _WORKERS_LINK: Final = PageLink(_("View workers"), "workers")
 
 
-def _find(facts: HealthFacts) -> list[Problem]:
+def _find(facts: HealthFacts) -> list[RawProblem]:
     """Return a problem for each required background process that is missing or lagging."""
     needed = [each for role in Role if _is_needed(role, facts) for each in _processes(role, facts)]
     problems = [
@@ -37,11 +43,11 @@ def _find(facts: HealthFacts) -> list[Problem]:
     if len(missing) == len(needed) > 1 and facts.heartbeats is not None:
         since_ms = max((each.since_ms for each in missing if each.since_ms), default=None)
         cause = Cause.ALL_PROCESSES_MISSING
-        problems.append(Problem(cause=cause, status=HealthStatus.DEGRADED, since_ms=since_ms))
+        problems.append(RawProblem(cause=cause, status=HealthStatus.DEGRADED, since_ms=since_ms))
     return [*problems, *_participant_workers(facts)]
 
 
-def role_states(facts: HealthFacts, problems: Sequence[Problem]) -> dict[Role, bool | None]:
+def role_states(facts: HealthFacts, problems: Sequence[RawProblem]) -> dict[Role, bool | None]:
     """Return the value of `Health.roles`."""
     causes = {each.cause for each in problems}
     states: dict[Role, bool | None] = {}
@@ -108,7 +114,7 @@ def _is_needed(role: Role, facts: HealthFacts) -> bool:
     return role in facts.needs.roles
 
 
-def _allow_restart(problem: Problem, role: Role, facts: HealthFacts) -> Problem:
+def _allow_restart(problem: RawProblem, role: Role, facts: HealthFacts) -> RawProblem:
     """Date a missing role from its clean shutdown, and make it a notice if that is recent."""
     own = [each.ago_ms for each in facts.shutdowns]
     if problem.cause is not ROLE_CAUSES[role] or not own:
@@ -121,7 +127,7 @@ def _allow_restart(problem: Problem, role: Role, facts: HealthFacts) -> Problem:
     return replace(problem, status=status, since_ms=facts.now_ms - ago_ms, was_shut_down=False)
 
 
-def _check_role(role: Role, facts: HealthFacts) -> Problem | None:
+def _check_role(role: Role, facts: HealthFacts) -> RawProblem | None:
     if role is Role.OBSERVE and facts.coordinator is not None:
         return _check_observer(facts)
     if facts.heartbeats is not None:
@@ -142,11 +148,11 @@ def _check_role(role: Role, facts: HealthFacts) -> Problem | None:
     return None
 
 
-def _missing(role: Role, facts: HealthFacts, *, since_ms: int | None, **params: Any) -> Problem:
+def _missing(role: Role, facts: HealthFacts, *, since_ms: int | None, **params: Any) -> RawProblem:
     # The sweeper does the finish worker's job too, only later. A project may never send a call.
     runs_participants = role is Role.PREPARE and facts.needs.node in facts.needs.participant_nodes
     stops_work = runs_participants or role in (Role.FLUSH, Role.TASKS, Role.CONSUME)
-    return Problem(
+    return RawProblem(
         cause=ROLE_CAUSES[role],
         status=HealthStatus.DOWN if stops_work else HealthStatus.DEGRADED,
         params=params,
@@ -154,7 +160,7 @@ def _missing(role: Role, facts: HealthFacts, *, since_ms: int | None, **params: 
     )
 
 
-def _check_observer(facts: HealthFacts) -> Problem | None:
+def _check_observer(facts: HealthFacts) -> RawProblem | None:
     assert facts.coordinator is not None
     progress = facts.coordinator.observer
     if not progress.is_stale:
@@ -168,7 +174,7 @@ def _check_observer(facts: HealthFacts) -> Problem | None:
         missing = _missing(Role.OBSERVE, facts, since_ms=progress.as_of_ms, age_ms=progress.age_ms)
         return replace(missing, was_shut_down=facts.heartbeats is not None and not has_crashed)
     is_far_behind = (progress.age_ms or 0) > thresholds.OBSERVER_LAG_MS
-    return Problem(
+    return RawProblem(
         cause=Cause.OBSERVER_LAGGING,
         status=HealthStatus.DEGRADED if is_far_behind else HealthStatus.OK,
         params={"age_ms": progress.age_ms},
@@ -176,7 +182,7 @@ def _check_observer(facts: HealthFacts) -> Problem | None:
     )
 
 
-def _participant_workers(facts: HealthFacts) -> Iterator[Problem]:
+def _participant_workers(facts: HealthFacts) -> Iterator[RawProblem]:
     """Yield a problem for each other node (service) whose `<node>.prepare` queue has no worker.
 
     That Celery worker runs the node's transaction participants. It usually sends its heartbeats
@@ -190,7 +196,7 @@ def _participant_workers(facts: HealthFacts) -> Iterator[Problem]:
         workers = [each for each in facts.heartbeats or () if queue in each.report.queues]
         if (workers or node in unclaimed) and all(each.is_silent for each in workers):
             waiting = unclaimed.get(node, ObjectSample())
-            yield Problem(
+            yield RawProblem(
                 cause=Cause.PARTICIPANT_WORKER_MISSING,
                 subject=queue,
                 status=HealthStatus.DOWN,

@@ -9,18 +9,17 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from coordination.health import thresholds
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts
-from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet, problem_if_any
-from coordination.health.rules.text_parts import concord_command, is_task_queue, queue_label
-from coordination.health.types import (
+from coordination.health.findings import (
     AffectedObject,
-    Cause,
-    HealthStatus,
     PageLink,
-    Problem,
     ProblemDescription,
     ProblemKey,
+    RawProblem,
 )
+from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet, problem_if_any
+from coordination.health.rules.text_parts import concord_command, is_task_queue, queue_label
 from coordination.queues.core.events import queue_key
 from coordination.queues.declared_consumers import declared_consumers
 from coordination.translatable import Text
@@ -32,13 +31,15 @@ The samples are used for this only if the store does not report the age of its o
 """
 
 
-def _find(facts: CoordinatorFacts, ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+def _find(facts: CoordinatorFacts, ongoing: Collection[ProblemKey]) -> Iterator[RawProblem]:
     for queue in facts.queues:
         yield from _backlog(queue, facts.now_ms, ongoing)
         yield from _dead_letters(queue, ongoing)
 
 
-def _backlog(queue: QueueFacts, now_ms: int, ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+def _backlog(
+    queue: QueueFacts, now_ms: int, ongoing: Collection[ProblemKey]
+) -> Iterator[RawProblem]:
     is_ongoing = (Cause.BACKLOG, queue_key(queue.store, queue.name)) in ongoing
     if not _is_backed_up(queue, is_ongoing=is_ongoing):
         return
@@ -115,7 +116,7 @@ def _consumer_command(key: str) -> str:
     return concord_command("consume", name, "--using", store, "--handler", "HANDLER")
 
 
-def _dead_letters(queue: QueueFacts, ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+def _dead_letters(queue: QueueFacts, ongoing: Collection[ProblemKey]) -> Iterator[RawProblem]:
     key, sample = _queue_sample(queue, queue.dead, None)
     is_ongoing = (Cause.DEAD_LETTERS, key) in ongoing
     limit = thresholds.NEW_DEAD_LETTERS_TO_CLEAR if is_ongoing else thresholds.NEW_DEAD_LETTERS

@@ -7,23 +7,23 @@ from typing import Final
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
-from coordination.health.causes import CELERY_WORKER_CAUSES, TRANSACTION_CAUSES
+from coordination.health.causes import CELERY_WORKER_CAUSES, TRANSACTION_CAUSES, Cause, HealthStatus
 from coordination.health.facts import HealthFacts
+from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.login_failures import is_login_failure
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import DOCTOR_COMMAND, with_error
-from coordination.health.types import Cause, HealthStatus, PageLink, Problem, ProblemDescription
 from coordination.health.write_rejections import is_denial, is_write_rejection
 from coordination.translatable import Text, join_sentences
 
 
-def _find(facts: HealthFacts) -> Iterator[Problem]:
+def _find(facts: HealthFacts) -> Iterator[RawProblem]:
     lost_acceptors = sum(outage.server.is_acceptor for outage in facts.outages)
     has_majority = 2 * lost_acceptors < facts.needs.acceptors
     for outage in facts.outages:
         server = outage.server
         stops_work = server.is_essential or (server.is_acceptor and not has_majority)
-        yield Problem(
+        yield RawProblem(
             cause=server.cause,
             subject=server.alias,
             status=HealthStatus.DOWN if stops_work else HealthStatus.DEGRADED,
@@ -37,16 +37,16 @@ def _find(facts: HealthFacts) -> Iterator[Problem]:
             since_ms=outage.since_ms,
         )
     if facts.lacks_tables or (facts.coordinator and not facts.coordinator.has_incident_table):
-        yield Problem(
+        yield RawProblem(
             cause=Cause.NOT_MIGRATED,
             subject=facts.needs.coordinator,
             status=HealthStatus.DOWN if facts.lacks_tables else HealthStatus.DEGRADED,
         )
 
 
-def unmigrated_store(alias: str) -> Problem:
+def unmigrated_store(alias: str) -> RawProblem:
     """Return the problem of a store's database that has no table for the observer's mark."""
-    return Problem(
+    return RawProblem(
         cause=Cause.NOT_MIGRATED,
         subject=alias,
         status=HealthStatus.DEGRADED,

@@ -7,20 +7,15 @@ from typing import Final
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import HealthFacts
+from coordination.health.findings import AffectedObject, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import queue_name, with_error
-from coordination.health.types import (
-    AffectedObject,
-    Cause,
-    HealthStatus,
-    Problem,
-    ProblemDescription,
-)
 from coordination.workers.types import QueueStall
 
 
-def _find(facts: HealthFacts) -> Iterator[Problem]:
+def _find(facts: HealthFacts) -> Iterator[RawProblem]:
     """Yield the problems for the stalls in the heartbeats of the running processes."""
     stalls = [
         replace(stall, ms=stall.ms + last.ago_ms)
@@ -31,12 +26,12 @@ def _find(facts: HealthFacts) -> Iterator[Problem]:
     return stalled_queues(stalls, facts.now_ms)
 
 
-def stalled_queues(stalls: Iterable[QueueStall], now_ms: int) -> Iterator[Problem]:
+def stalled_queues(stalls: Iterable[QueueStall], now_ms: int) -> Iterator[RawProblem]:
     """Yield one problem for each queue, with the error of its longest stall."""
     longest = {stall.queue: stall for stall in sorted(stalls, key=lambda stall: stall.ms)}
     for key, stall in longest.items():
         affected = [AffectedObject("queue", key, queue_name(key))]
-        yield Problem(
+        yield RawProblem(
             cause=Cause.QUEUE_STALLED,
             subject=key,
             status=HealthStatus.DEGRADED,

@@ -7,13 +7,14 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
+from coordination.health.causes import Cause
 from coordination.health.facts import CoordinatorFacts
+from coordination.health.findings import PageLink, ProblemDescription, ProblemKey, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet, problem_if_any
 from coordination.health.rules.text_parts import concord_command
-from coordination.health.types import Cause, PageLink, Problem, ProblemDescription, ProblemKey
 
 
-def _find(facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+def _find(facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]) -> Iterator[RawProblem]:
     yield from problem_if_any(Cause.IN_DOUBT, facts.in_doubt)
     yield from problem_if_any(Cause.STUCK, facts.stuck)
     yield from problem_if_any(Cause.HEURISTIC, facts.heuristic)

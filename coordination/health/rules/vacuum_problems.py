@@ -7,9 +7,10 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.health import thresholds
+from coordination.health.causes import Cause, HealthStatus
+from coordination.health.findings import ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command
-from coordination.health.types import Cause, HealthStatus, Problem, ProblemDescription
 from coordination.kernel.transaction_ids import parse_branch_gid
 from coordination.translatable import Text, join_sentences
 
@@ -40,7 +41,7 @@ class VacuumWatch:
 
     def update(
         self, holder: Mapping[str, Any] | None, dead: DeadRows, now_ms: int
-    ) -> Iterator[Problem]:
+    ) -> Iterator[RawProblem]:
         """Add a sample, and yield a problem if the holder is old. Without harm, it is None."""
         xid = holder["xid"] if holder else None
         if xid != self._xid:
@@ -50,7 +51,7 @@ class VacuumWatch:
             self._outlasted_autovacuum = self._is_first_sample and were_left
         self._is_first_sample = False
         if holder and self._is_old(holder, now_ms):
-            yield Problem(
+            yield RawProblem(
                 cause=Cause.VACUUM_BLOCKED,
                 subject=self._alias,
                 status=HealthStatus.DEGRADED,

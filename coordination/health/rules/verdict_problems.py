@@ -10,7 +10,9 @@ from django.utils.translation import ngettext_lazy
 
 from coordination import conf
 from coordination.health import thresholds
+from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import CoordinatorFacts
+from coordination.health.findings import PageLink, ProblemDescription, ProblemKey, RawProblem
 from coordination.health.rules.definitions import (
     CauseDefinition,
     Params,
@@ -20,14 +22,6 @@ from coordination.health.rules.definitions import (
 )
 from coordination.health.rules.text_parts import concord_command, with_error
 from coordination.health.sql import sql_ago, sql_ms
-from coordination.health.types import (
-    Cause,
-    HealthStatus,
-    PageLink,
-    Problem,
-    ProblemDescription,
-    ProblemKey,
-)
 from coordination.observing.losses.reports import cache_subject
 from coordination.supervisor import project
 
@@ -56,7 +50,7 @@ _VIOLATED_TITLES: Final = {
 
 def _find_overdue(
     rows: list[dict[str, Any]], facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
-) -> Iterator[Problem]:
+) -> Iterator[RawProblem]:
     """Yield a problem for each verdict whose comparison is late, or whose auditor has stopped."""
     configured = {*conf.current().stores, *settings.DATABASES}
     configured |= set(map(cache_subject, project.cache_aliases()))
@@ -64,7 +58,7 @@ def _find_overdue(
         has_stopped = facts.now_ms - row["checked_ms"] > thresholds.VERDICT_MS
         # A verdict's row stays behind when the last of its stores is removed from the settings.
         if not has_stopped or any(store in configured for store in row["stores"]):
-            yield Problem(
+            yield RawProblem(
                 cause=Cause.VERDICT_OVERDUE,
                 subject=row["name"],
                 status=HealthStatus.DEGRADED,
@@ -83,7 +77,9 @@ def _describe_overdue(verdict: str, params: Params) -> ProblemDescription:
     )
 
 
-def _find_violated(facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
+def _find_violated(
+    facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]
+) -> Iterator[RawProblem]:
     for verdict, violations in facts.violations.items():
         yield from problem_if_any(Cause.VERDICT_VIOLATED, violations, subject=verdict)
 

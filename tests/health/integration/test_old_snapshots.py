@@ -10,6 +10,7 @@ from django.db import connections
 from coordination.health import thresholds
 from coordination.health.probes.database_inspection import PostgreSQLInspection
 from coordination.health.server_checks import database_pool
+from coordination.health.types import Problem
 from tests.support.connections.postgresql_pair import pair
 from tests.support.databases import switch_database
 from tests.support.waiting import until
@@ -60,7 +61,7 @@ def update_often(servers, table="concord_counter"):
 def problems():
     inspection = PostgreSQLInspection("default", database_pool("default"), is_used=True)
     inspection.run_if_due()
-    return inspection.findings
+    return [Problem.from_raw(raw) for raw in inspection.findings]
 
 
 @pytest.mark.core

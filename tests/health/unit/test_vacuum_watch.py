@@ -3,6 +3,7 @@
 import pytest
 
 from coordination.health.rules.vacuum_problems import DeadRows, VacuumWatch
+from coordination.health.types import Problem
 
 NEW = DeadRows(total=90_000, at_last_analyze=0)
 LEFT = DeadRows(total=90_000, at_last_analyze=90_000)
@@ -46,5 +47,6 @@ def test_a_branch_of_concord_is_never_rolled_back_by_hand():
 
     (problem,) = VacuumWatch("default").update(branch, LEFT, 0)
 
-    assert "ROLLBACK" not in str(problem.fix)
-    assert "concord resolve shop-" in problem.command
+    described = Problem.from_raw(problem)
+    assert "ROLLBACK" not in str(described.fix)
+    assert "concord resolve shop-" in described.command

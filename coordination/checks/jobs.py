@@ -2,12 +2,14 @@
 
 from collections.abc import Iterator
 
+from django.conf import settings as django_settings
 from django.core import checks
 from django.core.checks import CheckMessage, Error, register
+from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination.checks.registration import TAG, with_settings
 from coordination.django_tasks.schedule.declarations import TASK_MODULES, periodic_tasks
-from coordination.kernel.settings.values import Settings
+from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.queues.app_modules import CONSUMER_MODULES
 
 
@@ -43,3 +45,34 @@ def check_schedule_backends(settings: Settings) -> Iterator[CheckMessage]:
                 hint="Set its BACKEND to coordination.django_tasks.QueueBackend.",
                 id="concord.W071",
             )
+
+
+@register(TAG)
+@with_settings
+def check_sqlite_transaction_mode(settings: Settings) -> Iterator[CheckMessage]:
+    """Warn (W162) if workers write to a SQLite database whose transactions cannot wait for them."""
+    aliases = {DEFAULT_DB_ALIAS}
+    aliases |= {store.using for store in settings.stores.values() if store.backend == DATABASE}
+    deferred = [alias for alias in connections if alias in aliases and _defers_write_lock(alias)]
+    if not deferred or not _has_workers():
+        return
+    for alias in deferred:
+        yield checks.Warning(
+            f"The SQLite database {alias!r} uses deferred transactions. While a task or consumer "
+            "runs, an atomic() block that reads and then writes can fail: 'database is locked'.",
+            hint=f"Add 'transaction_mode': 'IMMEDIATE' to DATABASES[{alias!r}]['OPTIONS'].",
+            id="concord.W162",
+        )
+
+
+def _defers_write_lock(alias: str) -> bool:
+    connection = connections[alias]
+    mode = connection.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
+    return connection.vendor == "sqlite" and str(mode).upper() == "DEFERRED"
+
+
+def _has_workers() -> bool:
+    # By name, because importing the backends would slow every command down.
+    entries = getattr(django_settings, "TASKS", {}).values()
+    has_tasks = any(str(entry.get("BACKEND")).startswith("coordination.") for entry in entries)
+    return has_tasks or CONSUMER_MODULES.mention_decorator()

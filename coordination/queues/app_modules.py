@@ -62,6 +62,12 @@ class AppModules:
                 }:
                     yield module, error
 
+    def mention_decorator(self) -> bool:
+        """Return whether any of the modules seems to use the decorator, without importing it."""
+        return any(
+            _mention_concord(_files_of(name), f"{self._decorator}(") for name in self._names()
+        )
+
     def _names(self) -> list[str]:
         installed = apps.get_app_configs() if apps.models_ready else ()
         return [

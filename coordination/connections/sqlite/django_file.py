@@ -84,7 +84,11 @@ class DjangoFile:
         connection = self._connect()
         raw: sqlite3.Connection = connection.connection
         # In memory, a read fails at once while another thread writes: busy_timeout does not apply.
-        needs_lock = is_in_memory(str(connection.settings_dict["NAME"])) and not raw.in_transaction
+        # Under gevent, its wait would block the greenlet that is committing.
+        cannot_wait = (
+            is_in_memory(str(connection.settings_dict["NAME"])) or runtime.uses_greenlets()
+        )
+        needs_lock = cannot_wait and not raw.in_transaction
         with (
             self._write_lock(deadline_ms) if needs_lock else nullcontext(),
             self._busy_timeout(raw, deadline_ms),

@@ -6,7 +6,6 @@ waiter with that id. A wakeup can be lost, so waiters also poll.
 
 import atexit
 import errno
-import glob
 import logging
 import os
 import secrets
@@ -142,10 +141,21 @@ def _create_pipe(path: Path) -> int:
     return pipe
 
 
+def pipe_names(database_path: Path) -> list[str]:
+    """Return the names of the pipes of all processes that share the SQLite file."""
+    prefix = _path(database_path, "").name
+    try:
+        files = os.listdir(database_path.parent)  # noqa: PTH208 - several times as fast as a glob
+    except OSError:
+        return []
+    names = [file.removeprefix(prefix) for file in files if file.startswith(prefix)]
+    return [name for name in names if not name.endswith("-making")]
+
+
 def _delete_stale_pipes(database_path: Path) -> None:
-    for path in database_path.parent.glob(f"{glob.escape(database_path.name)}-bell-*[0-9a-f]"):
+    for name in pipe_names(database_path):
         with suppress(OSError):
-            os.close(_open_for_writing(path))
+            os.close(_open_for_writing(_path(database_path, name)))
 
 
 def _open_for_writing(path: Path) -> int:

@@ -5,6 +5,8 @@ import math
 import threading
 from typing import Final
 
+from django.db import connections
+
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.database_retry import DATABASE_OUTAGES
 from coordination.django_tasks.schedule import repository
@@ -36,6 +38,9 @@ class TaskScheduler:
         self._unapplied = set(self._tasks)
         """The schedules whose rows have not yet had this process's timetable."""
         self._wake_at = -math.inf
+        # On SQLite any write can fail a transaction of the project, so confirmations begin only
+        # when there is another timetable to keep out.
+        self._confirms = connections[self._using].vendor != "sqlite"
 
     def run(self, stop: threading.Event) -> None:
         """Enqueue each run when it is due, until `stop` is set."""
@@ -57,7 +62,7 @@ class TaskScheduler:
         own = [
             row for name, row in rows.items() if row.timetable == str(self._tasks[name].timetable)
         ]
-        if any(now_us - row.confirmed_us > CONFIRM_US for row in own):
+        if self._confirms and any(now_us - row.confirmed_us > CONFIRM_US for row in own):
             repository.confirm([row.pk for row in own], at_us=now_us, using=self._using)
         return 0
 
@@ -75,6 +80,7 @@ class TaskScheduler:
 
     def _take_over(self, periodic: PeriodicTask, row: ScheduleRow, now_us: int) -> float:
         """Apply this process's timetable at its start, or once the row's own sweepers are gone."""
+        self._confirms = True
         is_starting = row.pk in self._unapplied
         if is_starting and row.next_run_us <= now_us:
             next_run_us = row.next_run_us

@@ -23,7 +23,6 @@ from coordination.queues.core.types import (
 from coordination.queues.stores import move_permits, result_codes, sql_codec
 from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.option_resolution import DeclaringStore
-from coordination.runtime.wakeup import WakeupRegistry
 
 NAMES = "SELECT name FROM concord_queue"
 PERMITS = """
@@ -78,7 +77,6 @@ class SqlQueues(DeclaringStore):
         self.alias = settings.alias
         self.database: str | None = settings.using
         self.deadline_ms: int = limits.get("deadline_ms", default_deadline_ms)
-        self._wakeups = WakeupRegistry()
 
     def publish(
         self,
@@ -209,7 +207,7 @@ class SqlQueues(DeclaringStore):
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
         op = sql_codec.PERMIT_OP + source
-        self._run(SAVE_PERMIT, queue, op, permit, sql_codec.PERMIT_UNTIL_US)
+        self._write(SAVE_PERMIT, queue, op, permit, sql_codec.PERMIT_UNTIL_US)
 
     @abstractmethod
     def count_rows(self, queue: str) -> QueueCounts:
@@ -247,6 +245,10 @@ class SqlQueues(DeclaringStore):
     @abstractmethod
     def _run(self, sql: str, *params: str | int) -> Sequence[Sequence[Any]]:
         """Run a statement with the parameters $1, $2 and so on, and return its rows."""
+
+    def _write(self, sql: str, *params: str | int) -> None:
+        """Like `_run`, for a statement that changes rows."""
+        self._run(sql, *params)
 
     def _read_queue(
         self, queue: Declaration, sql: str, *params: str | int

@@ -52,7 +52,7 @@ from coordination.queues.stores.postgresql.commit_wakeups import wake_after_comm
 from coordination.queues.stores.protocol import StaleSnapshot
 from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
 from coordination.runtime.retry import retry_if_unknown
-from coordination.runtime.wakeup import Wakeup
+from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 POLL_WITHOUT_LISTEN_MS = 250
 """The polling interval while LISTEN is not working."""
@@ -101,6 +101,7 @@ class PostgreSQLQueues(SqlQueues):
         self._pool = PostgreSQLPool(
             settings.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
         )
+        self._wakeups = WakeupRegistry()
         self._listener = listener.subscribe(settings.using, self._wakeups, can_poll=True)
 
     def _publish(

@@ -75,5 +75,5 @@ class SqliteQueueHolds:
         """Do nothing, because `apply` and `cancel` already delete the reservation's row."""
 
     def kept(self) -> list[ActiveHold]:
-        with self._queues.read_transaction() as db:
+        with self._queues.reading() as db:
             return [ActiveHold(*row) for row in db.execute(LIST_HOLDS)]

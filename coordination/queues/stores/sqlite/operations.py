@@ -1,6 +1,7 @@
 """The SQLite implementation of each queue operation, run inside a `QueueTransaction`."""
 
 import json
+import math
 import sqlite3
 from collections.abc import Mapping, Sequence
 
@@ -35,14 +36,23 @@ READ_DEDUP = """
 SELECT message FROM concord_queue_dedup WHERE queue_id = ? AND dedup = ? AND until_us > ?
 """
 SAVE_DEDUP = "INSERT OR REPLACE INTO concord_queue_dedup VALUES (?, ?, ?, ?)"
-ADD_WAITER = "INSERT OR REPLACE INTO concord_queue_waiter VALUES (?, ?, ?, ?)"
-REMOVE_WAITER = "DELETE FROM concord_queue_waiter WHERE queue_id = ? AND op = ?"
 READY = "queue_id = ? AND stage = ? ORDER BY sort, seq LIMIT ?"
 SKIPPED_MAX = 100
 """How many expired messages a `reserve` call looks past, if more expired than it deletes."""
-NEXT_DUE = """
-SELECT sort FROM concord_queue_message WHERE queue_id = ? AND stage = ? ORDER BY sort LIMIT 1
-"""
+POLL = f"""
+SELECT
+    EXISTS (SELECT 1 FROM concord_queue_answer
+        WHERE queue_id = q.id AND op = :op AND until_us > :now)
+    OR EXISTS (SELECT 1 FROM concord_queue_message
+        WHERE queue_id + 0 = q.id AND expires_us > 0 AND taken_by = '' AND expires_us <= :now)
+    OR NOT q.consuming_paused AND EXISTS (SELECT 1 FROM concord_queue_message
+        WHERE queue_id = q.id AND stage = {MessageStage.READY:d}),
+    (SELECT min(sort) FROM concord_queue_message
+        WHERE queue_id = q.id AND stage = {MessageStage.DELAYED:d}),
+    (SELECT min(sort) FROM concord_queue_message
+        WHERE queue_id = q.id AND stage = {MessageStage.IN_FLIGHT:d})
+FROM concord_queue q WHERE q.name = :name
+"""  # noqa: S608
 RETRIED = "message.retried"
 BY_RECEIPT = "queue_id = ? AND seq + 0 = ? AND taken_by > '' AND taken_by = ? AND attempts = ?"
 
@@ -99,7 +109,7 @@ def pause(
         said=dict(metadata),
     )
     if not consuming:
-        tx.wake(1_000)
+        tx.wake(1)
 
 
 def publish(
@@ -207,20 +217,25 @@ def _row(each: OutgoingMessage, now_us: int) -> Row:
     }
 
 
-def reserve(
-    tx: QueueTransaction,
-    queue: Declaration,
-    *,
-    count: int,
-    result_ttl_ms: int,
-    waiter_ttl_ms: int,
-    channel: str,
-) -> ReserveResult:
-    """Lease up to `count` ready messages to the calling consumer.
+def idle_ms(db: sqlite3.Connection, queue: str, *, op: str, now_us: int) -> int:
+    """Return how long `reserve` will have nothing to do, or 0 if it has work now. This only reads.
 
-    If there are none and `waiter_ttl_ms` is not 0, register the consumer to be notified on
-    `channel` when a message arrives.
+    The time ends with the next delay or lease, and is at most `IDLE_MS`.
     """
+    rows = db.execute(POLL, {"name": queue, "op": op, "now": now_us}).fetchall()
+    if not rows:
+        return 0  # `reserve` creates the queue
+    has_work, *due_times_us = rows[0]
+    if has_work:
+        return 0
+    waits_ms = [math.ceil((at_us - now_us) / 1_000) for at_us in due_times_us if at_us is not None]
+    return int(max(0, min([IDLE_MS, *waits_ms])))
+
+
+def reserve(
+    tx: QueueTransaction, queue: Declaration, *, count: int, result_ttl_ms: int
+) -> ReserveResult:
+    """Lease up to `count` ready messages to the calling consumer."""
     saved = tx.saved_result()
     if saved is not None:
         held = [
@@ -244,7 +259,7 @@ def reserve(
         if not rows and has_expired:
             return ReserveResult([], 0)  # a live message may be behind the expired ones
     if not rows:
-        return ReserveResult([], _update_waiter(tx, waiter_ttl_ms=waiter_ttl_ms, channel=channel))
+        return ReserveResult([], idle_ms(tx.db, tx.name, op=tx.op, now_us=tx.now_us))
     ends_us = tx.now_us + queue.visibility_ms * 1_000
     messages = []
     for row in rows:
@@ -254,7 +269,6 @@ def reserve(
         )
         messages.append(_reserved_message(row | {"attempts": attempts}, tx.op))
     tx.add_to_total("delivered", len(rows))
-    tx.db.execute(REMOVE_WAITER, (tx.id, tx.op))
     ids, attempted = [each.id for each in messages], [each.attempts for each in messages]
     tx.emit("message.taken", ids, attempts=attempted, until=ends_us)
     tx.save_result(" ".join(str(row["seq"]) for row in rows), result_ttl_ms)
@@ -270,32 +284,6 @@ def _next_ready(tx: QueueTransaction, count: int, *, skipping: int) -> list[Row]
     live = [row for row in front if not 0 < row["expires_us"] <= tx.now_us]
     is_suspect = bool(live) and live[0]["sort"] < 0
     return live[: 1 if is_suspect else count]
-
-
-def _update_waiter(tx: QueueTransaction, *, waiter_ttl_ms: int, channel: str) -> int:
-    """Register the calling consumer to be notified of new messages, for `waiter_ttl_ms`.
-
-    If `waiter_ttl_ms` is 0, unregister the consumer instead. Return the milliseconds until it
-    should poll again: when the next delay or lease ends, and at most `IDLE_MS`.
-    """
-    if waiter_ttl_ms:
-        tx.db.execute(ADD_WAITER, (tx.id, tx.op, channel, tx.now_us + waiter_ttl_ms * 1_000))
-    else:
-        tx.db.execute(REMOVE_WAITER, (tx.id, tx.op))
-    poll_ms = IDLE_MS
-    for stage in (MessageStage.DELAYED, MessageStage.IN_FLIGHT):
-        for (at_us,) in tx.db.execute(NEXT_DUE, (tx.id, stage)):
-            poll_ms = min(poll_ms, max(0, -(-(at_us - tx.now_us) // 1_000)))
-    return poll_ms
-
-
-def cancel_wait(tx: QueueTransaction) -> None:
-    """Stop notifying a consumer that no longer waits for messages. `tx.op` identifies it.
-
-    If that consumer was already notified of a message, notify the next waiting consumer instead.
-    """
-    if tx.db.execute(REMOVE_WAITER, (tx.id, tx.op)).rowcount == 0:
-        tx.wake(1)
 
 
 def _reserved_message(row: Row, op: str) -> ReservedMessage:

@@ -3,8 +3,10 @@
 The queues live in the project's own database file and use Django's connection. Outside `atomic()`,
 each call is its own transaction. Inside `atomic()`, no other connection can write, so publishing,
 acking and nacking join the caller's transaction. Reserving is rejected there, because a rollback
-would undo the counting of the delivery attempt. Waiting consumers are notified through a named pipe
-next to the database file.
+would undo the counting of the delivery attempt.
+
+A call that changes nothing does not take the write lock. By default, SQLite fails a transaction of
+the project at once if that has read and then meets another writer.
 """
 
 import sqlite3
@@ -22,7 +24,6 @@ from coordination import conf, registry
 from coordination.connections.django_db import testcase
 from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.connections.sqlite.sidecar import DEADLINE_MS
-from coordination.connections.sqlite.wakeup_pipe import WakeupPipe, send_wakeup
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import StoreSettings
 from coordination.queues.core.message_counts import QueueCounts
@@ -40,6 +41,7 @@ from coordination.queues.stores.option_resolution import resolve
 from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
 from coordination.queues.stores.sqlite import bulk_operations, operations
 from coordination.queues.stores.sqlite.transaction import QueueTransaction
+from coordination.queues.stores.sqlite.waiters import SqliteQueueWaiters
 from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup
 
@@ -80,20 +82,19 @@ class SqliteQueues(SqlQueues):
         self._settings = settings
         self._node = node
         self._file = DjangoFile(settings.using, store=self.alias)
-        self._pipe = WakeupPipe(
-            self._pipe_directory, on_notify=self._wakeups.notify, waiter_count=self._wakeups.__len__
-        )
+        self._waiters = SqliteQueueWaiters(self._pipe_prefix)
 
-    def _pipe_directory(self) -> Path:
+    def _pipe_prefix(self) -> Path:
         sidecar = registry.sidecar_path(self._settings)
         return sidecar.with_name(f"{sidecar.name}-queues")
 
     def save_declaration(
         self, queue: Declaration, *, replace: bool = False, deadline_ms: int | None = None
     ) -> Declaration:
-        with self._transaction(queue, deadline_ms=deadline_ms) as tx:
-            if replace:
+        if replace:
+            with self._transaction(queue, deadline_ms=deadline_ms) as tx:
                 return operations.replace_declaration(tx, queue)
+        with self._reading_queue(queue, deadline_ms) as tx:
             return resolve(self.alias, queue.name, operations.read_declaration(tx))
 
     def _publish(
@@ -130,25 +131,23 @@ class SqliteQueues(SqlQueues):
                 name=queue.name,
                 store=self.alias,
             )
-        with self._transaction(queue, op, deadline_ms) as tx:
-            channel = self._pipe.name
-            result = operations.reserve(
-                tx,
-                queue,
-                count=count,
-                result_ttl_ms=result_ttl_ms,
-                waiter_ttl_ms=waiter_ttl_ms,
-                channel=channel,
-            )
+        deadline_ms = deadline_ms or self.deadline_ms
+        started = clock.monotonic()
+        with self._file.reading(deadline_ms) as db:
+            idle_ms = operations.idle_ms(db, queue.name, op=op, now_us=clock.time_ns() // 1_000)
+        if idle_ms:
+            result = ReserveResult([], idle_ms)
+        else:
+            with self._transaction(queue, op, _left_ms(deadline_ms, started)) as tx:
+                result = operations.reserve(tx, queue, count=count, result_ttl_ms=result_ttl_ms)
         if not result.messages and not result.poll_after_ms:
             time.sleep(BACKLOG_PAUSE_S)
-        if self._pipe.is_available:
-            return result
-        return ReserveResult(result.messages, min(result.poll_after_ms, POLL_WITHOUT_PIPE_MS))
+        if self._waiters.must_poll:
+            return ReserveResult(result.messages, min(result.poll_after_ms, POLL_WITHOUT_PIPE_MS))
+        return result
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
-        with self._transaction(queue, op) as tx:
-            operations.cancel_wait(tx)
+        """Do nothing: every waiter is notified, so none has to pass a notification on."""
 
     def settle(
         self,
@@ -174,16 +173,11 @@ class SqliteQueues(SqlQueues):
         with self._transaction(queue, "", deadline_ms) as tx:
             return operations.extend(tx, receipts, lease_ms=lease_ms)
 
-    @contextmanager
-    def wakeup(self, queue: Declaration, op: str) -> Iterator[Wakeup]:
-        """Also start listening on the pipe through which this process is notified."""
-        with self._wakeups.register(op) as wakeup:
-            if self._pipe.start():
-                wakeup.notify()
-            yield wakeup
+    def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
+        return self._waiters.waiting_for(queue.name)
 
     def last_seq(self, queue: Declaration) -> int:
-        with self._transaction(queue) as tx:
+        with self._reading_queue(queue) as tx:
             return int(tx.db.execute(bulk_operations.LAST_SEQ, (tx.id,)).fetchone()[0])
 
     def _bulk_step(
@@ -219,7 +213,7 @@ class SqliteQueues(SqlQueues):
             operations.pause(tx, publishing=publishing, consuming=consuming, metadata=metadata)
 
     def stats(self, queue: Declaration) -> QueueStats:
-        with self._transaction(queue) as tx:
+        with self._reading_queue(queue) as tx:
             params = {"name": queue.name, "dead_letter": queue.dead_letter, "now": tx.now_us}
             row = tx.db.execute(STATS, params).fetchone()
         return sql_codec.decode_stats(row, queue, store=self.alias)
@@ -229,24 +223,44 @@ class SqliteQueues(SqlQueues):
 
         One SQL statement does both, so the figures are consistent.
         """
-        with self.read_transaction() as db:
+        with self.reading() as db:
             params = {"name": queue, "now": clock.time_ns() // 1_000}
             row = db.execute(COUNT_ROWS, params).fetchone()
         return sql_codec.decode_counts(row, queue, store=self.alias)
 
+    def _write(self, sql: str, *params: str | int) -> None:
+        with self._file.transaction(self.deadline_ms) as db:
+            db.execute(sql, _numbered(*params)).fetchall()
+
     def _run(self, sql: str, *params: str | int) -> list[Any]:
-        with self.read_transaction() as db:
+        with self.reading() as db:
             return db.execute(sql, _numbered(*params)).fetchall()
 
     def _read_queue(self, queue: Declaration, sql: str, *params: str | int) -> list[Any]:
-        with self._transaction(queue) as tx:
+        with self._reading_queue(queue) as tx:
             return tx.db.execute(sql, _numbered(queue.name, *params)).fetchall()
 
     # Transactions
 
-    def read_transaction(self) -> AbstractContextManager[sqlite3.Connection]:
-        """Open a transaction for a query that spans all queues."""
-        return self._file.transaction(self.deadline_ms)
+    def reading(self) -> AbstractContextManager[sqlite3.Connection]:
+        """Provide the connection for a single query that spans all queues."""
+        return self._file.reading(self.deadline_ms)
+
+    @contextmanager
+    def _reading_queue(
+        self, queue: Declaration, deadline_ms: int | None = None
+    ) -> Iterator[QueueTransaction]:
+        """Provide a queue for a single query, and create the queue if it does not exist."""
+        deadline_ms = deadline_ms or self.deadline_ms
+        started = clock.monotonic()
+        # In the caller's transaction a write may follow, so the write lock must come first.
+        if not self._file.joined:
+            with self._file.reading(deadline_ms) as db:
+                if row := db.execute(FIND_QUEUE, (queue.name,)).fetchone():
+                    yield QueueTransaction(db, row[0], queue.name, self._node, op="")
+                    return
+        with self._transaction(queue, deadline_ms=_left_ms(deadline_ms, started)) as tx:
+            yield tx
 
     def queue_transaction(
         self, queue: Declaration, op: str
@@ -276,10 +290,10 @@ class SqliteQueues(SqlQueues):
         if connections[self._settings.using].in_atomic_block:
             # Not a partial: Django logs the `__qualname__` of a hook that raises.
             transaction.on_commit(
-                lambda: self._notify(tx.to_notify), using=self._settings.using, robust=True
+                lambda: self._waiters.wake(tx.to_notify), using=self._settings.using, robust=True
             )
         elif not joined:
-            self._notify(tx.to_notify)
+            self._waiters.wake(tx.to_notify)
 
     def _queue_id(self, db: Any, queue: Declaration) -> int:
         """Return the id of a queue's row, creating the row from `queue` if it does not exist."""
@@ -288,12 +302,9 @@ class SqliteQueues(SqlQueues):
             return operations.create_queue(db, queue, node=self._node)
         return int(row[0])
 
-    def _notify(self, waiters: Sequence[tuple[str, str]]) -> None:
-        for channel, op in waiters:
-            if channel == self._pipe.name:
-                self._wakeups.notify(op)
-            else:
-                send_wakeup(self._pipe_directory(), channel, op)
+
+def _left_ms(deadline_ms: int, started: float) -> int:
+    return max(1, deadline_ms - round((clock.monotonic() - started) * 1_000))
 
 
 def _numbered(*params: str | int) -> dict[str, str | int]:

@@ -45,8 +45,8 @@ class QueueTransaction:
     node: str
     op: str
     now_us: int = field(default_factory=lambda: clock.time_ns() // 1_000)
-    to_notify: list[tuple[str, str]] = field(default_factory=list)
-    """The (channel, op id) of each waiter to notify after the commit."""
+    to_notify: set[str] = field(default_factory=set)
+    """The names of the queues whose waiters are notified after the commit."""
 
     def for_queue(self, id_: int, name: str) -> "QueueTransaction":
         """Return a `QueueTransaction` for another queue that shares this SQLite transaction."""
@@ -98,18 +98,9 @@ class QueueTransaction:
         return result
 
     def wake(self, count: int) -> None:
-        """Unregister up to `count` waiting consumers, and add them to `to_notify` to be notified
-        after the commit.
-        """
-        if count <= 0:
-            return
-        rows = self.db.execute(
-            "DELETE FROM concord_queue_waiter WHERE (queue_id, op) IN (SELECT queue_id, op "
-            "FROM concord_queue_waiter WHERE queue_id = ? AND until_us > ? ORDER BY until_us "
-            "LIMIT ?) RETURNING channel, op",
-            (self.id, self.now_us, count),
-        )
-        self.to_notify += rows.fetchall()
+        """Notify the waiting consumers after the commit, unless `count` of new messages is 0."""
+        if count > 0:
+            self.to_notify.add(self.name)
 
     # Messages
 

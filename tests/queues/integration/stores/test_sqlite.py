@@ -2,6 +2,7 @@
 
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 from django.conf import settings as django_settings
@@ -14,6 +15,7 @@ from coordination.queues.api import Delivery, Queue
 from coordination.queues.stores.sqlite.bulk_operations import DEAD_LETTERS_OF
 from coordination.queues.stores.sqlite.operations import BY_RECEIPT, READY
 from coordination.queues.stores.sqlite.transaction import IN_GROUP, SELECT
+from coordination.queues.stores.sqlite.waiters import SqliteQueueWaiters
 from tests.support.databases import ALIASES
 from tests.support.deadlines import within
 from tests.support.queues.consumer_thread import running
@@ -87,7 +89,6 @@ def test_queue_full_leaves_the_transaction_usable(q: Queue) -> None:
 
 def test_waiter_is_woken_by_commit(q: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coordination.queues.client.reservation.POLL_INTERVAL_S", 60)
-    monkeypatch.setattr("coordination.queues.client.reservation.WAITER_TTL_MS", 180_000)
     q.publish("warm")
     one(q).ack()
     with ThreadPoolExecutor(1) as pool:
@@ -102,6 +103,31 @@ def test_waiter_is_woken_by_commit(q: Queue, monkeypatch: pytest.MonkeyPatch) ->
         with transaction.atomic(using=SQLITE):
             q.publish("x")
         waiting.result(20)
+
+
+def test_idle_poll_and_inspection_work_while_the_project_has_the_write_lock(q: Queue) -> None:
+    q.publish("later", delay=600)
+    path = connections[SQLITE].settings_dict["NAME"]
+
+    with closing(sqlite3.connect(path, isolation_level=None)) as project:
+        project.execute("BEGIN IMMEDIATE")
+
+        assert q.reserve(wait=0.05) == []
+        assert q.stats().delayed == 1
+        assert q.peek() == []
+
+
+def test_waiters_are_woken_through_their_pipe_only_for_their_queue(tmp_path) -> None:
+    consumer = SqliteQueueWaiters(lambda: tmp_path / "db")
+    publisher = SqliteQueueWaiters(lambda: tmp_path / "db")
+    with consumer.waiting_for("b") as other, consumer.waiting_for("a") as wakeup:
+        assert wakeup.wait(0)
+        assert other.wait(0)
+
+        publisher.wake({"a"})
+
+        assert wakeup.wait(60)
+        assert not other.is_notified
 
 
 @pytest.mark.alone

@@ -33,6 +33,11 @@ def records_alias() -> str:
     return conf.current().transactions.using
 
 
+def has_records() -> bool:
+    """Return whether that database is PostgreSQL, the only one in which the observer runs."""
+    return connections[records_alias()].vendor == "postgresql"
+
+
 def without_atomic_requests(view: _View) -> _View:
     """Exempt a view from `ATOMIC_REQUESTS` on every database.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django.urls import path
+from django.urls import URLPattern, path
 from django.views.generic import RedirectView
 
 from coordination.admin_base.outage_page import with_outage_page
@@ -27,6 +27,7 @@ from .wait_graph import views as wait_graph_views
 from .web import assets, favicon, languages
 from .web.login import DashboardLoginView, DashboardLogoutView
 from .web.rendering import render_outage
+from .web.requirements import with_requirements_page
 from .workers import views as worker_views
 
 app_name = PACKAGE
@@ -58,14 +59,17 @@ _DATABASE_ROUTES = [
     *task_result_urls.urlpatterns,
     *transaction_urls.urlpatterns,
 ]
+
+
+def _with_outage_page(route: URLPattern) -> URLPattern:
+    if route.name in POLLED_ROUTES:
+        return as_polled_route(route)
+    return with_outage_page(route, render_outage)
+
+
 urlpatterns = [
     path("language", languages.switch_language, name="language"),
     path("concord-assets/<slug:digest>/<path:name>", assets.asset, name="asset"),
     path("favicon.ico", favicon.favicon, name="favicon"),
-    *(
-        as_polled_route(route)
-        if route.name in POLLED_ROUTES
-        else with_outage_page(route, render_outage)
-        for route in _DATABASE_ROUTES
-    ),
+    *(with_requirements_page(_with_outage_page(route)) for route in _DATABASE_ROUTES),
 ]

@@ -8,6 +8,7 @@ import django
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
 
+from coordination.checks.capabilities import register_capability_check
 from coordination.checks.registration import TAG, with_settings
 from coordination.connections.django_db.database import is_postgresql
 from coordination.kernel.settings.values import Settings
@@ -18,7 +19,7 @@ _DEVELOPMENT_BACKENDS = tuple(
 )
 
 
-@register(TAG)
+@register_capability_check(TAG)
 @with_settings
 def check_alerts(settings: Settings) -> Iterator[CheckMessage]:
     """Check that the configured alerts can work.

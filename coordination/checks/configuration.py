@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from coordination import conf, failpoints
+from coordination.checks.capabilities import register_capability_check
 from coordination.checks.registration import TAG, with_settings
 from coordination.kernel.settings import ambiguities
 from coordination.kernel.settings.parser import KEYS
@@ -108,7 +109,7 @@ def check_cache_sources(app_configs: object, **_: Any) -> list[CheckMessage]:
     return checks.check_sources(app_configs) if (checks := _cache_checks()) else []
 
 
-@register(TAG, Tags.database)
+@register_capability_check(TAG, Tags.database)
 def check_cache_journals(app_configs: object, **options: Any) -> list[CheckMessage]:
     """Check that Redis can provide each write-back cache's DURABILITY (E160)."""
     return checks.check_journals(app_configs, **options) if (checks := _cache_checks()) else []

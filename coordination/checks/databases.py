@@ -10,6 +10,7 @@ from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A
 from django.db import connections
 
 from coordination import registry
+from coordination.checks.capabilities import register_capability_check
 from coordination.checks.registration import TAG, with_settings
 from coordination.doctor import database as database_probe
 from coordination.exceptions import NotSupportedByStore
@@ -22,7 +23,7 @@ from coordination.kernel.suggestions import unknown_message
 _POSTGRESQL, _SQLITE = "postgresql", "sqlite"
 
 
-@register(TAG)
+@register_capability_check(TAG)
 @with_settings
 def check_coordinator(settings: Settings) -> Iterator[CheckMessage]:
     """Check that the coordinator's database, if one is needed, is PostgreSQL in autocommit mode."""
@@ -64,7 +65,7 @@ def check_durable_databases(settings: Settings) -> Iterator[CheckMessage]:
             yield Error(f"COORDINATION['DURABLE_DATABASES']: {message}", id="concord.E002")
 
 
-@register(TAG)
+@register_capability_check(TAG)
 @with_settings
 def check_participants(settings: Settings) -> Iterator[CheckMessage]:
     """Check that each participant's database alias exists and supports the participant's mode."""
@@ -120,7 +121,7 @@ def check_last_resources(settings: Settings) -> Iterator[CheckMessage]:
         )
 
 
-@register(TAG)
+@register_capability_check(TAG)
 @with_settings
 def check_database_stores(settings: Settings) -> Iterator[CheckMessage]:
     """Check that each database store uses an alias that exists and is supported."""

@@ -3,17 +3,18 @@
 from collections.abc import Sequence
 from typing import Any
 
-from django.core.checks import CheckMessage, Tags, register
+from django.core.checks import CheckMessage, Tags
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from coordination import conf
+from coordination.checks.capabilities import register_capability_check
 from coordination.checks.registration import TAG
 from coordination.connections.redis.address import is_redis
 from coordination.doctor import database as database_probe
 
 
-@register(TAG, Tags.database)
+@register_capability_check(TAG, Tags.database)
 def check_servers(
     app_configs: object, databases: Sequence[str] | None = None, **_: Any
 ) -> list[CheckMessage]:

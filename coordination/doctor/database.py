@@ -186,10 +186,11 @@ def check_server(
         yield kind(
             f"max_prepared_transactions is only {status.prepared_max} in the database {alias!r}, "
             "which xa participants use.",
-            hint=f"Set it to at least {PREPARED_MIN}, and to at least max_connections if every "
-            "connection may prepare a transaction. Then restart PostgreSQL. If you cannot change "
-            'it, use participants that need no prepared transactions: mode="last" for one '
-            "participant of a transaction, TCC classes, or sagas of Saga classes.",
+            hint=f"Run `ALTER SYSTEM SET max_prepared_transactions = {PREPARED_MIN};` as a "
+            "superuser, and restart PostgreSQL. Set it to max_connections if every connection may "
+            "prepare a transaction. If you cannot change it, use participants that need no "
+            'prepared transactions: mode="last" for one participant of a transaction, TCC classes, '
+            "or sagas of Saga classes.",
             id=f"concord.{check_id}",
         )
     if "xa" in roles and status.prepared > PREPARED_SHARE_MAX * status.prepared_max > 0:

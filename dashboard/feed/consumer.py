@@ -24,7 +24,7 @@ from django.utils.functional import lazy
 
 from coordination.runtime.clock import monotonic
 
-from ..database import QueryTimeoutError
+from ..database import QueryTimeoutError, has_records
 from ..format.timestamps import now_ms
 from ..format.topic_names import is_topic_name
 from ..limits import (
@@ -102,6 +102,9 @@ class FeedConsumer(_LayerlessConsumer):
         says why.
         """
         await self.accept()
+        if not has_records():
+            await self.close_once(CLOSE_UNKNOWN_PATH)
+            return
         # Frames that arrive before this authorization check completes are ignored.
         user, session = self.scope.get("user"), self.scope.get("session")
         if user is None or not user.is_authenticated or session is None:

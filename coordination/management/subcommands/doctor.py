@@ -11,6 +11,7 @@ from django.utils import translation
 
 from coordination import conf
 from coordination.checks import TAG
+from coordination.checks.capabilities import with_capability_errors
 from coordination.doctor import Probe, health_messages, processes, report
 from coordination.doctor.runner import probe_all
 from coordination.health.api import read_health, reset_health
@@ -40,7 +41,7 @@ def handle(options: Mapping[str, Any]) -> None:
     """
     # The probes below contact the servers. Since Django 6.1, run_checks() without `databases` would
     # contact every database too.
-    messages = list(run_checks(tags=[TAG], databases=[]))
+    messages = with_capability_errors(run_checks(tags=[TAG], databases=[]))
     probes = _run_probes()
     messages += [message for probe in probes for message in probe.messages]
     health = _read_health() if probes else None

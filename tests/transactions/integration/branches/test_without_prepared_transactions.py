@@ -7,10 +7,11 @@ from urllib.parse import urlsplit
 import psutil
 import pytest
 from django.core.management import call_command
+from django.core.management.base import SystemCheckError
 from django.db import connections
 
 from config.servers import Servers
-from coordination import checks, distributed_transaction, participant
+from coordination import distributed_transaction, participant
 from coordination.exceptions import TransactionAborted
 from coordination.transactions.participants import registry
 from coordination.transactions.stores.tables import Transaction
@@ -74,8 +75,9 @@ def test_server_without_prepared_transactions_votes_no_and_fails_the_check(bare:
     assert (row.outcome, row.ended_at is not None) == ("aborted", True)
     assert (ledger.amount(bare), ledger.amount("bank_a")) == (100, 100)
     assert connections[bare].get_autocommit()
-    told = [message.id for message in checks.check_servers(None, databases=[bare])]
-    assert "concord.E122" in told
+    call_command("migrate", "coordination", database=bare, skip_checks=False, verbosity=0)
+    with pytest.raises(SystemCheckError, match=r"(?s)ERRORS:.*E122.*ALTER SYSTEM.*WARNINGS:"):
+        call_command("check", deploy=True, databases=[bare])
 
     with distributed_transaction("bare") as alone:
         alone.enlist("test.bare")

@@ -1,4 +1,4 @@
-"""A new user can follow docs/tutorial.md word for word, with Concord installed from its wheel."""
+"""A new user can follow the five-minute start and the tutorial word for word."""
 
 import os
 import re
@@ -17,7 +17,7 @@ from playwright.sync_api import expect, sync_playwright
 from config.servers import binaries
 from config.servers.ports import free_port
 from tests.support.adoption.matrix import PINS, WHEEL
-from tests.support.adoption.tutorial_reader import CodeBlock, TutorialReader, blocks_of
+from tests.support.adoption.tutorial_reader import QUICKSTART, CodeBlock, TutorialReader, blocks_of
 from tests.support.scratch_databases import drop_database, scratch_database
 from tests.support.waiting import until
 
@@ -47,7 +47,7 @@ def environment(tmp_path_factory):
         if not name.startswith(("DJANGO_", "PYTHON", "PYTEST_", "CELERY_", "VIRTUAL_ENV"))
     }
     return inherited | {
-        "CONCORD": str(wheel),
+        "CONCORD": Path(wheel).absolute().as_uri(),
         "PATH": os.pathsep.join(
             [str(Path(sys.executable).resolve().parent), str(binaries.postgresql()), os.defpath]
         ),
@@ -125,7 +125,7 @@ def is_listening(port):
 
 
 @contextmanager
-def signed_in(reader, chromium):
+def signed_in(reader, chromium, path="/concord/transactions/", indicator="Live"):
     """Open the tutorial's dashboard URL, sign in, and fail on any error in the browser."""
     port = int(reader.environment["UVICORN_PORT"])
     until(lambda: is_listening(port), "the web server listens", within_s=WAIT_S)
@@ -136,11 +136,11 @@ def signed_in(reader, chromium):
         page.set_default_timeout(WAIT_S * 1000)
         page.on("pageerror", lambda error: problems.append(error.stack))
         page.on("console", lambda each: each.type == "error" and problems.append(each.text))
-        page.goto("/concord/transactions/")
+        page.goto(path)
         page.get_by_label("User name").fill("admin")
         page.get_by_label("Password").fill("tutorial")
         page.get_by_role("button", name="Sign in").click()
-        expect(page.locator("#live b")).to_have_text("Live", timeout=WAIT_S * 1000)
+        expect(page.locator("#live b")).to_have_text(indicator, timeout=WAIT_S * 1000)
         yield page
         browser.close()
     assert problems == []
@@ -170,6 +170,32 @@ def test_tutorial_reaches_a_live_dashboard_and_then_workers(built, reader, chrom
 
     assert "Traceback" not in reader.terminals()
     assert built.warnings() + reader.warnings() == []
+
+
+def test_five_minute_start_shows_a_lock_and_its_tasks(installed, chromium, tmp_path):
+    (tmp_path / "venv").symlink_to(installed.folder / "venv")
+    reader = TutorialReader(tmp_path, installed.environment | {"UVICORN_PORT": str(free_port())})
+    (installation,) = blocks_of(1, QUICKSTART)
+    after_venv = installation.text.removeprefix("$ python3 -m venv venv\n")
+    with ExitStack() as cleanup:
+        admin = cleanup.enter_context(closing(connect("postgres")))
+        cleanup.callback(drop_database, admin, os.environ["DATABASE_URL"], "quickstart")
+        reader.follow(CodeBlock("console", after_venv))
+        for step in (2, 3, 4):
+            reader.follow(*blocks_of(step, QUICKSTART))
+        for command in reader.processes:
+            cleanup.callback(reader.stop, command)
+
+        with signed_in(reader, chromium, "/concord/locks/", indicator="Polling") as page:
+            reader.follow(*blocks_of(5, QUICKSTART))
+
+            expect(page.locator("#rows")).to_contain_text("report:ada", timeout=WAIT_S * 1000)
+            page.get_by_role("link", name="Task results").click()
+            rows = page.locator("tr", has_text="build_report").filter(has_text="Successful")
+            expect(rows).to_have_count(3, timeout=WAIT_S * 1000)
+
+    assert "Traceback" not in reader.terminals()
+    assert reader.warnings() == []
 
 
 def test_tutorial_needs_at_most_15_lines_of_wiring():
@@ -225,8 +251,10 @@ def test_tutorial_works_in_a_project_with_its_own_dashboard_app(reader, chromium
 
 def test_readme_installs_from_a_git_url(installed, tmp_path):
     readme = (ROOT / "README.md").read_text()
-    (command,) = re.findall(r"^\$ (pip install .*git\+file.*)$", readme, re.MULTILINE)
-    reader = TutorialReader(tmp_path, installed.environment | {"CONCORD": str(ROOT)})
+    (command,) = re.findall(r"^\$ (pip install .*CONCORD.*)$", readme, re.MULTILINE)
+    reader = TutorialReader(
+        tmp_path, installed.environment | {"CONCORD": f"git+file://localhost{ROOT}"}
+    )
     reader.activation = f". {installed.folder}/venv/bin/activate; "
 
     reader.follow(CodeBlock("console", f"$ {command} --no-deps --target from-git"))

@@ -1,4 +1,4 @@
-"""Follows docs/tutorial.md in a directory outside the checkout, as a reader in a shell would."""
+"""Follows a page of the manual in a directory outside the checkout, as a reader would."""
 
 import os
 import re
@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 TUTORIAL = Path(__file__).resolve().parents[3] / "docs/tutorial.md"
+QUICKSTART = TUTORIAL.with_name("quickstart.md")
 FOREIGN_WARNINGS = (
     "superuser privileges",  # Celery's, if the tests run as root
     "remove second argument of ws_handler",  # from websockets, about uvicorn 0.32.0
@@ -22,9 +23,9 @@ class CodeBlock:
     text: str
 
 
-def blocks_of(step):
+def blocks_of(step, page=TUTORIAL):
     """Return the code blocks under the heading with this number."""
-    (section,) = re.findall(rf"(?ms)^## {step}\. .*?(?=^## )", TUTORIAL.read_text())
+    (section,) = re.findall(rf"(?ms)^## {step}\. .*?(?=^## )", page.read_text())
     return [CodeBlock(*each) for each in re.findall(r"(?ms)^```(\w+)\n(.*?)^```", section)]
 
 
@@ -108,6 +109,8 @@ class TutorialReader:
     def _type(self, command):
         if command.startswith(". "):
             self.activation = f"{command}; "
+        elif command.endswith("runserver"):  # its default port may be in use
+            self.start(f"{command} {self.environment['UVICORN_PORT']}")
         elif command.startswith(LONG_RUNNING):
             self.start(command)
         else:

@@ -12,12 +12,11 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from psycopg import pq
-from psycopg.conninfo import make_conninfo
 
 from coordination.connections import psycopg_patches
 from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
-from coordination.connections.django_db.connecting import DeadlineDriver, Host, by_host, one_line
+from coordination.connections.django_db.connecting import DeadlineDriver, Host, one_line
 from coordination.connections.django_db.lifecycle import without_pool
 from coordination.connections.statements import AdaptContext
 
@@ -96,12 +95,6 @@ def open_session(alias: str, until: float, *, preferred: Sequence[Host] = ()) ->
         psycopg_patches.detach_pgconn(raw)
         driver.lift_deadline()
     return session
-
-
-def conninfos(alias: str) -> list[str]:
-    """Return libpq's connection string for each server that the alias's HOST names."""
-    params = connections[alias].get_connection_params()
-    return [make_conninfo(**each) for each in by_host(params)]
 
 
 @contextmanager

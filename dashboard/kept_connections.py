@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from coordination import runtime
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.runtime import clock
@@ -20,19 +19,22 @@ class _IdleCloser:
 
     def __init__(self) -> None:
         self._close_at = 0.0
-        self._thread: threading.Thread | None = None
+        self._thread = runtime.BackgroundThread(
+            "dashboard-idle", self._run, has_work=self._has_work, is_optional=True
+        )
 
     def postpone(self) -> None:
+        runtime.check_fork()
         self._close_at = clock.monotonic() + KEEP_CONNECTIONS_S
-        if self._thread is None or not self._thread.is_alive():  # a second thread is harmless
-            thread = threading.Thread(target=self._run, name="dashboard-idle", daemon=True)
-            self._thread = thread
-            thread.start()
+        self._thread.start()
+
+    def _has_work(self) -> bool:
+        return clock.monotonic() < self._close_at
 
     def _run(self) -> None:
-        while (left_s := self._close_at - clock.monotonic()) > 0:
-            time.sleep(left_s)
-        self._thread = None
+        with self._thread.mutex:
+            while not self._thread.should_stop() and self._has_work():
+                self._thread.changed.wait(self._close_at - clock.monotonic())
         close_idle()
 
 

@@ -6,14 +6,10 @@ blocked, or if callers keep waiting and the server has connections to spare.
 """
 
 import math
-import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Generic
-
-from django.core.exceptions import ImproperlyConfigured
 
 from coordination import runtime
 from coordination.connections.idle_pool import ConnectionT, close_all
@@ -94,9 +90,11 @@ class BoundedPool(Generic[ConnectionT]):
         self._served_at = self._used_at = clock.monotonic()
         self._refused_until = -math.inf
         self._nearly_full_until = -math.inf
-        self._timer: threading.Thread | None = None
         self._timer_wakeup = Wakeup()
-        runtime.register(pause=self._timer_wakeup.notify, resume=self._start_timer)
+        self._timer = runtime.BackgroundThread(
+            "concord-pool", self._run_timer, has_work=self._has_work, is_optional=True
+        )
+        runtime.register(pause=self._timer_wakeup.notify)
 
     @property
     def size(self) -> int:
@@ -161,8 +159,8 @@ class BoundedPool(Generic[ConnectionT]):
                 self._serve(now)
             if self._loans or len(self._idle) > 1:
                 self._close_surplus(now)
-        if self._timer is None:
-            self._start_timer()
+        if not self._timer.is_running and self.size:
+            self._timer.start()
 
     def drop(self) -> None:
         """Close the idle connections now, and the others when they are released."""
@@ -277,11 +275,8 @@ class BoundedPool(Generic[ConnectionT]):
             wait_ends_at += loan.wait_s  # the connection that is opening may serve all callers
         return min(wait_ends_at, newest + (URGENT_STUCK_S if loan.is_urgent else STUCK_S))
 
-    def _start_timer(self) -> None:
-        # No thread can start at the interpreter's exit, or in uWSGI without threads.
-        with self._mutex, suppress(RuntimeError, ImproperlyConfigured):
-            if self._timer is None and self.size and not runtime.pausing():
-                self._timer = runtime.start_thread(self._run_timer, "concord-pool")
+    def _has_work(self) -> bool:
+        return self.size > 0
 
     def _run_timer(self) -> None:
         shrink_at = clock.monotonic() + SHRINK_EVERY_S
@@ -296,7 +291,6 @@ class BoundedPool(Generic[ConnectionT]):
                     shrink_at = clock.monotonic() + SHRINK_EVERY_S
             with self._mutex:
                 if runtime.pausing() or not self.size:
-                    self._timer = None
                     return
 
     def _check_spare(self) -> bool:

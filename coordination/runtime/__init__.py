@@ -7,6 +7,7 @@ from coordination.runtime import greenlets, imports, uwsgi
 from coordination.runtime.hooks import check_fork, register
 from coordination.runtime.mutexes import acquire_within, mutex, reentrant_mutex
 from coordination.runtime.threads import (
+    BackgroundThread,
     keeps_sessions,
     pausing,
     start_thread,
@@ -15,6 +16,7 @@ from coordination.runtime.threads import (
 )
 
 __all__ = [
+    "BackgroundThread",
     "acquire_within",
     "check_fork",
     "keeps_sessions",

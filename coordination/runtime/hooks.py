@@ -88,18 +88,26 @@ def register(  # noqa: PLR0913 - one keyword for each event
 
 
 def _add(event: HookEvent, callback: Callback) -> None:
-    key, remove = next(_keys), _callbacks.pop
+    key = next(_keys)
+    remove = _callbacks.pop
+    _callbacks[key] = event, weak_callback(callback, lambda _: remove(key, None))
+
+
+def weak_callback(
+    callback: Callback, on_freed: Callable[[object], object] | None = None
+) -> Callable[[], Callback | None]:
+    """Return a reference to `callback`, which is weak if `callback` is a bound method."""
     if not ismethod(callback):
-        _callbacks[key] = event, lambda: callback
-        return
+        return lambda: callback
     # Not WeakMethod: it fails at exit if its own callback frees it.
-    owner, function = weakref.ref(callback.__self__, lambda _: remove(key, None)), callback.__func__
+    owner = weakref.ref(callback.__self__, on_freed)
+    function = callback.__func__
 
     def bound() -> Callback | None:
         instance = owner()
         return None if instance is None else MethodType(function, instance)
 
-    _callbacks[key] = event, bound
+    return bound
 
 
 def run(event: HookEvent) -> list[object]:

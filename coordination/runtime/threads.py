@@ -3,27 +3,32 @@
 import logging
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import count
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination.runtime import clock, hooks
+from coordination.runtime.mutexes import reentrant_mutex
 
 logger = logging.getLogger(__name__)
 
 PAUSE_TIMEOUT_S = 3.0
 """How long `paused()` waits for background threads to end. Idle ones end within a second."""
+RESTART_DELAY_S = 0.5
+"""How long a `BackgroundThread` waits after an unexpected error."""
 
 
 class _InheritedThread(BaseException):
     """Raised in a forked child to end a background greenlet that it inherited from the parent."""
 
 
-class _BackgroundThreads:
+class _ProcessThreads:
     """The background threads of this process."""
 
     def __init__(self) -> None:
@@ -53,7 +58,7 @@ class _BackgroundThreads:
         self.local = threading.local()
 
 
-_threads = _BackgroundThreads()
+_threads = _ProcessThreads()
 _greenlet_numbers = count(1)
 hooks.register(after_fork=_threads.reset_after_fork, after_patch=_threads.reset_after_patch)
 
@@ -94,12 +99,12 @@ def _check_not_partly_patched() -> None:
 
 
 def start_thread(
-    target: Callable[[], object], name: str, *, joined: bool = True
+    target: Callable[[], object], name: str, *, joined: bool = True, daemon: bool | None = True
 ) -> threading.Thread:
-    """Start a daemon thread, and return it.
+    """Start a thread for one job, and return it. For recurring work, use `BackgroundThread`.
 
     Concord stops its threads with `paused()` before gevent patches the process or uWSGI forks. With
-    `joined=False`, `paused()` does not wait for this thread to end.
+    `joined=False`, `paused()` does not wait for this thread to end. `daemon` is as in `Thread`.
 
     Raises ImproperlyConfigured if uWSGI runs with threads disabled.
     """
@@ -109,7 +114,7 @@ def start_thread(
             "so the thread would stop between requests. Set `enable-threads = true` in uWSGI's "
             "configuration."
         )
-    thread = threading.Thread(target=_run, args=(target,), name=name, daemon=True)
+    thread = threading.Thread(target=_run, args=(target,), name=name, daemon=daemon)
     try:
         thread.start()
     except KeyError as error:
@@ -133,6 +138,164 @@ def _run(target: Callable[[], object]) -> None:
         threading._active[threading.get_ident()] = thread  # type: ignore[attr-defined]
     finally:
         del greenlets[thread]
+
+
+class BackgroundThread:
+    """A thread that starts on demand and ends when it is idle. At most one runs at a time.
+
+    The owner records its work and then calls `start()`, or does both while it holds `mutex`.
+
+    Attributes:
+        current: the running thread, or None.
+        mutex: a reentrant lock, with which the owner may also guard its own state. A fork and
+            gevent's patching replace it, so do not store it.
+        changed: a condition on `mutex`, which a pause notifies. Always enter the mutex, never the
+            condition: a signal handler that raises can leave a condition locked.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        run: hooks.Callback,
+        *,
+        has_work: hooks.Callback = lambda: False,
+        is_optional: bool = False,
+        joined: bool = True,
+        daemon: bool | None = True,
+    ) -> None:
+        """Set the thread up without starting it. Only a running thread keeps its owner alive.
+
+        Args:
+            name: the thread's name.
+            run: does the work, and returns when it is idle or `should_stop()` is true.
+            has_work: returns whether `run` must be called again after it has returned or failed,
+                or after a pause. It is called with `mutex` held, and must not take another lock.
+            is_optional: whether `start()` does nothing during a pause or if no thread can start.
+            joined: see `start_thread`.
+            daemon: see `start_thread`.
+        """
+        self._name = name
+        self._weak_run = hooks.weak_callback(run)
+        self._weak_has_work = hooks.weak_callback(has_work)
+        self._is_optional = is_optional
+        self._joined = joined
+        self._daemon = daemon
+        self._reset_after_fork()
+        hooks.register(
+            after_fork=self._reset_after_fork,
+            after_patch=self._reset_after_patch,
+            pause=self._pause,
+            resume=self._resume,
+        )
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the thread has started and has not ended yet."""
+        return self.current is not None
+
+    def start(self) -> None:
+        """Start the thread, unless it is running. After a failure, the next call tries again.
+
+        Raises:
+            RuntimeError: the process is exiting, or is at its limit of threads.
+            ImproperlyConfigured: uWSGI runs with threads disabled.
+        """
+        if self.current is not None:
+            return
+        self._was_requested = True
+        if not self._is_optional:
+            self._start()
+        elif not pausing():
+            with suppress(RuntimeError, ImproperlyConfigured):
+                self._start()
+
+    def should_stop(self) -> bool:
+        """Return whether `run`, which calls this, must return even though it has work."""
+        return pausing() or threading.get_native_id() == self._replaced_id
+
+    def join(self, seconds: float) -> None:
+        """Wait up to `seconds` for the thread to end, unless the caller is that thread."""
+        thread = self.current
+        if thread is not None and thread is not threading.current_thread():
+            thread.join(max(0.0, seconds))
+
+    def _reset_after_fork(self) -> None:
+        self._reset()
+        self._was_requested = False  # so that a child never resumes its parent's work
+        self._replaced_id: int | None = None
+
+    def _reset_after_patch(self) -> None:
+        if (thread := self.current) is not None:  # a native thread that was too busy to pause
+            self._replaced_id = thread.native_id
+        self._reset()
+
+    def _reset(self) -> None:
+        # Reentrant, because a finalizer or a signal handler can call the owner at any point.
+        self.mutex = reentrant_mutex()
+        self.changed = threading.Condition(self.mutex)
+        self.current: threading.Thread | None = None
+
+    def _pause(self) -> None:
+        with self.mutex:
+            self.changed.notify_all()
+
+    def _resume(self) -> None:
+        with self.mutex:
+            if self._is_needed():
+                self.start()
+
+    def _is_needed(self) -> bool:
+        if pausing() or not self._was_requested:
+            return False
+        has_work = self._weak_has_work()
+        return has_work is not None and bool(has_work())
+
+    def _start(self) -> None:
+        # A stopped thread may hold the mutex, and Python 3.11 would wait forever for a new thread.
+        if sys.is_finalizing():
+            raise RuntimeError(f"Cannot start the thread {self._name}, because Python is exiting.")
+        with self.mutex:
+            run = self._weak_run()
+            if self.current is None and run is not None:
+                self.current = start_thread(
+                    partial(self._serve, run), self._name, joined=self._joined, daemon=self._daemon
+                )
+
+    def _serve(self, run: hooks.Callback) -> None:
+        thread = threading.current_thread()
+        try:
+            self._adopt(thread)
+            while self.current is thread:
+                self._run_logging_errors(run)
+                self._end_if_idle(thread)
+        finally:
+            if self.current is thread:  # it was killed, so let the next `start()` replace it
+                self.current = None
+
+    def _adopt(self, thread: threading.Thread) -> None:
+        """Wait until `start()` has recorded the thread, and do so if that call was interrupted."""
+        with self.mutex:
+            if self.current is None and self._is_needed():
+                self.current = thread
+                if self._joined:
+                    _threads.joined.add(thread)
+
+    def _run_logging_errors(self, run: hooks.Callback) -> None:
+        try:
+            run()
+        # A project's callback may exit, and under gevent a signal handler raises in any greenlet.
+        except (Exception, SystemExit, KeyboardInterrupt):
+            logger.exception("The thread %s failed; it will restart if it is needed.", self._name)
+            time.sleep(RESTART_DELAY_S)
+
+    def _end_if_idle(self, thread: threading.Thread) -> None:
+        with self.mutex:
+            if self.current is thread:
+                # `start()` reads `current` without the mutex. In this order, either it finds no
+                # thread, or this thread finds its caller's work.
+                self.current = None
+                if self._is_needed():
+                    self.current = thread
 
 
 def pausing() -> bool:

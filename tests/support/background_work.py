@@ -44,12 +44,12 @@ def _abandon(grant):
 
 
 def _memberships():
-    with heartbeat_thread._mutex:
+    with heartbeat_thread._thread.mutex:
         return set(heartbeat_thread._registered)
 
 
 def _stop_heartbeats(membership):
     # The member's lease expires. `leave()` could wait for a server that the test has stopped.
     heartbeat_thread.unpin(membership)
-    with heartbeat_thread._mutex:
+    with heartbeat_thread._thread.mutex:
         heartbeat_thread._registered.discard(membership)

@@ -54,6 +54,7 @@ class ChangeListener:
         self._values = values
         self._near = near
         self._resend_after_s = resend_after_s
+        self._thread = runtime.BackgroundThread("concord-cache", self._run)
         self._reset_after_fork()
 
     def _reset_after_fork(self) -> None:
@@ -61,7 +62,6 @@ class ChangeListener:
         self._mutex = runtime.mutex()
         self._is_closed = False
         self._stop = threading.Event()
-        self._thread: threading.Thread | None = None
         self._subscription: RedisSubscription | None = None
         self._pending_probes: dict[int, float] = {}
         self._probe_ids = itertools.count(1)
@@ -78,7 +78,7 @@ class ChangeListener:
         if not runtime.acquire_within(self._mutex, 0):
             return
         try:
-            if self._thread is None:
+            if not self._thread.is_running:
                 self._start()
             elif self._subscription is not None and not self._has_recent_probe():
                 probe_id = self._register_probe()
@@ -95,10 +95,8 @@ class ChangeListener:
         current.
         """
         self._is_closed = True
-        thread = self._thread
         self.pause()
-        if thread is not None:
-            thread.join(timeout=POLL_S * 2)
+        self._thread.join(POLL_S * 2)
 
     def pause(self) -> None:
         """Signal the listener thread to exit, without waiting. The next cache read starts a new
@@ -119,7 +117,7 @@ class ChangeListener:
         if self._is_closed or runtime.pausing():
             return
         try:
-            self._thread = runtime.start_thread(self._run, "concord-cache")
+            self._thread.start()
         except RuntimeError:
             return  # the process is exiting or at its thread limit, so reads go to Redis
         except ImproperlyConfigured as error:
@@ -156,9 +154,6 @@ class ChangeListener:
             self._stop.wait(wait_ms / 1000)
         if runtime.pausing():
             self._on_pause()
-        # The next read starts a new thread.
-        with self._mutex:
-            self._thread = None
 
     def _listen(self) -> bool:
         """Subscribe to the cache's Pub/Sub channels and handle messages until the subscription
@@ -219,7 +214,7 @@ class ChangeListener:
         now = clock.monotonic()
         # Without a thread no reply can arrive. The next read starts one.
         return (
-            bool(self._thread)
+            self._thread.is_running
             and now - min(list(self._pending_probes.values()), default=now) > seconds
         )
 

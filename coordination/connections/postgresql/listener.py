@@ -78,11 +78,12 @@ class PostgreSQLListener:
         self.can_poll: weakref.WeakSet[WakeupRegistry] = weakref.WeakSet()
         """The subscribers whose throughput does not depend on notifications."""
         self._reset()
+        self._thread = runtime.BackgroundThread(
+            "concord-listener", self._run, has_work=self._has_work
+        )
         runtime.register(reset=self._reset_after_fork)
 
     def _reset(self) -> None:
-        self._mutex = runtime.mutex()
-        self._thread: threading.Thread | None = None
         self._connection: PostgreSQLConnection | None = None
         self.is_receiving = False
         """Whether notifications have arrived recently."""
@@ -105,19 +106,17 @@ class PostgreSQLListener:
         been missed.
         """
         runtime.check_fork()
-        with self._mutex:
-            if self._thread is None:
+        with self._thread.mutex:
+            if not self._thread.is_running:
                 self._stopping.clear()
-                self._thread = runtime.start_thread(self._run, "concord-listener")
+                self._thread.start()
 
     def stop(self) -> None:
         """Stop listening and close the connection. `start` can be called again."""
         runtime.check_fork()
         self._stopping.set()
         self._warned_unsupported = False
-        thread = self._thread
-        if thread is not None and thread is not threading.current_thread():
-            thread.join(PROBE_INTERVAL_S + PROBE_DEADLINE_S)
+        self._thread.join(PROBE_INTERVAL_S + PROBE_DEADLINE_S)
 
     def _reset_after_fork(self) -> None:
         """Drop the parent's connection in a forked child, which has no listener thread."""
@@ -131,6 +130,9 @@ class PostgreSQLListener:
 
     def _waiter_count(self) -> int:
         return sum(map(len, self._registries()))
+
+    def _has_work(self) -> bool:
+        return not self._stopping.is_set() and self._waiter_count() > 0
 
     def _gives_way(self) -> bool:
         """Return whether the project's own threads need this connection more than the waiters."""
@@ -179,11 +181,9 @@ class PostgreSQLListener:
                     "Unexpected error in the PostgreSQL listener thread; reconnecting."
                 )
                 self._wait_after_error(error, RETRY_S_MAX)
-            with self._mutex:
-                if self._stopping.is_set() or not self._waiter_count():
-                    self._thread = None
-                    self.is_receiving = False
-                    return
+            if not self._has_work():
+                self.is_receiving = False
+                return
 
     def _wait_after_error(
         self, error: Exception, pause_s: float, level: int = logging.WARNING

@@ -116,12 +116,14 @@ class RabbitMQStore:
         connect_ms = limits.get("connect_ms") or self._address.connect_ms or CONNECT_MS
         self._connect_s: float = connect_ms / 1000
         self._reset()
+        self._thread = runtime.BackgroundThread(
+            "concord-rabbitmq", self._run_io_loop, has_work=self._is_open
+        )
         _stores.add(self)
         runtime.register(reset=self._reset_after_fork, pause=self.close)
 
     def _reset(self) -> None:
         self._mutex = runtime.mutex()
-        self._thread: threading.Thread | None = None
         self._wakeup_pipe: tuple[int, int] | None = None
         self._submitted: deque[tuple[ConnectionKey, RabbitMQCall[Any]] | Callable[[], None]] = (
             deque()
@@ -225,10 +227,9 @@ class RabbitMQStore:
         """Send any queued requests, then close the connections. A later call reconnects."""
         runtime.check_fork()
         with self._mutex:
-            thread, self._closing = self._thread, True
+            self._closing = True
             self._wake()
-        if thread is not None and thread is not threading.current_thread():
-            thread.join(EXIT_TIMEOUT_S)
+        self._thread.join(EXIT_TIMEOUT_S)
 
     @property
     def address(self) -> str:
@@ -253,19 +254,26 @@ class RabbitMQStore:
             )
         return StoreUnavailable(f"{where}: {reason}.", name=queue, store=self.alias, reason=reason)
 
+    def _is_open(self) -> bool:
+        return self._wakeup_pipe is not None
+
     def _submit(self, item: tuple[ConnectionKey, RabbitMQCall[Any]] | Callable[[], None]) -> None:
         with self._mutex:
-            if self._thread is None:
-                self._closing = False
-                # An earlier, failed attempt to start the thread may have left the pipe.
-                if self._wakeup_pipe is None:
-                    self._wakeup_pipe = os.pipe()
-                    for end in self._wakeup_pipe:
-                        os.set_blocking(end, False)
-                self._thread = runtime.start_thread(self._run_io_loop, "concord-rabbitmq")
+            if not (self._is_open() and self._thread.is_running):
+                self._open()
             if not self._submitted:
                 self._wake()
             self._submitted.append(item)
+
+    def _open(self) -> None:
+        self._closing = False
+        # An earlier, failed attempt to start the thread may have left the pipe.
+        if self._wakeup_pipe is None:
+            pipe = os.pipe()
+            for end in pipe:
+                os.set_blocking(end, False)
+            self._wakeup_pipe = pipe
+        self._thread.start()
 
     def _wake(self) -> None:
         """Wake the I/O thread. The caller must hold the mutex, which keeps the wakeup pipe open."""
@@ -306,8 +314,6 @@ class RabbitMQStore:
             try:
                 self._poll(pipe[0])
             except Exception as error:
-                # If this thread died, no other would be started and every later call would time
-                # out.
                 logger.exception("Polling RabbitMQ's connections failed; reconnecting.")
                 for key in list(self._connections):
                     self._call_logging_errors(partial(self._drop, key, RabbitMQLost(repr(error))))
@@ -325,7 +331,7 @@ class RabbitMQStore:
             self._each_connection(RabbitMQConnection.flush)
             with self._mutex:
                 if self._closing and not self._submitted:
-                    self._thread = self._wakeup_pipe = None
+                    self._wakeup_pipe = None
                     break
         for key in list(self._connections):
             self._drop(key, RabbitMQLost("the store was closed"))

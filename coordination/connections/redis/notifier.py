@@ -64,13 +64,13 @@ class RedisNotifier:
         self._subscriptions: list[RedisSubscription] = []
         """The current Pub/Sub subscription, as a list of at most one item."""
         self._reset()
+        self._thread = runtime.BackgroundThread("concord-bells", self._run, has_work=self._has_work)
         runtime.register(reset=self._reset)
 
     def _reset(self) -> None:
         _close(self._subscriptions)  # safe after a fork: redis-py sends nothing from the child
         self._wakeups = WakeupRegistry()
         self._mutex = runtime.mutex()
-        self._thread: threading.Thread | None = None
         self._reader: dict[None, Wakeup] = {}
         """Identifies the thread that reads the Pub/Sub connection, by that thread's `Wakeup`
         object.
@@ -105,7 +105,7 @@ class RedisNotifier:
         wakeup = RedisWakeup(self, id_)
         with self._wakeups.register(id_, wakeup):
             if wakeup.loop is not None:
-                self._start_reader_thread()
+                self._thread.start()
             yield wakeup
 
     def wait(self, wakeup: Wakeup, seconds: float) -> bool:
@@ -134,7 +134,7 @@ class RedisNotifier:
                 if self._thread_wakeup is not None:
                     self._thread_wakeup.notify()
                 if len(self._wakeups) > 1:
-                    self._start_reader_thread()
+                    self._thread.start()
         return Wakeup.wait(wakeup, 0)
 
     def _become_reader(self, wakeup: Wakeup) -> bool:
@@ -160,15 +160,12 @@ class RedisNotifier:
         """
         return not isinstance(reader, RedisWakeup) or self._wakeups.is_registered(reader.id, reader)
 
-    def _start_reader_thread(self) -> None:
-        """Start the background thread that reads Pub/Sub messages when no waiting thread does."""
-        with self._mutex:
-            if self._thread is None:
-                self._thread = runtime.start_thread(self._run, "concord-bells")
+    def _has_work(self) -> bool:
+        return bool(self._wakeups)
 
     def _run(self) -> None:
         self._thread_wakeup = wakeup = Wakeup()
-        while True:
+        while self._wakeups:
             try:
                 self._read_while_needed(wakeup)
             except CoordinationError as error:
@@ -180,8 +177,6 @@ class RedisNotifier:
             except Exception:
                 logger.exception("The Redis notification thread failed; will retry.")
                 threading.Event().wait(RECONNECT_DELAY_S)
-            if not self._wakeups and self._try_exit():
-                return
 
     def _read_while_needed(self, wakeup: Wakeup) -> None:
         try:
@@ -193,17 +188,6 @@ class RedisNotifier:
         finally:
             if self._reader.get(None) is wakeup:
                 self._reader.pop(None)
-
-    def _try_exit(self) -> bool:
-        """Mark the background thread as stopped if no waiter is registered.
-
-        Return whether the thread may exit.
-        """
-        with self._mutex:
-            if self._wakeups:
-                return False
-            self._thread = None
-            return True
 
     def _read(self, seconds: float, *, connect_s: float = math.inf) -> None:
         """Read one Pub/Sub message within `seconds`, and wake the waiter that it names.

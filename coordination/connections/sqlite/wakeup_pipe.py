@@ -10,11 +10,9 @@ import logging
 import os
 import secrets
 import select
-import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 from coordination import runtime
@@ -48,12 +46,13 @@ class WakeupPipe:
         self._database_path = database_path
         self._on_notify, self._waiter_count = on_notify, waiter_count
         self._reset()
+        self._thread = runtime.BackgroundThread(
+            "concord-doorbell", self._run, has_work=self._is_open
+        )
         _pipes.add(self)
         runtime.register(reset=self._reset_after_fork)
 
     def _reset(self) -> None:
-        self._mutex = runtime.mutex()
-        self._thread: threading.Thread | None = None
         self._pipe: int | None = None
         self._path: Path | None = None
         self._name = secrets.token_hex(8)
@@ -67,32 +66,41 @@ class WakeupPipe:
         return self._name
 
     def start(self) -> bool:
-        """Create the pipe and start its reader thread, unless the thread is already running.
+        """Create the pipe and start its reader thread, unless they exist.
 
-        Return True if the thread was not running, which means that wakeups may have been missed.
+        Return True if there was no pipe, which means that wakeups may have been missed.
         """
         runtime.check_fork()
-        with self._mutex:
-            if self._thread is not None:
-                return False
-            path = _path(self._database_path(), self.name)
-            try:
-                self._pipe = pipe = _create_pipe(path)
-                self._path = path
-                _delete_stale_pipes(self._database_path())
-            except OSError as error:
-                if self.is_available:
-                    logger.warning(
-                        "Cannot create a named pipe at %s, so waiters will poll instead: %s",
-                        path,
-                        error,
-                    )
-                self.is_available = False
-                return True
-            self._thread = runtime.start_thread(partial(self._run, pipe, path), "concord-doorbell")
-            return True
+        with self._thread.mutex:
+            was_open = self._is_open()
+            if not was_open:
+                self._open()
+            if self._is_open():
+                self._thread.start()
+            return not was_open
 
-    def _run(self, pipe: int, path: Path) -> None:
+    def _is_open(self) -> bool:
+        return self._pipe is not None
+
+    def _open(self) -> None:
+        self._path = path = _path(self._database_path(), self.name)
+        try:
+            self._pipe = _create_pipe(path)
+            _delete_stale_pipes(self._database_path())
+        except OSError as error:
+            if self.is_available:
+                logger.warning(
+                    "Cannot create a named pipe at %s, so waiters will poll instead: %s",
+                    path,
+                    error,
+                )
+            self.is_available = False
+
+    def _run(self) -> None:
+        pipe = self._pipe
+        path = self._path
+        assert pipe is not None
+        assert path is not None
         rest = b""
         needed_at = clock.monotonic()
         poll = select.poll()
@@ -104,11 +112,11 @@ class WakeupPipe:
                     for id_ in ids:
                         self._on_notify(id_.decode(errors="replace"))
             now = clock.monotonic()
-            with self._mutex:
+            with self._thread.mutex:
                 if self._waiter_count():
                     needed_at = now
                 elif now - needed_at > IDLE_S or runtime.pausing():
-                    self._thread = self._pipe = None
+                    self._pipe = None
                     os.close(pipe)
                     path.unlink(missing_ok=True)
                     # Use a new name next time: another process may be about to delete this one as

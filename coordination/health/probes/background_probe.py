@@ -33,24 +33,23 @@ class BackgroundProbe:
         self.inspection = check.inspection
         self._check = check
         self._history = ProbeHistory()
-        self._mutex = runtime.reentrant_mutex()
-        self._changed = threading.Condition(self._mutex)
-        self._thread: threading.Thread | None = None
         self._attempt_at: float | None = None
         """When the current attempt began, or None while the probe is idle."""
         self._is_closed = False
+        name = (self.server.alias or "broker") if self.server else "inspection"
+        self._thread = runtime.BackgroundThread(
+            f"concord-health-{name}", self._serve, has_work=self._has_work
+        )
 
     def request(self) -> None:
         """Start a check, unless one is running or there is nothing to do."""
         if self.server is None and not (self.inspection and self.inspection.is_due):
             return
-        with self._mutex:
+        with self._thread.mutex:
             if self._attempt_at is None and not self._is_closed:
-                if self._thread is None:
-                    name = (self.server.alias or "broker") if self.server else "inspection"
-                    self._thread = runtime.start_thread(self._serve, f"concord-health-{name}")
+                self._thread.start()
                 self._attempt_at = clock.monotonic()
-                self._changed.notify_all()
+                self._thread.changed.notify_all()
 
     def wait(self, until: float) -> ProbeHistory:
         """Wait for any health check in progress, and return the history of this probe's checks.
@@ -58,9 +57,9 @@ class BackgroundProbe:
         If the check is still running at the monotonic time `until`, stop waiting. An attempt that
         has run for more than `HUNG_S` seconds is added to the history as a failure.
         """
-        with self._mutex:
+        with self._thread.mutex:
             timeout = max(0.0, until - clock.monotonic())
-            self._changed.wait_for(lambda: self._attempt_at is None, timeout)
+            self._thread.changed.wait_for(lambda: self._attempt_at is None, timeout)
             now, started_at = clock.monotonic(), self._attempt_at
             if started_at is not None and now - started_at > HUNG_S:
                 self._history = self._history.after_failure("No response.", started_at, now)
@@ -71,32 +70,27 @@ class BackgroundProbe:
 
         Return the thread, or None if no thread is running.
         """
-        with self._mutex:
+        with self._thread.mutex:
             self._is_closed = True
-            self._changed.notify_all()
-            return self._thread
+            self._thread.changed.notify_all()
+            return self._thread.current
+
+    def _has_work(self) -> bool:
+        return self._attempt_at is not None
 
     def _serve(self) -> None:
         while self._await_request():
             self._attempt()
+        self._check.close()
 
     def _await_request(self) -> bool:
-        """Wait until a check is requested, and return True.
-
-        If the probe is closed or stays idle for `IDLE_S`, close its connection and return False,
-        which ends the thread.
-        """
-        with self._mutex:
-            self._changed.wait_for(lambda: self._attempt_at is not None or self._is_closed, IDLE_S)
-            if self._attempt_at is not None and not self._is_closed:
-                return True
-        self._check.close()  # outside the lock, because it may wait for the server
-        with self._mutex:
-            if self._attempt_at is not None and not self._is_closed:
-                return True
-            self._thread = self._attempt_at = None
-            self._changed.notify_all()
-            return False
+        """Wait until a check is requested. Return False after `close()` or `IDLE_S`."""
+        with self._thread.mutex:
+            self._thread.changed.wait_for(lambda: self._has_work() or self._is_closed, IDLE_S)
+            if self._is_closed:
+                self._attempt_at = None
+                self._thread.changed.notify_all()
+            return self._has_work()
 
     def _attempt(self) -> None:
         started_at, result, error = clock.monotonic(), None, None
@@ -107,7 +101,7 @@ class BackgroundProbe:
         except Exception as failure:  # each server's client has its own errors
             logger.debug("The health check of %s failed.", self.server, exc_info=True)
             error = _describe(failure)
-        with self._mutex:
+        with self._thread.mutex:
             now = clock.monotonic()
             if error is None:
                 self._history = self._history.after_success(result, now)
@@ -115,10 +109,10 @@ class BackgroundProbe:
                 self._history = self._history.after_failure(error, started_at, now)
             if error is None or self.server is None or self._history.is_down:
                 self._attempt_at = None
-                self._changed.notify_all()
+                self._thread.changed.notify_all()
             else:
                 self._attempt_at = now
-                self._changed.wait_for(lambda: self._is_closed, RETRY_S)
+                self._thread.changed.wait_for(lambda: self._is_closed, RETRY_S)
 
 
 def _describe(error: Exception) -> str:

@@ -12,7 +12,6 @@ existed between those scans.
 
 import logging
 import math
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -57,21 +56,18 @@ class DeadlockDetector:
 
     def __init__(self) -> None:
         self._reset()
-        runtime.register(reset=self._reset, pause=self._pause)
+        self._thread = runtime.BackgroundThread(
+            "concord-deadlocks", self._run, has_work=self._has_work
+        )
+        runtime.register(reset=self._reset)
 
     def _reset(self) -> None:
-        # Always enter the mutex, never the condition. If a signal handler raises while a condition
-        # is being entered, the condition stays locked and every later wait would hang.
-        self._mutex = runtime.mutex()
-        self._changed = threading.Condition(self._mutex)
         self._waiters: dict[str, MonitoredWaiter] = {}
-        self._thread: threading.Thread | None = None
         self._skip_until: dict[str, float] = {}
         self._scanned_at = -math.inf
 
-    def _pause(self) -> None:
-        with self._mutex:
-            self._changed.notify()
+    def _has_work(self) -> bool:
+        return bool(self._waiters)
 
     @contextmanager
     def monitor(self, request: LockRequest, wakeup: Wakeup) -> Iterator[MonitoredWaiter]:
@@ -82,14 +78,13 @@ class DeadlockDetector:
         """
         runtime.check_fork()
         waiter = MonitoredWaiter(request.context, wakeup)
-        with self._mutex:
-            if self._thread is None:
-                self._thread = runtime.start_thread(self._run, "concord-deadlocks")
+        with self._thread.mutex:
+            self._thread.start()
             self._waiters[request.id] = waiter
         try:
             yield waiter
         finally:
-            with self._mutex:
+            with self._thread.mutex:
                 self._waiters.pop(request.id, None)
 
     def _run(self) -> None:
@@ -107,13 +102,12 @@ class DeadlockDetector:
         Return False instead if no request is waiting and the detector's thread should exit.
         """
         idle = 0
-        with self._mutex:
+        with self._thread.mutex:
             while idle < 5 and (self._waiters or not runtime.pausing()):
-                self._changed.wait(SCAN_INTERVAL_S)
+                self._thread.changed.wait(SCAN_INTERVAL_S)
                 if self._waiters:
                     return True
                 idle += 1
-            self._thread = None
             return False
 
     def _is_scan_due(self) -> bool:

@@ -7,7 +7,6 @@ store no longer has. It runs once a second, and also when a lease that blocks a 
 
 import logging
 import math
-import threading
 from collections.abc import Callable, Sequence
 from copy import copy
 from dataclasses import dataclass, field
@@ -76,46 +75,28 @@ class Heartbeat:
         self._store = store
         self._waiter_ttl_ms = waiter_ttl_ms
         self._reset()
-        runtime.register(
-            after_fork=self._reset,
-            after_patch=self._replace_mutex,
-            pause=self._pause,
-            resume=self._resume,
+        self._thread = runtime.BackgroundThread(
+            "concord-heartbeat", self._run, has_work=self._has_work
         )
+        runtime.register(after_fork=self._reset)
 
     def _reset(self) -> None:
-        self._replace_mutex()
         self._resources: dict[Resource, _ResourceWaiters] = {}
-        self._thread: threading.Thread | None = None
         self._all_due_at = 0.0
         """When the next regular heartbeat, which covers every resource, is due."""
         self._sleeps_until = self._sent_at = 0.0
 
-    def _replace_mutex(self) -> None:
-        # Reentrant, because the garbage collector can end an abandoned task's wait at any point.
-        self._mutex = runtime.reentrant_mutex()
-        self._changed = threading.Condition(self._mutex)
-
-    def _pause(self) -> None:
-        with self._mutex:
-            self._changed.notify()
-
-    def _resume(self) -> None:
-        with self._mutex:
-            if self._resources:
-                self._start()
-
-    def _start(self) -> None:
-        if self._thread is None:
-            self._all_due_at = clock.monotonic() + INTERVAL_S
-            self._thread = runtime.start_thread(self._run, "concord-heartbeat")
+    def _has_work(self) -> bool:
+        return bool(self._resources)
 
     def add(self, waiter: HeartbeatWaiter) -> None:
         """Include the waiter in the heartbeats until `remove()` is called."""
         runtime.check_fork()
         resource = waiter.request.resource
-        with self._mutex:
-            self._start()
+        with self._thread.mutex:
+            if not self._thread.is_running:
+                self._all_due_at = clock.monotonic() + INTERVAL_S
+                self._thread.start()
             if (group := self._resources.get(resource)) is None:
                 outage = OutageTracker(resource, until=math.inf)
                 group = self._resources[resource] = _ResourceWaiters(resource, outage)
@@ -124,7 +105,7 @@ class Heartbeat:
     def remove(self, waiter: HeartbeatWaiter) -> None:
         """Stop the heartbeats of the waiter. Does nothing if it was not added."""
         resource = waiter.request.resource
-        with self._mutex:
+        with self._thread.mutex:
             if (group := self._resources.get(resource)) is not None:
                 group.waiters.discard(waiter)
                 if not group.waiters:
@@ -137,20 +118,20 @@ class Heartbeat:
         the heartbeat thus arrives just after the expiry rather than just before it.
         """
         due_at = clock.monotonic() + after_ms / 1000 + EXPIRY_MARGIN_S
-        with self._mutex:
+        with self._thread.mutex:
             if (group := self._resources.get(resource)) is not None:
                 group.due_at = min(group.due_at, due_at)
                 self._wake_by(due_at)
 
     def send_now(self) -> None:
         """Send a heartbeat for all waiters at once, because notifications may have been lost."""
-        with self._mutex:
+        with self._thread.mutex:
             self._all_due_at = 0.0
             self._wake_by(0.0)
 
     def _wake_by(self, due_at: float) -> None:
         if due_at < self._sleeps_until:
-            self._changed.notify()  # first, in case a signal handler raises in between
+            self._thread.changed.notify()  # first, in case a signal handler raises in between
             self._sleeps_until = due_at
 
     def _run(self) -> None:
@@ -166,8 +147,8 @@ class Heartbeat:
     def _await_due(self) -> list[_DueWaiters] | None:
         """Block until a heartbeat is due and return its waiters, or None if the thread must end."""
         needed_at = clock.monotonic()
-        with self._mutex:
-            while not runtime.pausing():
+        with self._thread.mutex:
+            while not self._thread.should_stop():
                 now, groups = clock.monotonic(), list(self._resources.values())
                 if groups:
                     needed_at = now
@@ -176,11 +157,10 @@ class Heartbeat:
                 due_at = min([self._all_due_at, *(each.due_at for each in groups)])
                 self._sleeps_until = max(due_at, self._sent_at + MIN_INTERVAL_S)
                 if now < self._sleeps_until:
-                    self._changed.wait(self._sleeps_until - now)
+                    self._thread.changed.wait(self._sleeps_until - now)
                 elif due := self._take_due(groups, now):
                     self._sent_at = now
                     return due
-            self._thread = None
             return None
 
     def _take_due(self, groups: list[_ResourceWaiters], now: float) -> list[_DueWaiters]:

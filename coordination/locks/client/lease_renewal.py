@@ -6,7 +6,6 @@ be renewed in time is marked as lost.
 
 import logging
 import sys
-import threading
 from collections.abc import Iterable
 from weakref import WeakKeyDictionary
 
@@ -40,42 +39,27 @@ class LeaseRenewer:
 
     def __init__(self) -> None:
         self._reset()
-        runtime.register(
-            after_fork=self._reset,
-            after_patch=self._replace_mutex,
-            pause=self._pause,
-            resume=self._resume,
+        self._thread = runtime.BackgroundThread(
+            "concord-renewals", self._run, has_work=self._has_work
         )
+        runtime.register(after_fork=self._reset)
 
     def _reset(self) -> None:
-        self._replace_mutex()
         # Weak keys: a grant that was garbage-collected can never be released, so let it expire.
         self._due: WeakKeyDictionary[Grant, float] = WeakKeyDictionary()
         self._to_release: set[Grant] = set()
         """Grants that the thread must release on behalf of their former holders."""
-        self._thread: threading.Thread | None = None
         self._sleeps_until = 0.0
 
-    def _replace_mutex(self) -> None:
-        # Reentrant, because the garbage collector can release a grant at any point.
-        self._mutex = runtime.reentrant_mutex()
-        self._changed = threading.Condition(self._mutex)
-
-    def _pause(self) -> None:
-        with self._mutex:
-            self._changed.notify()
-
-    def _resume(self) -> None:
-        with self._mutex:
-            if self._due:
-                self._wake(min(list(self._due.values()), default=0.0))
+    def _has_work(self) -> bool:
+        return bool(self._due)
 
     def start_renewing(self, grant: Grant) -> None:
         """Start renewing the grant."""
         if sys.is_finalizing():
             return  # the thread was stopped abruptly and may still hold the mutex
         runtime.check_fork()
-        with self._mutex:
+        with self._thread.mutex:
             self._due[grant] = due = grant.due_at
             self._wake(due)
 
@@ -86,7 +70,7 @@ class LeaseRenewer:
         if sys.is_finalizing():
             return
         runtime.check_fork()
-        with self._mutex:
+        with self._thread.mutex:
             self._to_release.add(grant)
             self._due[grant] = due = clock.monotonic()
             self._wake(due)
@@ -95,17 +79,16 @@ class LeaseRenewer:
         """Stop the automatic renewal of this grant's lease. This does not release the lock."""
         if sys.is_finalizing():
             return
-        with self._mutex:
+        with self._thread.mutex:
             self._due.pop(grant, None)
             self._to_release.discard(grant)
 
     def _wake(self, due: float) -> None:
-        if self._thread is None:
-            self._thread = runtime.start_thread(self._run, "concord-renewals")
+        self._thread.start()
         # Most locks are released before they need renewal, so wake the thread only if it must run
         # sooner.
         if due < self._sleeps_until:
-            self._changed.notify()  # first, in case a signal handler raises in between
+            self._thread.changed.notify()  # first, in case a signal handler raises in between
             self._sleeps_until = due
 
     def _run(self) -> None:
@@ -131,8 +114,8 @@ class LeaseRenewer:
         grants.
         """
         idle = False
-        with self._mutex:
-            while not runtime.pausing():
+        with self._thread.mutex:
+            while not self._thread.should_stop():
                 now = clock.monotonic()
                 due = [grant for grant, at in list(self._due.items()) if at <= now]
                 if due:
@@ -147,11 +130,10 @@ class LeaseRenewer:
                 if now >= self._sleeps_until:
                     self._sleeps_until = min(list(self._due.values()), default=now + IDLE_S)
                     idle = not self._due
-                if self._changed.wait(self._sleeps_until - now):
+                if self._thread.changed.wait(self._sleeps_until - now):
                     idle = False
                 elif idle and not self._due:
                     break
-            self._thread = None
             return None
 
     def _renew(self, due: Iterable[Grant]) -> None:
@@ -177,7 +159,7 @@ class LeaseRenewer:
     def _renew_on_store(self, store: LockStore, grants: list[Grant]) -> None:
         sent_at = clock.monotonic()
         # An unresponsive server must not delay the renewals on other stores for long.
-        with self._mutex:
+        with self._thread.mutex:
             shortest_s = min(grant.lease_s for grant in [*self._due, *grants])
         share_ms = int(shortest_s * 1000) // (2 * RENEWALS_PER_LEASE)
         deadline_ms = min(store.deadline_ms, max(DEADLINE_MS_MIN, share_ms))
@@ -204,7 +186,7 @@ class LeaseRenewer:
 
     def _reschedule(self, grant: Grant) -> None:
         """Schedule the next renewal of a grant that was just renewed."""
-        with self._mutex:
+        with self._thread.mutex:
             if grant in self._due:
                 self._due[grant] = grant.due_at
 
@@ -226,7 +208,7 @@ class LeaseRenewer:
         return True
 
     def _retry_release_soon(self, grant: Grant) -> None:
-        with self._mutex:
+        with self._thread.mutex:
             self._to_release.add(grant)
             self._due[grant] = clock.monotonic() + RELEASE_RETRY_S
 

@@ -46,44 +46,33 @@ class HeartbeatThread:
 
     def __init__(self) -> None:
         self._reset_after_fork()
-        runtime.register(
-            after_fork=self._reset_after_fork,
-            after_patch=self._replace_mutex,
-            resume=self._resume,
-            holds_leases=self._has_members,
-        )
+        self._thread = runtime.BackgroundThread("concord-beats", self._run, has_work=self._has_work)
+        runtime.register(after_fork=self._reset_after_fork, holds_leases=self._has_members)
 
     def _has_members(self) -> bool:
         return bool(self._pinned)
 
-    def _replace_mutex(self) -> None:
-        self._mutex = runtime.mutex()
-
-    def _resume(self) -> None:
-        for membership in list(self._registered):
-            self.register(membership)
+    def _has_work(self) -> bool:
+        return bool(self._registered)
 
     def _reset_after_fork(self) -> None:
-        self._replace_mutex()
         self._registered: WeakSet[HeartbeatTarget] = WeakSet()
         self._pinned: set[HeartbeatTarget] = set()
         """Joined memberships. They stay members even if the project drops its reference to them."""
         self._failing: WeakSet[HeartbeatTarget] = WeakSet()
         """Memberships whose last heartbeat failed, so that an outage is logged only once."""
-        self._thread: threading.Thread | None = None
 
     def register(self, membership: HeartbeatTarget) -> None:
         """Send heartbeats for a membership until it is garbage-collected."""
         runtime.check_fork()
-        with self._mutex:
+        with self._thread.mutex:
             self._registered.add(membership)
-            if self._thread is None:
-                self._thread = runtime.start_thread(self._run, "concord-beats")
+            self._thread.start()
 
     def pin(self, membership: HeartbeatTarget) -> None:
         """Keep `membership` from being garbage-collected, and leave its ring at process exit."""
         self.register(membership)
-        with self._mutex:
+        with self._thread.mutex:
             self._pinned.add(membership)
         # atexit runs the latest handler first, so members leave before connections are closed.
         atexit.unregister(self.leave_at_exit)
@@ -91,7 +80,7 @@ class HeartbeatThread:
 
     def unpin(self, membership: HeartbeatTarget) -> None:
         """Undo `pin`, so that a membership can be garbage-collected after leaving its hash ring."""
-        with self._mutex:
+        with self._thread.mutex:
             self._pinned.discard(membership)
 
     def leave_at_exit(self) -> None:
@@ -121,11 +110,10 @@ class HeartbeatThread:
 
     def _run_round(self) -> bool:
         """Send one heartbeat for each membership. Return False if the thread should exit."""
-        with self._mutex:
+        with self._thread.mutex:
             memberships = list(self._registered)
-            if not memberships or runtime.pausing():
-                self._thread = None
-                return False
+        if self._thread.should_stop() or not memberships:
+            return False
         # Wait for an unreachable store only once per round, so that leases in other stores are
         # renewed.
         unreachable: set[object] = set()

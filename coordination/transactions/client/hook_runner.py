@@ -116,31 +116,24 @@ class _BackgroundHooks:
 
     def __init__(self) -> None:
         self._reset()
-        runtime.register(after_fork=self._reset, resume=self._start)
+        self._thread = runtime.BackgroundThread(
+            "concord-commit-hooks", self._run, has_work=self._has_work
+        )
+        runtime.register(after_fork=self._reset)
 
     def _reset(self) -> None:
-        self._lock = runtime.mutex()
         self._runners: list[HookRunner] = []
-        self._is_running = False
 
     def add(self, runner: HookRunner) -> None:
         runtime.check_fork()
         self._runners.append(runner)
-        self._start()
+        self._thread.start()
 
-    def _start(self) -> None:
-        with self._lock:
-            if self._runners and not self._is_running:
-                runtime.start_thread(self._run, "concord-commit-hooks")
-                self._is_running = True
-
-    def _goes_on(self) -> bool:
-        with self._lock:
-            self._is_running = bool(self._runners) and not runtime.pausing()
-            return self._is_running
+    def _has_work(self) -> bool:
+        return bool(self._runners)
 
     def _run(self) -> None:
-        while self._goes_on():
+        while not self._thread.should_stop() and self._runners:
             for runner in list(self._runners):
                 try:
                     self._try(runner)

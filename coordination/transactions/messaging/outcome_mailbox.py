@@ -9,12 +9,10 @@ import json
 import logging
 import math
 import secrets
-import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING
 
 from coordination import conf, registry, runtime
@@ -110,23 +108,25 @@ class Mailbox:
         self._node = node
         self._poll_ms = poll_ms
         self._reset_after_fork()
+        self._reader = runtime.BackgroundThread(
+            "concord-mailbox", self._read, has_work=self._has_work
+        )
         runtime.register(reset=self._reset_after_fork, pause=self._pause)
 
     def _reset_after_fork(self) -> None:
-        """Give this mailbox a new Redis key, and forget its waiting callers and reader thread.
-
-        After a fork, those callers and that thread exist only in the parent process.
-        """
+        """Give this mailbox a new Redis key, and forget the parent's waiting callers."""
         address = f"concord:{{{self._node}}}:mailbox:{secrets.token_hex(8)}"
         self._address = address if self._store is not None else ""
         self._lock = runtime.mutex()
         self._waiters: dict[str, list[DecisionSubscription]] = {}
-        self._reader: threading.Thread | None = None
         self._polling_only = self._store is None
         self._resume_delivery_at = 0.0
 
+    def _has_work(self) -> bool:
+        return bool(self._waiters)
+
     def _pause(self) -> None:
-        if self._reader is not None and self._store is not None:
+        if self._reader.is_running and self._store is not None:
             self._push(self._store, {self._address: []})  # ends the reader's BLPOP
 
     @property
@@ -158,17 +158,17 @@ class Mailbox:
         try:
             with self._lock:
                 self._waiters.setdefault(gid, []).append(subscription)
-                if self._reader is None and self._store is not None:
-                    self._reader = runtime.start_thread(
-                        partial(self._read, self._store), "concord-mailbox"
-                    )
+            if self._store is not None:
+                self._reader.start()
             yield subscription
         finally:
             with self._lock:
                 # After a fork inside the block, the child does not have this waiter.
-                waiters = self._waiters.pop(gid, [])
+                waiters = self._waiters.get(gid, [])
                 if rest := [waiter for waiter in waiters if waiter is not subscription]:
                     self._waiters[gid] = rest
+                else:
+                    self._waiters.pop(gid, None)
 
     def wait(
         self, gid: str, *, until: float, poll: Callable[[], Decision | None]
@@ -239,10 +239,11 @@ class Mailbox:
         for waiter in waiters:
             waiter.notify(decision)
 
-    def _read(self, store: "RedisStore") -> None:
+    def _read(self) -> None:
+        assert self._store is not None
         while True:
             try:
-                reply = store.blocking(
+                reply = self._store.blocking(
                     *("BLPOP", self.address, BLOCK_MS / 1000),
                     block_ms=BLOCK_MS,
                     deadline_ms=REPLY_TIMEOUT_MS,
@@ -254,7 +255,7 @@ class Mailbox:
                 self._polling_only = False
             if reply is not None:
                 self._handle_message(reply[1])
-            if (reply is None or runtime.pausing()) and self._stop_if_idle():
+            if (reply is None or runtime.pausing()) and not self._waiters:
                 return
 
     def _fall_back_to_polling(self, error: Exception) -> None:
@@ -265,13 +266,6 @@ class Mailbox:
             )
         self._polling_only = True
         time.sleep(REOPEN_PAUSE_MS / 1000)
-
-    def _stop_if_idle(self) -> bool:
-        with self._lock:
-            if self._waiters:
-                return False
-            self._reader = None
-            return True
 
     def _handle_message(self, message: bytes) -> None:
         try:

@@ -2,7 +2,7 @@
 
 import logging
 import threading
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 
@@ -33,7 +33,7 @@ class Lanes:
         self._threads_max = threads
         self._queued: defaultdict[str, dict[str, Job]] = defaultdict(dict)
         self._running: set[tuple[str, str]] = set()
-        self._threads: Counter[str] = Counter()
+        self._threads: dict[str, list[runtime.BackgroundThread]] = {}
         self._changed = threading.Condition()
         self._is_closed = False
 
@@ -43,8 +43,7 @@ class Lanes:
             if self._is_closed or (lane, key) in self._running:
                 return
             self._queued[lane][key] = job
-            if self._threads[lane] < self._threads_max:
-                self._start_thread(lane)
+            self._start_thread(lane)
             self._changed.notify_all()
 
     def wait_until_idle(self) -> None:
@@ -58,30 +57,38 @@ class Lanes:
         with self._changed:
             self._is_closed = True
             self._changed.notify_all()
-            self._changed.wait_for(lambda: not self._threads.total(), until - clock.monotonic())
-
-    def _serve(self, lane: str) -> None:
-        try:
-            while (taken := self._take(lane)) is not None:
-                key, job = taken
-                try:
-                    job()
-                except BaseException:  # a participant's SystemExit must not end the lane
-                    logger.exception("Could not run %s in the lane %r; will retry.", key, lane)
-                with self._changed:
-                    self._running.remove((lane, key))
-                    self._changed.notify_all()
-            connections.close_all()
-        finally:
-            with self._changed:
-                self._threads[lane] -= 1
-                if self._queued[lane] and not self._is_closed:  # submitted while this one ended
-                    self._start_thread(lane)
-                self._changed.notify_all()
+        for threads in self._threads.values():
+            for thread in threads:
+                thread.join(until - clock.monotonic())
 
     def _start_thread(self, lane: str) -> None:
-        runtime.start_thread(partial(self._serve, lane), lane, joined=False)
-        self._threads[lane] += 1
+        """Start one more of the lane's threads, unless all are running."""
+        if lane not in self._threads:
+            serve = partial(self._serve, lane)
+            has_work = partial(self._has_work, lane)
+            self._threads[lane] = [
+                runtime.BackgroundThread(lane, serve, has_work=has_work, joined=False)
+                for _ in range(self._threads_max)
+            ]
+        for thread in self._threads[lane]:
+            if not thread.is_running:
+                thread.start()
+                return
+
+    def _has_work(self, lane: str) -> bool:
+        return bool(self._queued[lane]) and not self._is_closed
+
+    def _serve(self, lane: str) -> None:
+        while (taken := self._take(lane)) is not None:
+            key, job = taken
+            try:
+                job()
+            except BaseException:  # a participant's SystemExit must not end the lane
+                logger.exception("Could not run %s in the lane %r; will retry.", key, lane)
+            with self._changed:
+                self._running.remove((lane, key))
+                self._changed.notify_all()
+        connections.close_all()
 
     def _take(self, lane: str) -> tuple[str, Job] | None:
         """Wait for the lane's oldest job. Return None if this thread must end."""

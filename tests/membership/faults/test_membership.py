@@ -52,9 +52,9 @@ def server(
 
 def end_zookeeper_session() -> None:
     """Stop the heartbeats first, or the next one would start a session that nothing closes."""
-    with heartbeat_thread._mutex:
+    with heartbeat_thread._thread.mutex:
         heartbeat_thread._registered.clear()
-    until(lambda: heartbeat_thread._thread is None)
+    until(lambda: not heartbeat_thread._thread.is_running)
     registry.zookeeper_store("own").close()
 
 

@@ -15,13 +15,13 @@ PATCHED_NAMES = {
 }
 
 
-def nodes(*words):
+def nodes(*words, source=SOURCE):
     """Yield the AST nodes of the source files that contain one of the given words."""
-    for path in sorted(SOURCE.rglob("*.py")):
+    for path in sorted(source.rglob("*.py")):
         text = path.read_text()
         if any(word in text for word in words):
             for node in ast.walk(ast.parse(text)):
-                yield path.relative_to(SOURCE).as_posix(), node
+                yield path.relative_to(source).as_posix(), node
 
 
 def test_no_name_that_gevent_patches_is_bound_on_import():
@@ -62,6 +62,42 @@ def test_locks_of_with_statements_come_from_the_runtime_package():
         "connections/zookeeper/pending_replies.py",
         "locks/client/base_lock.py",
         "transactions/client/group_commit.py",
+    }
+
+
+def is_thread_call(node):
+    return isinstance(node, ast.Call) and (
+        ast.unparse(node.func).rpartition(".")[2] in ("Thread", "start_thread")
+    )
+
+
+def test_threads_that_start_on_demand_use_the_shared_class():
+    """`BackgroundThread` handles idle exit, forks, pauses, errors and interrupted starts."""
+    found = {
+        path
+        for source in (SOURCE, SOURCE.parent / "dashboard")
+        for path, node in nodes("Thread(", "start_thread(", source=source)
+        if is_thread_call(node) and not path.startswith(("runtime/", "management/"))
+    }
+
+    # Their threads do one job, or last as long as a command, and are never started again.
+    assert found <= {
+        "alerts/delivery.py",
+        "alerts/mail.py",
+        "connections/celery_broker.py",
+        "connections/http.py",
+        "connections/sqlite/revocable_transaction.py",
+        "connections/thread_pools.py",
+        "connections/zookeeper/kazoo_handler.py",
+        "connections/zookeeper/store.py",
+        "doctor/runner.py",
+        "membership/client/heartbeat_thread.py",
+        "observing/pipeline.py",
+        "overview/background_reads.py",
+        "queues/client/execution/workers.py",
+        "transactions/client/hook_runner.py",
+        "transactions/execution/worker_batch.py",
+        "workers/neighbours.py",
     }
 
 

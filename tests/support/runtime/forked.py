@@ -107,7 +107,7 @@ def main():
     backend = backend_pid() if connections["default"].vendor == "postgresql" else None
     broker_pool = app.pool
     mutexes = [
-        *(lease_renewer._mutex, members._mutex, breakers._process_breakers._lock),
+        *(lease_renewer._thread.mutex, members._mutex, breakers._process_breakers._lock),
         *(group_commit._group_commit._lock, backpressure.worker_backlog._mutex),
     ]
     if (pid := fork_while_a_thread_holds(mutexes)) == 0:

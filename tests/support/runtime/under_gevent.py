@@ -114,7 +114,7 @@ def the_parents_greenlets_end_in_a_child(store):
         concord_greenlets = list(runtime.threads._threads.greenlets.values())
         assert concord_greenlets
         # A greenlet that was woken just before the fork is the first to run in the child.
-        lease_renewer._pause()
+        lease_renewer._thread._pause()
         if (pid := os.fork()) == 0:
             try:
                 assert concord.lock(name, using=store).acquire(wait=0.2) is None

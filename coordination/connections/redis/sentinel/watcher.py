@@ -8,10 +8,7 @@ Calls pay nothing for this: a connection that was cut looks as if the server had
 import math
 import threading
 import weakref
-from contextlib import suppress
 from typing import Protocol
-
-from django.core.exceptions import ImproperlyConfigured
 
 from coordination import runtime
 from coordination.connections.redis.connection import RedisConnectionLost, RedisSubscription
@@ -46,16 +43,18 @@ class PrimaryWatcher:
         self._sentinels = sentinels
         self._subscription: RedisSubscription | None = None
         self._reset()
-        runtime.register(reset=self._reset, resume=self._start)
+        # Calls must still work where no thread can start: at exit, or in uWSGI without threads.
+        self._thread = runtime.BackgroundThread(
+            "concord-sentinel", self._run, has_work=self._has_work, is_optional=True
+        )
+        runtime.register(reset=self._reset)
 
     def _reset(self) -> None:
         self._unsubscribe()  # safe after a fork: redis-py sends nothing from the child
-        self._mutex = runtime.mutex()
         # A child must not cut the connections that it shares with its parent.
         self._connections: weakref.WeakKeyDictionary[Cuttable, Address] = (
             weakref.WeakKeyDictionary()
         )
-        self._thread: threading.Thread | None = None
         self._primary: Address | None = None
         self._former: Address | None = None
         self._switched_at = 0.0
@@ -64,24 +63,21 @@ class PrimaryWatcher:
         """Watch a new connection to the server that Sentinel has just named as the primary."""
         runtime.check_fork()
         address = host.lower(), port
-        with self._mutex:
+        with self._thread.mutex:
             if address == self._former and clock.monotonic() < self._switched_at + FORMER_S:
                 connection.shutdown()
                 return
             if not self._connections:
                 self._primary = address
             self._connections[connection] = address
-        self._start()
+        self._thread.start()
 
-    def _start(self) -> None:
-        # Calls must still work where no thread can start: at exit, or in uWSGI without threads.
-        with self._mutex, suppress(RuntimeError, ImproperlyConfigured):
-            if self._connections and not (self._thread and self._thread.is_alive()):
-                self._thread = runtime.start_thread(self._run, "concord-sentinel")
+    def _has_work(self) -> bool:
+        return bool(self._connections)
 
     def _run(self) -> None:
         source = None  # the Sentinel that granted or denied the subscription
-        while self._is_needed():
+        while not runtime.pausing() and self._connections:
             try:
                 self._follow(*self._sentinels.primary(math.inf))
                 if source != self._sentinels.current:
@@ -98,20 +94,11 @@ class PrimaryWatcher:
                 # The primary works without its Sentinels, so its connections stay.
                 source = None
                 threading.Event().wait(RECONNECT_DELAY_S)
-
-    def _is_needed(self) -> bool:
-        """Return whether the thread must go on. If not, record that it has ended."""
-        is_pausing = runtime.pausing()
-        with self._mutex:
-            if self._connections and not is_pausing:
-                return True
-            self._unsubscribe()
-            self._thread = None
-            return False
+        self._unsubscribe()
 
     def _follow(self, host: str, port: int) -> None:
         primary = host.lower(), port
-        with self._mutex:
+        with self._thread.mutex:
             if primary == self._primary:
                 return
             self._former, self._primary = self._primary, primary

@@ -2,7 +2,6 @@
 
 import logging
 import sys
-import threading
 from collections.abc import Callable
 
 from coordination import runtime
@@ -28,40 +27,38 @@ class BackgroundJobs:
 
     def __init__(self) -> None:
         self.reset()
+        self._thread = runtime.BackgroundThread("concord-jobs", self._run, has_work=self._has_work)
         runtime.register(pause=self._pause)
 
     def reset(self) -> None:
-        """Drop all jobs and forget the worker thread, which does not survive a fork."""
-        # Always enter the mutex, never the condition: a signal can leave a condition locked. The
-        # mutex is reentrant because the garbage collector can release a grant at any point.
-        self._mutex = runtime.reentrant_mutex()
-        self._changed = threading.Condition(self._mutex)
+        """Drop all jobs without waiting for the mutex, as a forked child must."""
         self._due: dict[object, tuple[float, Job]] = {}
-        self._thread: threading.Thread | None = None
+
+    def _has_work(self) -> bool:
+        return bool(self._due)
 
     def _pause(self) -> None:
         # the session is about to close, which makes its jobs obsolete
         if not runtime.keeps_sessions():
-            with self._mutex:
+            with self._thread.mutex:
                 self._due.clear()
-                self._changed.notify()
+                self._thread.changed.notify()
 
     def clear(self) -> None:
         """Drop all pending jobs."""
-        with self._mutex:
+        with self._thread.mutex:
             self._due.clear()
 
     def schedule(self, key: object, job: Job, *, delay_s: float = 0.0) -> None:
         """Schedule a job, unless its key is already pending or the interpreter is shutting down."""
         if sys.is_finalizing():
             return
-        with self._mutex:
+        with self._thread.mutex:
             if key in self._due:
                 return
             self._due[key] = (clock.monotonic() + delay_s, job)
-            if self._thread is None:
-                self._thread = runtime.start_thread(self._run, "concord-jobs")
-            self._changed.notify()
+            self._thread.start()
+            self._thread.changed.notify()
 
     def _run(self) -> None:
         while (job := self._next()) is not None:
@@ -69,18 +66,16 @@ class BackgroundJobs:
 
     def _next(self) -> tuple[object, Job] | None:
         """Wait for the next due job and return it, or return None after an idle period."""
-        with self._mutex:
+        with self._thread.mutex:
             while True:
                 now = clock.monotonic()
                 key = min(list(self._due), key=lambda each: self._due[each][0], default=None)
                 if key is not None and self._due[key][0] <= now:
                     return key, self._due.pop(key)[1]
                 if key is None and runtime.pausing():
-                    self._thread = None
                     return None
                 left_s = IDLE_S if key is None else self._due[key][0] - now
-                if not self._changed.wait(left_s) and not self._due:
-                    self._thread = None
+                if not self._thread.changed.wait(left_s) and not self._due:
                     return None
 
     def _run_job(self, key: object, job: Job) -> None:

@@ -32,8 +32,12 @@ class StallTracker:
         self._stop = stop
         self._mutex = runtime.mutex()
         self._streak: ReleaseStreak | None = None
+        self._stall_error = ""
         self._warned_at = -math.inf
-        self._reporter: threading.Thread | None = None
+        # Unless the consumer's threads are daemons, the exit waits until the report is withdrawn.
+        self._reporter = runtime.BackgroundThread(
+            "concord-stall-report", self._report, is_optional=True, daemon=None
+        )
 
     def record(self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement]) -> None:
         """Take note of how the handler's calls for these messages have ended."""
@@ -59,14 +63,12 @@ class StallTracker:
         if now >= self._warned_at + WARN_EVERY_S:
             self._warned_at = now
             logger.warning("%r cannot start, and will be retried. %s", delivery, error)
-        is_reported = self._reporter is not None and self._reporter.is_alive()
-        if self._streak.is_stall(now) and not is_reported:
-            self._reporter = threading.Thread(
-                target=self._report, args=(error,), name="concord-stall-report"
-            )
+        if self._streak.is_stall(now):
+            self._stall_error = error
             self._reporter.start()
 
-    def _report(self, error: str) -> None:
+    def _report(self) -> None:
+        error = self._stall_error
         name = self._queue.name
         logger.error("Queue %s is stalled, because its messages cannot start. %s", name, error)
         key = queue_key(self._queue.store.alias, name)

@@ -257,6 +257,6 @@ def test_generator_collected_during_a_cache_update_releases_its_lock(
 
     collected = unfinished()
     next(collected)
-    with own._shared._mutex, own._shared.jobs._mutex:
+    with own._shared._mutex, own._shared.jobs._thread.mutex:
         collected.close()
     held(lock("a").acquire(wait=0)).release()

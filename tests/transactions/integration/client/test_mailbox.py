@@ -244,7 +244,7 @@ def test_reader_thread_stops_when_idle_and_restarts(
     monkeypatch.setattr(mailboxes, "BLOCK_MS", 50)
     waiter = Mailbox(store, node="bank", poll_ms=LONG_POLL_MS)
     with waiter.subscribe(GID):
-        reader = waiter._reader
+        reader = waiter._reader.current
     assert reader is not None
     reader.join(timeout=20)
     assert not reader.is_alive()

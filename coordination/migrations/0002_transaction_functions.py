@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCES = Path(__file__).parent / "sql"
 DROP_COORDINATOR = """
 DROP TRIGGER IF EXISTS concord_transaction_freeze ON concord_transaction;
@@ -43,4 +45,4 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0001_initial")]
-    operations = [migrations.RunPython(create, drop, elidable=False)]
+    operations = [RunSchemaCode(create, drop, elidable=False)]

@@ -4,6 +4,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
 
@@ -20,7 +21,7 @@ class Migration(migrations.Migration):
     dependencies = [("coordination", "0002_transaction_functions")]
 
     operations = [
-        migrations.RunPython(make_events, migrations.RunPython.noop, elidable=False),
+        RunSchemaCode(make_events, RunSchemaCode.noop, elidable=False),
         migrations.AlterField(model_name="event", name="version", field=models.BigIntegerField()),
         migrations.CreateModel(
             name="LockRow",

@@ -6,6 +6,7 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
 SOURCE = Path(__file__).parent / "sql" / "0004_locks.sql"
@@ -34,4 +35,4 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0003_locks")]
-    operations = [migrations.RunPython(create, drop, elidable=False)]
+    operations = [RunSchemaCode(create, drop, elidable=False)]

@@ -7,6 +7,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
 SOURCE = Path(__file__).parent / "sql" / "0009_queues.sql"
@@ -237,5 +238,5 @@ class Migration(migrations.Migration):
                 "indexes": [models.Index(fields=["queue_id"], name="concord_queue_tally_queue")],
             },
         ),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

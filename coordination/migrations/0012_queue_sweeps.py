@@ -7,6 +7,7 @@ from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.models.functions import Now
 
+from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
 SOURCE = Path(__file__).parent / "sql" / "0012_queue_picking.sql"
@@ -87,5 +88,5 @@ class Migration(migrations.Migration):
                 ],
             },
         ),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

@@ -7,6 +7,7 @@ from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._existing import CreateInPostgreSQL
+from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
 SOURCE = Path(__file__).parent / "sql" / "0014_consensus.sql"
@@ -77,5 +78,5 @@ class Migration(migrations.Migration):
             ],
             options={"db_table": "concord_consensus_seat"},
         ),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

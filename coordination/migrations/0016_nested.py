@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCES = Path(__file__).parent / "sql"
 DROP = "DROP FUNCTION IF EXISTS concord_enlist;"
 
@@ -36,6 +38,6 @@ class Migration(migrations.Migration):
     dependencies = [("coordination", "0014_consensus")]
     operations = [
         migrations.AddField("branch", "parent", models.SmallIntegerField(null=True)),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
         *(migrations.AddField("rollup", name, models.IntegerField(default=0)) for name in WINDOWS),
     ]

@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCES = Path(__file__).parent / "sql"
 FILES = {
     "concord_claim": "0002_transactions.sql",
@@ -27,4 +29,4 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0020_cache_records")]
-    operations = [migrations.RunPython(create, migrations.RunPython.noop, elidable=True)]
+    operations = [RunSchemaCode(create, RunSchemaCode.noop, elidable=True)]

@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCE = Path(__file__).parent / "sql" / "0004_locks.sql"
 
 
@@ -22,4 +24,4 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0022_totals")]
-    operations = [migrations.RunPython(create, migrations.RunPython.noop, elidable=True)]
+    operations = [RunSchemaCode(create, RunSchemaCode.noop, elidable=True)]

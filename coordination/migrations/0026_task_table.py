@@ -7,6 +7,8 @@ from django.apps.registry import Apps
 from django.db import migrations, router
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 
 def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     connection, model = schema_editor.connection, apps.get_model("coordination", "TaskRow")
@@ -19,4 +21,4 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0025_queue_answers")]
     # MySQL refuses DDL inside a transaction.
-    operations = [migrations.RunPython(create, migrations.RunPython.noop, atomic=False)]
+    operations = [RunSchemaCode(create, RunSchemaCode.noop, atomic=False)]

@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCE = Path(__file__).parent / "sql" / "0028_abort_reason.sql"
 
 
@@ -21,4 +23,4 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0027_counter_event_names")]
-    operations = [migrations.RunPython(create, migrations.RunPython.noop, elidable=False)]
+    operations = [RunSchemaCode(create, RunSchemaCode.noop, elidable=False)]

@@ -10,6 +10,7 @@ from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._existing import CreateWhereMissing
+from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0032_audit_log.sql"
 TEXTS = (
@@ -77,5 +78,5 @@ class Migration(migrations.Migration):
             ],
             options={"db_table": "concord_audit_head", "default_permissions": ()},
         ),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

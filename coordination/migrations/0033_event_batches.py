@@ -11,6 +11,8 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCE = Path(__file__).parent / "sql" / "0033_event_batches.sql"
 UNPACK = """
 INSERT INTO concord_event_row (id, seq, kind, object, name, version, at, node, actor, data)
@@ -92,5 +94,5 @@ class Migration(migrations.Migration):
                 _flushed_table("EventBatchTable", "concord_event_batch", "last_seq"),
             ]
         ),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

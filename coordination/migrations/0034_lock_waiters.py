@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCE = Path(__file__).parent / "sql" / "0034_lock_waiters.sql"
 # The replaced functions have kept their signatures, and work without the indexes.
 DROP = """
@@ -51,5 +53,5 @@ class Migration(migrations.Migration):
                 _partial_index("concord_lock_claim_holders", "token", waiting=False),
             ]
         ),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCE = Path(__file__).parent / "sql" / "0035_event_cap.sql"
 DROP = """
 DROP TRIGGER IF EXISTS concord_event_cap ON concord_event_row;
@@ -34,4 +36,4 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0034_lock_waiters")]
-    operations = [migrations.RunPython(create, drop, elidable=False)]
+    operations = [RunSchemaCode(create, drop, elidable=False)]

@@ -14,6 +14,8 @@ from django.db import migrations
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCES = Path(__file__).parent / "sql"
 REPLACED_FUNCTIONS = re.compile(
     r"CREATE OR REPLACE FUNCTION concord_queue_(?:tidy|free|bring_on|reserve)\(.*?END \$\$;",
@@ -114,6 +116,6 @@ class Migration(migrations.Migration):
     atomic = False
     dependencies = [("coordination", "0035_event_cap")]
     operations = [
-        migrations.RunPython(create, drop, atomic=True, elidable=False),
-        migrations.RunPython(count_existing, migrations.RunPython.noop, elidable=False),
+        RunSchemaCode(create, drop, atomic=True, elidable=False),
+        RunSchemaCode(count_existing, RunSchemaCode.noop, elidable=False),
     ]

@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCE = Path(__file__).parent / "sql" / "0039_trigger_schemas.sql"
 
 
@@ -20,4 +22,4 @@ def replace(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0038_index_plans")]
-    operations = [migrations.RunPython(replace, migrations.RunPython.noop, elidable=False)]
+    operations = [RunSchemaCode(replace, RunSchemaCode.noop, elidable=False)]

@@ -7,6 +7,8 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCE = Path(__file__).parent / "sql" / "0044_chosen_messages.sql"
 REPLACED_FUNCTION = re.compile(
     r"CREATE OR REPLACE FUNCTION concord_queue_sweep\(.*?\$\$;", re.DOTALL
@@ -38,5 +40,5 @@ class Migration(migrations.Migration):
     operations = [
         migrations.AddField("queuesweep", "chosen", models.TextField(null=True)),
         migrations.AddField("queuesweep", "chosen_cursor", models.TextField(null=True)),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

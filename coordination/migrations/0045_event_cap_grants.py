@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SQL = Path(__file__).parent / "sql"
 
 
@@ -30,4 +32,4 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0044_chosen_messages")]
-    operations = [migrations.RunPython(replace, restore, elidable=False)]
+    operations = [RunSchemaCode(replace, restore, elidable=False)]

@@ -7,6 +7,7 @@ from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._existing import CreateWhereMissing
+from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0046_inbox.sql"
 
@@ -41,5 +42,5 @@ class Migration(migrations.Migration):
                 "indexes": [models.Index(fields=["forget_at"], name="concord_inbox_forget")],
             },
         ),
-        migrations.RunPython(create, drop, elidable=False),
+        RunSchemaCode(create, drop, elidable=False),
     ]

@@ -8,6 +8,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SQL = Path(__file__).parent / "sql"
 FUNCTION = re.compile(
     r"CREATE (?:OR REPLACE )?(FUNCTION concord_queue_settle\(.*?\$\$;)", re.DOTALL
@@ -27,7 +29,7 @@ def install(source: str, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) ->
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0046_inbox")]
     operations = [
-        migrations.RunPython(
+        RunSchemaCode(
             partial(install, "0047_postponed_messages.sql"),
             partial(install, "0009_queues.sql"),
             elidable=False,

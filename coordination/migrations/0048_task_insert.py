@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCE = Path(__file__).parent / "sql" / "0048_task_insert.sql"
 
 
@@ -25,4 +27,4 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0047_postponed_messages")]
-    operations = [migrations.RunPython(create, drop, elidable=False)]
+    operations = [RunSchemaCode(create, drop, elidable=False)]

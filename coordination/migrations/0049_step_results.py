@@ -6,6 +6,8 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SOURCES = Path(__file__).parent / "sql"
 
 
@@ -30,5 +32,5 @@ class Migration(migrations.Migration):
     dependencies = [("coordination", "0048_task_insert")]
     operations = [
         migrations.AddField("branch", "result", models.JSONField(null=True)),
-        migrations.RunPython(create, restore, elidable=False),
+        RunSchemaCode(create, restore, elidable=False),
     ]

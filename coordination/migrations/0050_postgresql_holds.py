@@ -10,6 +10,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 SQL = Path(__file__).parent / "sql"
 REPLACED_FUNCTIONS = re.compile(
     r"CREATE OR REPLACE FUNCTION concord_(?:counter_change|queue_publish|queue_held)\(.*?END \$\$;",
@@ -72,4 +74,4 @@ def _is_postgresql_store(schema_editor: BaseDatabaseSchemaEditor) -> bool:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0049_step_results")]
-    operations = [migrations.RunPython(create, drop, elidable=False)]
+    operations = [RunSchemaCode(create, drop, elidable=False)]

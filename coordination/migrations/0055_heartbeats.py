@@ -10,6 +10,8 @@ from django.apps.registry import Apps
 from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._schema_code import RunSchemaCode
+
 FUNCTIONS = Path(__file__).parent / "sql" / "0055_heartbeats.sql"
 COPY_GRANTS = import_module("coordination.migrations.0050_postgresql_holds").COPY_GRANTS
 TABLE = """
@@ -56,4 +58,4 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0054_task_transitions")]
-    operations = [migrations.RunPython(create, drop, elidable=False)]
+    operations = [RunSchemaCode(create, drop, elidable=False)]

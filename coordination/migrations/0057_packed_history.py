@@ -8,6 +8,7 @@ from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._functions import SOURCES, ReplaceFunctions
+from coordination.migrations._schema_code import RunSchemaCode
 
 PACKED_TABLES = (
     "concord_lock_grant",
@@ -111,6 +112,6 @@ class Migration(migrations.Migration):
             ],
             options={**HIDDEN, "db_table": "concord_name_record"},
         ),
-        migrations.RunPython(create, unpack, elidable=False),
+        RunSchemaCode(create, unpack, elidable=False),
         ReplaceFunctions("0057_lock_version.sql", requires="concord_last_lock_version"),
     ]

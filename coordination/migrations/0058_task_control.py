@@ -11,6 +11,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.columns import ExactTextField
 from coordination.migrations._functions import ReplaceFunctions
+from coordination.migrations._schema_code import RunSchemaCode
 
 COPY_GRANTS = import_module("coordination.migrations.0050_postgresql_holds").COPY_GRANTS
 
@@ -39,7 +40,7 @@ class Migration(migrations.Migration):
             ],
             options={"db_table": "concord_schedule", "default_permissions": ()},
         ),
-        migrations.RunPython(copy_grants, migrations.RunPython.noop, elidable=False),
+        RunSchemaCode(copy_grants, RunSchemaCode.noop, elidable=False),
         migrations.AddField(
             "taskrow", "is_cancelled", models.BooleanField(default=False, db_default=False)
         ),

@@ -4,8 +4,9 @@ import re
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+
+from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCES = Path(__file__).parent / "sql"
 DEFINITION = re.compile(
@@ -19,7 +20,7 @@ SELECT EXISTS (
 )"""
 
 
-class ReplaceFunctions(migrations.RunPython):
+class ReplaceFunctions(RunSchemaCode):
     """Runs an idempotent file of `sql/` in each PostgreSQL database that has a given function.
 
     The reverse restores each function that the file defines from the latest earlier file, and drops

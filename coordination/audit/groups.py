@@ -13,7 +13,7 @@ from typing import Any, Final
 from django.apps import apps as global_apps
 from django.db import DEFAULT_DB_ALIAS, router, transaction
 
-from coordination.audit.permissions import PERMISSIONS, VIEW_DASHBOARD
+from coordination.audit.permissions import PERMISSIONS, VIEW_DASHBOARD, NamedPermission
 from coordination.connections.django_db import tenants
 
 GROUPS: Final = {
@@ -38,6 +38,7 @@ def create_permissions_and_groups(
     """Create Concord's missing auth permissions. This is a `post_migrate` receiver.
 
     Concord's auth groups are created only once, together with the permission to view the dashboard.
+    This also runs after each `TransactionTestCase` test, so it reads and writes in bulk.
     """
     try:
         content_types = apps.get_model("contenttypes", "ContentType").objects.db_manager(using)
@@ -53,27 +54,62 @@ def create_permissions_and_groups(
         return  # contenttypes is half migrated, so no content type can be created yet
     content_types.clear_cache()
     with transaction.atomic(using=using):
-        permissions = permission_model.objects.using(using)
-        keys = {}
-        new_keys = set()
-        for permission, model in models.items():
-            row, is_new = permissions.get_or_create(
-                content_type=content_types.get_for_model(model),
-                codename=permission.codename,
-                defaults={"name": permission.label},
+        types = content_types.get_for_models(*models.values())
+        type_ids = {permission: types[model].pk for permission, model in models.items()}
+        keys, new_keys = _create_permissions(permission_model.objects.using(using), type_ids)
+        if keys[VIEW_DASHBOARD.codename] in new_keys:
+            _create_groups(groups, keys)
+        else:
+            _extend_groups(groups, keys, new_keys)
+
+
+def _create_permissions(
+    permissions: Any, type_ids: dict[NamedPermission, int]
+) -> tuple[dict[str, int], set[int]]:
+    """Create the missing permissions. Return all primary keys by codename, and the new keys."""
+    existing = _read_keys(permissions, type_ids)
+    permissions.bulk_create(
+        permissions.model(
+            content_type_id=type_id, codename=permission.codename, name=permission.label
+        )
+        for permission, type_id in type_ids.items()
+        if permission.codename not in existing
+    )
+    keys = _read_keys(permissions, type_ids)  # MySQL returns no keys from a bulk insert.
+    return keys, set(keys.values()) - set(existing.values())
+
+
+def _read_keys(permissions: Any, type_ids: dict[NamedPermission, int]) -> dict[str, int]:
+    wanted = {permission.codename: type_id for permission, type_id in type_ids.items()}
+    rows = permissions.filter(codename__in=wanted).order_by()
+    return {
+        codename: key
+        for key, codename, type_id in rows.values_list("pk", "codename", "content_type_id")
+        if wanted.get(codename) == type_id
+    }
+
+
+def _create_groups(groups: Any, keys: dict[str, int]) -> None:
+    """Create each predefined group, unless the project has a group of that name."""
+    links = groups.model.permissions.through.objects.using(groups.db)
+    new_links: list[Any] = []
+    for name, codenames in GROUPS.items():
+        group, created = groups.get_or_create(name=name)
+        if created:
+            new_links.extend(
+                links.model(group_id=group.pk, permission_id=keys[codename])
+                for codename in codenames
             )
-            keys[permission.codename] = row.pk
-            if is_new:
-                new_keys.add(row.pk)
-        for name, codenames in GROUPS.items():
-            predefined = {keys[codename] for codename in codenames}
-            if keys[VIEW_DASHBOARD.codename] in new_keys:
-                group, created = groups.get_or_create(name=name)
-                if created:  # otherwise the group is the project's own
-                    _grant(group, predefined, required=set())
-            elif predefined & new_keys:
-                for group in groups.filter(name=name):
-                    _grant(group, predefined & new_keys, required=predefined - new_keys)
+    links.bulk_create(new_links)
+
+
+def _extend_groups(groups: Any, keys: dict[str, int], new_keys: set[int]) -> None:
+    """Give the permissions that an upgrade has added to their predefined groups."""
+    for name, codenames in GROUPS.items():
+        predefined = {keys[codename] for codename in codenames}
+        if predefined & new_keys:
+            for group in groups.filter(name=name):
+                _grant(group, predefined & new_keys, required=predefined - new_keys)
 
 
 def _grant(group: Any, keys: set[int], *, required: set[int]) -> None:

@@ -49,6 +49,16 @@ def test_migrate_creates_each_permission_once_and_the_groups():
         assert Permission.objects.get(codename=each.codename).content_type.model == each.model
 
 
+def test_permissions_are_created_in_bulk(django_assert_max_num_queries):
+    migrate()
+    Permission.objects.all().delete()
+
+    with django_assert_max_num_queries(len(PERMISSIONS) - 1):
+        create_permissions_and_groups()
+
+    assert Permission.objects.count() == len(PERMISSIONS)
+
+
 def test_migrate_keeps_an_administrators_edits_and_a_projects_own_group():
     Group.objects.create(name="concord_resolver")
     migrate()

@@ -11,6 +11,7 @@ from bench import (
     dashboard,
     locks,
     postgresql,
+    project_tests,
     queues,
     scaling,
     security,
@@ -32,6 +33,7 @@ PARTS = {
     "dashboard": dashboard.measure,
     "system": system.measure,
     "scaling": scaling.measure,
+    "project-tests": project_tests.measure,
 }
 SECONDS, SECURITY_SECONDS = 80, 25
 """The default time for each table."""

@@ -10,8 +10,9 @@ from django.utils.translation import gettext_lazy
 
 if not hasattr(select, "poll"):
     raise ImproperlyConfigured(
-        "Concord needs select.poll, which Windows lacks and eventlet removes. Run it on Linux, "
-        "and use the Celery pool prefork, threads, solo or gevent."
+        "Concord needs select.poll, which Windows lacks and eventlet removes. On Windows, use WSL. "
+        "Instead of eventlet, use the Celery pool prefork, threads, solo or gevent. Production "
+        "needs Linux. macOS is expected to work for development, but Concord is not tested on it."
     )
 
 

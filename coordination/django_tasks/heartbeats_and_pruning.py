@@ -27,6 +27,9 @@ class ResultMaintainer:
         self._running: dict[str, str] = {}
         self._stopped = threading.Event()
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return ResultMaintainer, (self.using,)  # the parent sends the heartbeats for a pool's child
+
     def running(self) -> AbstractContextManager[None]:
         """Send heartbeats and delete expired results in a thread, during the `with` block."""
         return background_thread(self._run, name="concord-task-results", stop=self._stopped)

@@ -66,6 +66,12 @@ class Queue:
             self.name, given, store=self.store.alias, capabilities=self.store.capabilities
         )
 
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"store": self.store.alias}  # each process has its own connections
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, store=queue_store(state["store"]))
+
     @property
     def given(self) -> dict[str, Any]:
         """The options that the caller passed to `queue()`, as `Declaration` fields.
@@ -254,7 +260,8 @@ class Queue:
                 message changes that database exactly once.
             timeout: seconds after which an attempt fails with HandlerTimeout.
             pool: "threads", or "processes" to run the handlers in child processes. Only a process
-                is killed at its `timeout`, and can crash without affecting other messages.
+                is killed at its `timeout`, and can crash without affecting other messages. On
+                macOS each child imports the handler, so define it at the top level of a module.
 
         Raises InvalidArgument or NotSupportedByStore, and HandlerTimeout if too many threads are
         stuck in handlers that have timed out.

@@ -16,7 +16,10 @@ from typing import Any
 
 # freezegun replaces `time.monotonic` in every module, but leaves `clock_gettime` alone.
 monotonic: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
-"""A replacement for `time.monotonic` that reads the same clock, but that freezegun cannot stop."""
+"""A replacement for `time.monotonic` that freezegun cannot stop.
+
+Never compare the values of the two: on macOS they read different clocks.
+"""
 
 
 def time_ns() -> int:

@@ -17,6 +17,7 @@ development_names: dict[str, str] = {}
 _run_id = secrets.token_hex(8)
 _main_pid = os.getpid()
 _was_active = False
+_parents_directory: Path | None = None
 
 
 def remember_development_databases() -> None:
@@ -37,8 +38,19 @@ def active() -> bool:
     return _was_active
 
 
+def join(directory: Path) -> None:
+    """Make this new interpreter part of the test run that has this `private_directory`."""
+    from django.test.utils import setup_test_environment
+
+    global _parents_directory  # noqa: PLW0603
+    _parents_directory = directory
+    setup_test_environment(debug=False)
+
+
 def private_directory() -> Path:
-    """Return a temporary directory for this test process and the children that it forks."""
+    """Return a temporary directory for this test process and its children."""
+    if _parents_directory is not None:
+        return _parents_directory
     # The workers of `test --parallel` are forked too, but each has its own databases.
     worker = getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
     root = _root()

@@ -15,7 +15,7 @@ from django.db import connections
 
 from coordination.connections.postgresql.pool import drop_all
 from coordination.runtime import clock
-from coordination.runtime.children import exit_handlers, inheritance
+from coordination.runtime.children import exit_handlers, inheritance, start_method
 from coordination.runtime.fork_server import flush_output
 from coordination.runtime.shutdown import SIGNALS
 
@@ -36,6 +36,8 @@ def close_connections() -> None:
 
 def why_unsafe() -> str | None:
     """Return why a fork of this process would not work like a new process, or None if it would."""
+    if not start_method.may_fork():
+        return "forking is safe only on Linux"
     if not (_PROC / "task").is_dir():
         return "this system has no /proc"
     if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_anything_patched():

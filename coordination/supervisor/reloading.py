@@ -21,6 +21,7 @@ from django.core.management.base import CommandError
 from django.utils.autoreload import StatReloader, ensure_echo_on
 
 from coordination.runtime import clock
+from coordination.runtime.children.guards import ChildGuard
 from coordination.runtime.shutdown import SIGNALS
 from coordination.supervisor.container_init import own_launcher
 
@@ -28,7 +29,6 @@ _WATCHED: Final = "CONCORD_RELOADER_CHILD"
 POLL_S: Final = 0.1
 RESTART_S: Final = 30.0
 """How long running jobs may delay a restart."""
-_GUARD: Final = f"import os, sys; sys.stdin.read(); os.kill(int(sys.argv[1]), {signal.SIGTERM:d})"
 
 
 def add_reload_argument(parser: ArgumentParser) -> None:
@@ -128,11 +128,9 @@ def _guarded_child(command: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
     """
     environment = {**os.environ, _WATCHED: "1"}
     child = subprocess.Popen(command, env=environment, start_new_session=True)  # noqa: S603
-    arguments = [sys.executable, "-I", "-S", "-c", _GUARD, str(child.pid)]
-    with subprocess.Popen(arguments, stdin=subprocess.PIPE, start_new_session=True) as guard:  # noqa: S603
-        yield child
-        guard.kill()
-        guard.wait()
+    guard = ChildGuard(child.pid, signal.SIGTERM)
+    yield child
+    guard.dismiss()
 
 
 def _log(text: str) -> None:

@@ -15,6 +15,7 @@ from django.db import connections
 
 from coordination.exceptions import CoordinationError
 from coordination.kernel import typed_values
+from coordination.runtime.children import start_method
 from coordination.testing import child_processes, forged_requests
 from coordination.testing.branch_driver import BranchDriver, DrivenBranch
 from coordination.testing.state_diff import diff, is_zero
@@ -175,7 +176,7 @@ class ParticipantContract:
         self._assert_unchanged(before, "a branch that was cancelled twice")
 
     def test_two_prepares_at_the_same_time_are_done_once(self) -> None:
-        self._require_shared_database()
+        self._require_child_processes()
         single_change = self._change_of_one_commit()
         before, branch = self.observe(), self._new_branch()
         branch.open = True
@@ -268,7 +269,7 @@ class ParticipantContract:
     # Crashes
 
     def test_killed_in_its_prepare_it_can_be_asked_again(self) -> None:
-        self._require_shared_database()
+        self._require_child_processes()
         single_change = self._change_of_one_commit()
         before, branch = self.observe(), self._new_branch()
         branch.open = True
@@ -285,7 +286,7 @@ class ParticipantContract:
         )
 
     def test_killed_in_its_prepare_it_can_be_cancelled(self) -> None:
-        self._require_shared_database()
+        self._require_child_processes()
         before, branch = self.observe(), self._new_branch()
         branch.open = True
         child_processes.start(
@@ -296,7 +297,7 @@ class ParticipantContract:
         self._assert_unchanged(before, "a branch that was killed during prepare and then cancelled")
 
     def test_what_a_killed_process_prepared_is_committed_by_another(self) -> None:
-        self._require_shared_database()
+        self._require_child_processes()
         single_change = self._change_of_one_commit()
         before, branch = self.observe(), self._new_branch()
         branch.open = True
@@ -311,7 +312,7 @@ class ParticipantContract:
         )
 
     def test_killed_in_its_commit_it_is_committed_by_another(self) -> None:
-        self._require_shared_database()
+        self._require_child_processes()
         single_change = self._change_of_one_commit()
         before, branch = self.observe(), self._prepared_branch()
         child_processes.start(
@@ -323,7 +324,7 @@ class ParticipantContract:
 
     def test_killed_in_its_cancel_it_is_cancelled_by_another(self) -> None:
         self._require_undoable()
-        self._require_shared_database()
+        self._require_child_processes()
         before, branch = self.observe(), self._prepared_branch()
         child_processes.start(
             lambda: self._crash_during(branch, "cancel", branch.cancel)
@@ -451,7 +452,10 @@ class ParticipantContract:
                 "a last resource commits when it votes, so it is never cancelled afterwards"
             )
 
-    def _require_shared_database(self) -> None:
+    def _require_child_processes(self) -> None:
+        if not start_method.may_fork():
+            # A new interpreter would lack the test's mocks, and so might call real services.
+            pytest.skip("this test forks the test process, which is safe only on Linux")
         using = self.driver.enlisted(dict(self.args())).using
         if not child_processes.is_shared_database(using):
             pytest.skip(f"{using!r} is an in-memory database, which other processes cannot open")

@@ -16,7 +16,8 @@ from coordination import conf, registry
 from coordination.celery_support import application
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.connections import celery_compat
-from coordination.workers import broker_liveness, pool_processes
+from coordination.runtime.children import start_method
+from coordination.workers import broker_liveness, connection_reuse, pool_processes
 
 _DEFAULTS: Final = {
     "broker_connection_retry_on_startup": True,
@@ -78,8 +79,9 @@ def run_celery_worker(
 def _consume(
     app: Any, queues: Sequence[str], hostname: str, concurrency: int, log_level: str
 ) -> int:
-    if not application.project_has_app() and logging.getLogger().handlers:
-        setup_logging.connect(_keep_django_logging)
+    from coordination.workers import spawned_pool
+
+    _choose_logging()
     worker_ready.connect(_announce_ready)
     worker = app.Worker(
         hostname=hostname,
@@ -94,10 +96,32 @@ def _consume(
     )
     broker_liveness.shorten_timeouts(worker)  # also if it serves only the project's queues
     if worker.pool_cls.__module__ == "celery.concurrency.prefork":
-        pool_processes.install(app)
+        if start_method.may_fork():
+            pool_processes.install(app)
+        else:
+            spawned_pool.install(worker.app, _load_app_in_pool_process)
     gc.freeze()  # keeps the pages shared with the processes of the pool
     worker.start()
     return int(worker.exitcode or 0)
+
+
+def _load_app_in_pool_process() -> Any:
+    """Prepare a new interpreter as the worker has prepared itself, and return the Celery app."""
+    application.import_projects_app()
+    import_tasks()
+    import_module("coordination.tasks")
+    _import_stores()
+    _choose_logging()
+    proxy: Any = current_app
+    app = proxy._get_current_object()
+    connection_reuse.install(app)
+    pool_processes.install(app)
+    return app
+
+
+def _choose_logging() -> None:
+    if not application.project_has_app() and logging.getLogger().handlers:
+        setup_logging.connect(_keep_django_logging)
 
 
 @worker_ready.connect

@@ -68,12 +68,20 @@ def _reuses(task: Any) -> bool:
 
 
 @celeryd_after_setup.connect(dispatch_uid=__name__)
-def _install(instance: Any, **_: Any) -> None:
-    app = instance.app
+def _on_setup(instance: Any, **_: Any) -> None:
     # With gevent each task has connections of its own, which no later task could use or close.
-    if instance.pool_cls.is_green or celery_compat.is_set(app, "CELERY_DB_REUSE_MAX"):
-        return
-    for fixup in (each.worker_fixup for each in app._fixups if hasattr(each, "worker_fixup")):
+    if not instance.pool_cls.is_green:
+        install(instance.app)
+
+
+def install(app: Any) -> None:
+    """Manage the database connections around each task that this process or its forks run."""
+    for fixup in (entry.worker_fixup for entry in app._fixups if hasattr(entry, "worker_fixup")):
+        if celery_compat.is_set(app, "CELERY_DB_REUSE_MAX"):
+            # Celery has already connected these, except in a new interpreter.
+            task_prerun.connect(fixup.on_task_prerun)
+            task_postrun.connect(fixup.on_task_postrun)
+            continue
         reuse = ConnectionReuse(fixup)
         task_prerun.disconnect(fixup.on_task_prerun)
         task_postrun.disconnect(fixup.on_task_postrun)

@@ -29,6 +29,7 @@ PRIVATE = {
         "asgiref.sync:SyncToAsync": "thread_sensitive_context threadlocal",
     },
     "celery": {
+        "billiard.reduction": "register",
         "celery._state": "_get_active_apps _tls default_app",
         "celery.app.amqp:AMQP": "Queues _producer_pool _rtable flush_routes",
         "celery.app.amqp:Queues": "create_missing= self.aliases",
@@ -37,12 +38,15 @@ PRIVATE = {
         "celery.app.task:Task": "__trace__",
         "celery.beat:Scheduler": "self._heap",
         "celery.fixups.django:DjangoWorkerFixup": "close_cache on_task_postrun on_task_prerun",
+        "celery.local:Proxy": "_get_current_object",
         "celery.worker.consumer.consumer:Consumer": (
             "connection_for_read on_ready self.amqheartbeat"
         ),
         "celery.worker.state": "active_requests all_total_count reserved_requests",
     },
     "Django": {
+        "django.conf:LazySettings": "_wrapped",
+        "django.conf:UserSettingsHolder": "self.default_settings",
         "django.core.cache.backends.db:BaseDatabaseCache": "self._table",
         "django.db.backends.base.base:BaseDatabaseWrapper": (
             "self.close_at self.errors_occurred self.health_check_done "

@@ -9,6 +9,7 @@ import select
 import socket
 import ssl
 import struct
+import sys
 from itertools import chain
 from typing import Any, ClassVar
 
@@ -49,7 +50,8 @@ class RedisConnection:
         self._sockets.add(sock)
         # Python's socket timeouts cost three more system calls in each direction. A kernel timeout
         # also saves a poll, but works only on plain sockets, not on those of TLS or gevent.
-        self._is_blocking = type(sock).__module__ == "socket"
+        # macOS ignores MSG_DONTWAIT when sending, so a write there could outlast its deadline.
+        self._is_blocking = type(sock).__module__ == "socket" and sys.platform == "linux"
         self._nonblocking_flag = socket.MSG_DONTWAIT if self._is_blocking else 0
         sock.setblocking(self._is_blocking)
         if self._is_blocking:

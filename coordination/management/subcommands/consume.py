@@ -70,11 +70,12 @@ def with_given_options(defaults: ConsumerOptions, options: Mapping[str, Any]) ->
 def handle(options: Mapping[str, Any]) -> None:
     """Consume until SIGTERM or SIGINT, then finish the messages that are being handled."""
     from coordination.queues.client.consumer import prepared_consumer
-    from coordination.queues.client.handlers import FunctionHandler
+    from coordination.queues.client.handlers import LoadedHandler
 
-    source, function, defaults = _find_consumer(options)
+    source, _, defaults = _find_consumer(options)
     chosen = with_given_options(defaults, options)
-    handler = FunctionHandler(function, atomic=chosen.atomic)
+    selection = {name: options[name] for name in ("queue", "handler", "using")}
+    handler = LoadedHandler(partial(_find_function, selection), chosen.atomic)
     # Print the queue's name, because a consumer with a mistyped name would wait silently forever.
     sys.stdout.write(f"consuming {source.name!r} on {source.store.alias!r}, {chosen.describe()}\n")
     sys.stdout.flush()
@@ -86,6 +87,11 @@ def handle(options: Mapping[str, Any]) -> None:
         background_thread(send_heartbeats, name="concord-heartbeats", stop=ended),
     ):
         run(stop)
+
+
+def _find_function(options: Mapping[str, Any]) -> Callable[[Any], object]:
+    _, function, _ = _find_consumer(options)
+    return function
 
 
 def _find_consumer(

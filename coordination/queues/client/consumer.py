@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
@@ -32,7 +32,7 @@ from coordination.kernel.backoff import backoff_ms
 from coordination.queues.client import exactly_once, op_ids
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.client.delivery import Delivery
-from coordination.queues.client.execution.process_pool import fork_server
+from coordination.queues.client.execution.process_pool import ChildStarter, child_starter
 from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.suspect_gate import gate
 from coordination.queues.client.execution.workers import Workers
@@ -50,9 +50,6 @@ from coordination.queues.stores.companions import Companion, with_companion
 from coordination.queues.stores.declaration_cache import share_options_in_code
 from coordination.queues.stores.protocol import PrefetchingStore, QueueStore
 from coordination.runtime import clock
-
-if TYPE_CHECKING:
-    from coordination.runtime.fork_server import ForkServer
 
 logger = logging.getLogger(__name__)
 
@@ -74,8 +71,8 @@ def prepared_consumer(
         exactly_once.require_inbox(handler.atomic)
     return_pooled_connections()  # free this thread's connections for the handlers
     with ExitStack() as stack:
-        is_forked = options.pool is Pool.PROCESSES
-        server = stack.enter_context(fork_server(queue, handler)) if is_forked else None
+        has_children = options.pool is Pool.PROCESSES
+        server = stack.enter_context(child_starter(queue, handler)) if has_children else None
         yield lambda stop: QueueConsumer(queue, handler, options, server, stop).run()
 
 
@@ -106,7 +103,7 @@ class QueueConsumer:
         queue: QueueHandle,
         handler: Handler,
         options: ConsumerOptions,
-        server: ForkServer | None,
+        server: ChildStarter | None,
         stop: threading.Event,
     ) -> None:
         self._queue, self._handler, self._stop = queue, handler, stop

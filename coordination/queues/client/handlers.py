@@ -65,7 +65,7 @@ class FunctionHandler(Handler):
         self._function = function
         if any(map(iscoroutinefunction, layers(function, decorators=False))):
             # Django's async ORM and `apublish` then run in this thread, and so in its transaction.
-            self._function = lambda delivery: async_to_sync(_await)(function, delivery)
+            self._function = partial(_call_async, function)
         elif not callable(function):
             raise InvalidArgument(
                 f"handler must be a function that takes a message, not {short_repr(function, 60)}."
@@ -82,6 +82,26 @@ class FunctionHandler(Handler):
             work()
         else:
             exactly_once.run_once(delivery, work, using=self.atomic)
+
+
+class LoadedHandler(FunctionHandler):
+    """Calls the function that `load` returns.
+
+    A new interpreter calls `load` again, because pickle cannot find every decorated function.
+    """
+
+    def __init__(
+        self, load: Callable[[], Callable[[Delivery], object]], atomic: str | None
+    ) -> None:
+        super().__init__(load(), atomic=atomic)
+        self._load = load
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return LoadedHandler, (self._load, self.atomic)
+
+
+def _call_async(function: Callable[[Delivery], Any], delivery: Delivery) -> None:
+    async_to_sync(_await)(function, delivery)
 
 
 async def _await(function: Callable[[Delivery], Any], delivery: Delivery) -> None:

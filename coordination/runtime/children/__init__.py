@@ -1,1 +1,1 @@
-"""The signal handlers, threads, sockets and exit handlers that a forked child inherits."""
+"""How child processes start, and the signal handlers, threads and sockets that a fork inherits."""

@@ -80,3 +80,12 @@ def test_without_a_contract_the_plugin_changes_nothing(
     pytester.runpytest_subprocess(*flags).assert_outcomes(passed=1)
     result = pytester.runpytest_subprocess(*flags, "--markers")
     result.stdout.fnmatch_lines(["@pytest.mark.participant_contract:*"])
+
+
+def test_checks_that_fork_are_skipped_on_macos(monkeypatch):
+    contract = participant_contract("stock.reserve", args=dict, observe=lambda: 0)()
+
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.platform", "darwin")
+        with pytest.raises(pytest.skip.Exception, match="only on Linux"):
+            contract.test_killed_in_its_prepare_it_can_be_cancelled()

@@ -9,12 +9,13 @@ from __future__ import annotations
 import faulthandler
 import logging
 import os
+import pickle
 import signal
 import socket
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
 from multiprocessing.connection import Connection
 from typing import Any, Final
@@ -23,7 +24,10 @@ from django.core.cache import caches
 from django.db import connections
 
 from coordination import runtime
+from coordination.celery_support import application
+from coordination.connections.django_db import tenants
 from coordination.connections.django_db.lifecycle import KEEP_S
+from coordination.connections.project_snapshot import ProjectSnapshot
 from coordination.exceptions import CoordinationError, HandlerCrashed, InvalidArgument
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
@@ -32,9 +36,18 @@ from coordination.queues.client.execution.watchdog import timeout_error
 from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.types import Settlement
+from coordination.queues.stores.option_resolution import options_in_code
 from coordination.runtime import clock
-from coordination.runtime.children import exit_handlers, inheritance, log_handlers, signal_actions
+from coordination.runtime.children import (
+    exit_handlers,
+    inheritance,
+    log_handlers,
+    signal_actions,
+    start_method,
+)
+from coordination.runtime.children.spawner import InterpreterSpawner
 from coordination.runtime.fork_server import ForkServer, flush_output
+from coordination.runtime.shutdown import SIGNALS
 
 logger = logging.getLogger(__name__)
 
@@ -45,14 +58,16 @@ DUMP_BYTES_MAX: Final = 4_000
 EXIT_S: Final = 10.0
 """How long a stopping child gets to flush its logs and telemetry."""
 
+ChildStarter = ForkServer | InterpreterSpawner
+
 
 class PoolBroken(CoordinationError, RuntimeError):
     """No child process can be started, so the consumer must stop."""
 
 
 @contextmanager
-def fork_server(queue: QueueHandle, handler: Handler) -> Iterator[ForkServer]:
-    """Run the process that forks the children. Enter this before starting any thread."""
+def child_starter(queue: QueueHandle, handler: Handler) -> Iterator[ChildStarter]:
+    """Yield the object that starts and kills children. Enter this before starting any thread."""
     if runtime.uses_greenlets():
         raise InvalidArgument(
             'pool="processes" cannot start under gevent, because each child would go on running '
@@ -63,6 +78,12 @@ def fork_server(queue: QueueHandle, handler: Handler) -> Iterator[ForkServer]:
             'pool="processes" cannot start inside atomic(), because the children would share its '
             "connection. In a test, use TransactionTestCase."
         )
+    create = _fork_server if start_method.may_fork() else _spawner
+    with closing(create(queue, handler)) as starter:
+        yield starter
+
+
+def _fork_server(queue: QueueHandle, handler: Handler) -> ChildStarter:
     connections.close_all()
     caches.close_all()
     with log_handlers.paused_listeners() as listeners:
@@ -71,17 +92,26 @@ def fork_server(queue: QueueHandle, handler: Handler) -> Iterator[ForkServer]:
             threads=inheritance.project_threads(),
             connections=inheritance.open_connections(),
         )
-        server = ForkServer(partial(_run_child, queue, handler, resources))
+        return ForkServer(partial(_run_child, queue, handler, resources))
+
+
+def _spawner(queue: QueueHandle, handler: Handler) -> ChildStarter:
+    main = partial(_run_spawned_child, queue, handler, options_in_code, tenants.current())
+    project = ProjectSnapshot.capture()
     try:
-        yield server
-    finally:
-        server.close()
+        return InterpreterSpawner(main, set_up=project.restore, ignored=SIGNALS)
+    except (pickle.PicklingError, AttributeError, TypeError) as error:
+        raise InvalidArgument(
+            'On this system, pool="processes" starts new interpreters, so it must pickle the '
+            f"handler and any overridden settings: {error}. Define the handler at the top level of "
+            'an importable module, or use pool="threads".'
+        ) from error
 
 
 class ChildRunner(AttemptRunner):
     """Runs the attempts of one worker thread in a child process, which it replaces as needed."""
 
-    def __init__(self, handler: Handler, server: ForkServer, timeout_s: float | None) -> None:
+    def __init__(self, handler: Handler, server: ChildStarter, timeout_s: float | None) -> None:
         super().__init__(handler)
         self._server, self._timeout_s = server, timeout_s
         self._child: _Child | None = None
@@ -124,7 +154,7 @@ class ChildRunner(AttemptRunner):
 class _Child:
     """The parent's end of one child process."""
 
-    def __init__(self, server: ForkServer) -> None:
+    def __init__(self, server: ChildStarter) -> None:
         ours, theirs = socket.socketpair()
         with ours, theirs, tempfile.TemporaryFile() as dump:
             self._server, self._pid = server, server.start([theirs.fileno(), dump.fileno()])
@@ -213,6 +243,20 @@ def _connection(descriptor: int) -> Connection[Any, Any]:
 
 
 # The child
+
+
+def _run_spawned_child(
+    queue: QueueHandle,
+    handler: Handler,
+    queue_options: dict[tuple[str, str], Any],
+    selected: tenants.Tenants,
+    *descriptors: int,
+) -> None:
+    application.import_projects_app()
+    options_in_code.update(queue_options)
+    nothing_inherited = ParentResources(listeners=(), threads={}, connections={})
+    with tenants.activated(selected):
+        _run_child(queue, handler, nothing_inherited, *descriptors)
 
 
 def _run_child(

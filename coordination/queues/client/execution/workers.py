@@ -16,7 +16,7 @@ from coordination.exceptions import CoordinationError, HandlerTimeout
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
-from coordination.queues.client.execution.process_pool import ChildRunner, PoolBroken
+from coordination.queues.client.execution.process_pool import ChildRunner, ChildStarter, PoolBroken
 from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
@@ -24,7 +24,6 @@ from coordination.queues.client.prefetch_buffer import PrefetchBuffer
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.runtime import clock
-from coordination.runtime.fork_server import ForkServer
 from coordination.runtime.shutdown import background_thread
 
 logger = logging.getLogger(__name__)
@@ -50,7 +49,7 @@ class Workers:
         self,
         handler: Handler,
         options: ConsumerOptions,
-        server: ForkServer | None,
+        server: ChildStarter | None,
         buffer: PrefetchBuffer[Delivery],
         settler: MessageSettler,
     ) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 from config.private_files import private_folder, write_private
 from config.servers import binaries
 from config.servers.errors import ServerError
+from config.servers.process_table import arguments_of
 from config.servers.processes import send
 from config.servers.server_types import VARIABLES
 from config.servers.supervisor_process import SupervisorProcess
@@ -98,8 +99,4 @@ def _running(path: Path) -> dict[str, Any] | None:
 
 def _is_supervisor(pid: int) -> bool:
     """Return whether the pid still belongs to our supervisor and has not been reused."""
-    try:
-        arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-    except OSError:
-        return False
-    return b"config.servers.supervisor" in arguments
+    return "config.servers.supervisor" in arguments_of(pid)

@@ -10,7 +10,8 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-from config.servers.processes import Program, descendants, send, spawn
+from config.servers.process_table import descendants
+from config.servers.processes import Program, send, spawn
 
 _FIRST_DELAY_S = 0.1
 _LONGEST_DELAY_S = 5.0
@@ -108,12 +109,14 @@ class Children:
         """Stop all descendants, clients before servers, and wait until none is left."""
         for child in self._by_name.values():
             child.should_run, child.restart_at = False, None
+        # Only Linux lets this process adopt orphans, so list them while they still have parents.
+        remaining = descendants(os.getpid())
         grace_s = _GRACE_S if graceful else 1.0
         self._stop_and_wait([c for c in self._by_name.values() if c.program.log is None], grace_s)
         self._stop_and_wait(list(self._by_name.values()), grace_s)
-        while remaining := descendants(os.getpid()):
-            for pid in remaining:
-                send(pid, signal.SIGKILL)
+        while remaining := descendants(os.getpid(), known=remaining):
+            for process in remaining:
+                send(process.pid, signal.SIGKILL)
             self.poll(0.02)
 
     def _stop_and_wait(self, children: list[Child], grace_s: float) -> None:
@@ -171,6 +174,8 @@ class Children:
     def _on_exit(self, child: Child, process: subprocess.Popen[bytes], code: int) -> None:
         # The process was reaped here, so its Popen must not wait for a pid that may be reused.
         process.returncode = code
+        if process.stdin is not None:
+            process.stdin.close()  # The guard then kills the rest of the process group.
         child.process = None
         now = time.monotonic()
         child.failures = 0 if now - child.started_at > _STABLE_AFTER_S else child.failures + 1

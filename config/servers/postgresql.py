@@ -92,7 +92,8 @@ class PostgreSQL:
             raise ServerError(f"initdb failed: {done.stderr.strip() or done.stdout.strip()}")
 
     def _process_environment(self) -> dict[str, str]:
-        return {"HOME": str(self._folder), "LANG": "C.UTF-8", "PATH": "/usr/bin:/bin", "TZ": "UTC"}
+        # On macOS, PostgreSQL does not start without a valid locale, and C.UTF-8 may be missing.
+        return {"HOME": str(self._folder), "LC_ALL": "C", "PATH": "/usr/bin:/bin", "TZ": "UTC"}
 
     def ready(self) -> bool:
         try:

@@ -65,7 +65,7 @@ class Redis:
             Program(
                 name="redis",
                 arguments=start_command(str(self._binary), str(configuration)),
-                environment={"LANG": "C.UTF-8", "PATH": "/usr/bin:/bin"},
+                environment={"LC_ALL": "C", "PATH": "/usr/bin:/bin"},
                 folder=self._folder,
                 account=self._account,
                 log=self._folder / "log",

@@ -4,7 +4,7 @@
 in its own session. It reads requests as JSON lines from standard input and writes one response line
 for each. It stops everything and removes all data when its input closes, on SIGTERM, or when OWNER
 exits for any reason. With OWNER 0 (`make services`) only SIGTERM stops it. If the supervisor itself
-is killed, the kernel kills its children.
+is killed, its children are killed too.
 """
 
 import json

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from config.servers import binaries
+from config.servers import ServerError, binaries
 
 
 def test_a_rabbitmq_on_path_goes_before_the_systems(
@@ -34,3 +34,12 @@ def test_servers_of_the_matrix_go_first(tmp_path: Path, monkeypatch: pytest.Monk
 
     assert binaries.postgresql() == programs
     assert binaries.describe(binaries.redis()) == f"99.1 ({programs}/redis-server)"
+
+
+def test_missing_server_on_macos_names_homebrew(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SERVER_BINARIES", "neither")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.platform", "darwin")
+        with pytest.raises(ServerError, match="brew install redis"):
+            binaries.redis()

@@ -19,6 +19,7 @@ from django.db.models.signals import post_migrate, pre_migrate
 
 from coordination import conf
 from coordination.connections.django_db import patches, tenants
+from coordination.management.flush_statement import truncate_used_tables
 from coordination.routers import vendor_supports
 
 LABEL = "coordination"
@@ -27,6 +28,7 @@ LABEL = "coordination"
 def install(app_config: AppConfig) -> None:
     """Register the hooks of this module. Call it when the app is ready."""
     patches.restrict_allow_migrate(_may_have_table)
+    patches.replace_plain_truncate(truncate_used_tables)
     pre_migrate.connect(_restore_event_table, sender=app_config)
     post_migrate.connect(_create_functions, sender=app_config)
     post_migrate.connect(_fill_audit_log, sender=app_config)

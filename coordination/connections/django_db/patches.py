@@ -16,6 +16,7 @@ from django.apps import apps
 from django.core.management.commands import shell
 from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.postgresql.operations import DatabaseOperations
 from django.db.backends.utils import CursorWrapper
 
 from coordination import runtime
@@ -248,6 +249,27 @@ def restrict_allow_migrate(is_allowed: Callable[..., bool]) -> None:
 
     if "allow_migrate" not in vars(router):
         router.allow_migrate = allow_migrate  # type: ignore[method-assign]
+
+
+# Flushes
+
+
+@cache
+def replace_plain_truncate(build: Callable[[BaseDatabaseWrapper, list[str]], str | None]) -> None:
+    """Let `build(connection, tables)` replace the statement of a PostgreSQL flush, permanently.
+
+    Django has no hook for the flush that ends a `TransactionTestCase` test. Its own statement stays
+    if `build` returns None, or if the flush cascades or resets sequences, like `manage.py flush`.
+    """
+    operations: Any = DatabaseOperations
+    original = operations.sql_flush
+
+    @wraps(original)
+    def sql_flush(self: Any, style: Any, tables: list[str], **options: bool) -> Any:
+        statement = None if any(options.values()) else build(self.connection, tables)
+        return [statement] if statement else original(self, style, tables, **options)
+
+    operations.sql_flush = sql_flush
 
 
 # Forks and gevent

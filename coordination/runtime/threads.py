@@ -15,6 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination.runtime import clock, hooks
 from coordination.runtime.mutexes import reentrant_mutex
+from coordination.runtime.patches import python_patches
 
 logger = logging.getLogger(__name__)
 
@@ -134,8 +135,7 @@ def _run(target: Callable[[], object]) -> None:
     try:
         target()
     except _InheritedThread:
-        # The fork removed it from this table, where `Thread` expects to find it when it ends.
-        threading._active[threading.get_ident()] = thread  # type: ignore[attr-defined]
+        python_patches.register_current_thread(thread)
     finally:
         del greenlets[thread]
 

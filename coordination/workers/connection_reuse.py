@@ -13,7 +13,7 @@ from celery.signals import celeryd_after_setup, task_postrun, task_prerun
 from django.db import connections
 
 from coordination.celery_support.default_routes import RUN_GRANTED_TASK, TASK_PREFIX
-from coordination.connections import celery_compat
+from coordination.connections import celery_compat, celery_patches
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.runtime import clock
 
@@ -83,7 +83,6 @@ def install(app: Any) -> None:
             task_postrun.connect(fixup.on_task_postrun)
             continue
         reuse = ConnectionReuse(fixup)
-        task_prerun.disconnect(fixup.on_task_prerun)
-        task_postrun.disconnect(fixup.on_task_postrun)
-        task_prerun.connect(reuse.before_task, weak=False)
-        task_postrun.connect(reuse.after_task, weak=False)
+        celery_patches.replace_fixup_receivers(
+            fixup, before_task=reuse.before_task, after_task=reuse.after_task
+        )

@@ -36,7 +36,6 @@ NOT_PATCHES = {
     "context._read_result",
     "in_block._non_atomic_requests",
     "vars(column)",
-    "threading._active",
 }
 MUTATORS = {"add", "append", "clear", "extend", "insert", "pop", "remove", "setdefault", "update"}
 OWN_ATTRIBUTE = re.compile(r"self\.(_\w+)(?:,.*|: .*)? = |^    (_\w+)(?::| =) ", re.MULTILINE)

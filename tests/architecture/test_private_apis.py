@@ -96,12 +96,14 @@ OF_PYTHON = {
     "_thread:RLock": "_is_owned",
     "asyncio": "_get_running_loop _set_running_loop",
     "atexit": "_clear _run_exitfuncs",
+    "importlib._bootstrap": "_module_locks",
     "logging": "_handlerList",
     "logging.handlers:QueueListener": "self._thread",
     "multiprocessing.process": "_children",
     "multiprocessing.util": "_exit_function _run_after_forkers",
-    "threading": "_active _threading_atexits",
+    "threading": "_active _shutdown _threading_atexits",
     "threading:Thread": "self._target",
+    "weakref:finalize": "_registry",
 }
 USES = [
     (path, name)

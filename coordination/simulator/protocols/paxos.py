@@ -64,13 +64,16 @@ class PaxosCoordinator(SimulatedCoordinator):
     def decide(self, process: SimulatedProcess, outcome: Outcome) -> Steps:
         """Try to abort the transaction by proposing a no vote for each branch that has not voted.
 
-        If the Paxos quorum accepted a branch's own vote in the meantime, that vote wins. If the
-        transaction is already decided, or `outcome` is a commit, the base class handles the call.
+        If the Paxos quorum accepted a branch's own vote in the meantime, that vote wins. Like
+        `concord_decide`, this never writes an abort to the row: a crash can undo the row's outcome
+        just after it was read.
         """
         view = yield from self.execute("tx.snapshot", self.rows.snapshot)
         if view is None:
             return None
-        if view.facts.outcome is not None or outcome is Outcome.COMMITTED:
+        if view.facts.outcome is not None:
+            return view.facts.outcome, False
+        if outcome is Outcome.COMMITTED:
             return (yield from super().decide(process, outcome))
         missing = [seq for seq, vote in enumerate(view.facts.votes, 1) if vote is None]
         chosen: list[tuple[int, str]] = []

@@ -24,3 +24,9 @@ def test_no_schedule_violates_an_invariant(protocol: str) -> None:
 
     assert not found.broken, str(found)
     assert found.is_conclusive, f"a fault never occurred: {found.missing}"
+
+
+def test_paxos_abort_does_not_overwrite_a_commit_that_a_crash_took_from_the_row() -> None:
+    found = run_campaign(adapter("paxos"), schedules=1, seed=20_376_457)
+
+    assert not found.broken, str(found)

@@ -7,6 +7,7 @@ from functools import partial
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 TIMEOUT_S = 19
+HURRY = "PRAGMA busy_timeout = 50"
 
 
 class Statements:
@@ -31,6 +32,10 @@ class Statements:
         )
 
     def _run(self, connection, execute, sql, *args):
+        if sql == f"PRAGMA busy_timeout = {TIMEOUT_S * 1000}" and self._writers:
+            # A read, which passes the other writer, restores the project's timeout when it ends.
+            self._hurried.append(connection)
+            sql = HURRY
         if sql.startswith("PRAGMA") or not (fault := self._network.count_request()):
             return execute(sql, *args)
         statement = Statement(sql, partial(execute, sql, *args), partial(self._lock, connection))
@@ -46,7 +51,7 @@ class Statements:
             path = cursor.execute("PRAGMA database_list").fetchone()[2]
             # The project's `timeout`, which cannot be changed from outside an open connection.
             if cursor.execute("PRAGMA busy_timeout").fetchone()[0] == TIMEOUT_S * 1000:
-                cursor.execute("PRAGMA busy_timeout = 50")
+                cursor.execute(HURRY)
                 self._hurried.append(connection)
         writer = self._connect(path, timeout=0, isolation_level=None, check_same_thread=False)
         self._writers.append(writer)

@@ -1,15 +1,14 @@
 """Makes Celery's prefork pool start new interpreters, on a system where a fork is unsafe."""
 
 import os
-import sys
 from collections.abc import Callable
 from importlib import import_module
-from importlib.machinery import ModuleSpec
 from typing import Any
 
 from coordination.celery_support import application
 from coordination.connections.project_snapshot import ProjectSnapshot
 from coordination.runtime.children.spawner import LOAD_S
+from coordination.runtime.patches import python_patches
 
 
 def install(app: Any, load_app: Callable[[], Any]) -> None:
@@ -20,8 +19,7 @@ def install(app: Any, load_app: Callable[[], Any]) -> None:
     # Celery would send a copy of the app, which lacks the tasks of autodiscovery and our hooks.
     recipe = (_load, (ProjectSnapshot.capture(), load_app))
     import_module("billiard.reduction").register(type(app), lambda _: recipe)
-    # billiard would run the main script again, and it may lack `if __name__ == "__main__"`.
-    sys.modules["__main__"].__spec__ = ModuleSpec("__main__", None)
+    python_patches.hide_main_script()
 
 
 def _load(project: ProjectSnapshot, load_app: Callable[[], Any]) -> Any:

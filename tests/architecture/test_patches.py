@@ -27,6 +27,8 @@ PATCH_MODULES = {
 NOT_PATCHES = {
     # Documented ways to configure a process
     "os.environ",
+    "settings.*",
+    "settings.CACHES",
     "sys.argv",
     "sys.orig_argv",
     "sys.path",

@@ -1,11 +1,18 @@
 """Every change that Concord makes to the standard library's private state, apart from `logging`.
 
-Each one corrects what a forked child has inherited.
+Each one corrects what a child process inherits.
 """
 
 import atexit
+import sys
 import threading
 import weakref
+from importlib.machinery import ModuleSpec
+
+
+def hide_main_script() -> None:
+    """Keep a spawned child from running the main script, which may lack a `__main__` guard."""
+    sys.modules["__main__"].__spec__ = ModuleSpec("__main__", None)
 
 
 def skip_existing_finalizers_at_exit() -> None:

@@ -28,7 +28,7 @@ NOT_PATCHES = {
     # Documented ways to configure a process
     "os.environ",
     "settings.*",
-    "settings.CACHES",
+    "settings.CACHES[alias]",
     "sys.argv",
     "sys.orig_argv",
     "sys.path",

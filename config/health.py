@@ -8,7 +8,6 @@ so a frozen server causes a 503 instead of a hang.
 import asyncio
 from collections.abc import Callable
 from functools import cache, partial
-from time import monotonic
 
 from django.conf import settings
 from django.db.migrations.loader import MigrationLoader
@@ -23,6 +22,7 @@ from coordination.health.probes.store_pings import ping_redis
 from coordination.health.server_checks import database_pool
 from coordination.health.write_rejections import is_write_rejection
 from coordination.runtime import deadlines
+from coordination.runtime.clock import monotonic
 
 PROBE_TIMEOUT_S = 1.5
 # How long a result is cached, so that frequent probes do not load the servers.

@@ -23,7 +23,7 @@ CAPABILITY_IDS: Final = frozenset(
 )
 """An id belongs here only if its feature refuses to work, instead of giving a weaker guarantee."""
 
-_CONSEQUENCE: Final = "Other features work meanwhile. In `check --deploy`, this is an error."
+_CONSEQUENCE: Final = "Other features work meanwhile. `concord doctor` reports this as an error."
 
 SystemCheck = Callable[..., list[CheckMessage]]
 
@@ -48,6 +48,7 @@ def register_capability_check(*tags: str) -> Callable[[SystemCheck], SystemCheck
                 for message in check(**options)
             ]
 
+        # Django does not tell a check about `--deploy`, so the warning is then shown as well.
         @register(*tags, deploy=True)
         def refuse(**options: Any) -> list[CheckMessage]:
             return [message for message in check(**options) if message.id in CAPABILITY_IDS]

@@ -93,7 +93,7 @@ class Reservation:
     def poll(self) -> ReservedBatch:
         """Reserve messages without waiting for any to arrive, and set `sleep_s`.
 
-        Until the wait is over, the store registers the caller to be notified of the next message.
+        Until the wait is over, a store may register the caller to be notified of the next message.
         The final poll removes that registration.
         """
         keep_waiting = clock.monotonic() < self._wait.until

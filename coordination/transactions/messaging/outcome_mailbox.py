@@ -248,7 +248,7 @@ class Mailbox:
                     block_ms=BLOCK_MS,
                     deadline_ms=REPLY_TIMEOUT_MS,
                 )
-            except Exception as error:  # noqa: BLE001 - no other reader would be started
+            except Exception as error:  # noqa: BLE001 - waiters can poll instead
                 self._fall_back_to_polling(error)
                 reply = None
             else:

@@ -5,7 +5,7 @@ each call is its own transaction. Inside `atomic()`, no other connection can wri
 acking and nacking join the caller's transaction. Reserving is rejected there, because a rollback
 would undo the counting of the delivery attempt.
 
-A call that changes nothing does not take the write lock. By default, SQLite fails a transaction of
+Idle polls and inspections do not take the write lock. By default, SQLite fails a transaction of
 the project at once if that has read and then meets another writer.
 """
 
@@ -65,7 +65,7 @@ COUNT_ROWS = sql_codec.count_sql(name=":name", now=":now")
 DELETE_EXPIRED = (
     "DELETE FROM concord_queue_answer WHERE until_us <= ?",
     "DELETE FROM concord_queue_dedup WHERE until_us <= ?",
-    "DELETE FROM concord_queue_waiter WHERE until_us <= ?",
+    "DELETE FROM concord_queue_waiter WHERE until_us <= ?",  # written by releases before 0.4.0
 )
 TRIM_EVENTS = """
 DELETE FROM concord_queue_event WHERE id <= (SELECT max(id) FROM concord_queue_event) - ?

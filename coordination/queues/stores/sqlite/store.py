@@ -61,7 +61,7 @@ CLEANUP_SHARE = 0.01
 TAKE_WRITE_LOCK = "UPDATE concord_queue SET name = name WHERE name = ?"
 FIND_QUEUE = "SELECT id, declaration FROM concord_queue WHERE name = ?"
 STATS = sql_codec.stats_sql(name=":name", dead_letter=":dead_letter", now=":now")
-COUNT_ROWS = sql_codec.count_sql(name=":name", now=":now")
+COUNT_ROWS = sql_codec.count_sql(name=":name", now="NULL")
 DELETE_EXPIRED = (
     "DELETE FROM concord_queue_answer WHERE until_us <= ?",
     "DELETE FROM concord_queue_dedup WHERE until_us <= ?",
@@ -224,9 +224,10 @@ class SqliteQueues(SqlQueues):
         One SQL statement does both, so the figures are consistent.
         """
         with self.reading() as db:
-            params = {"name": queue, "now": clock.time_ns() // 1_000}
-            row = db.execute(COUNT_ROWS, params).fetchone()
-        return sql_codec.decode_counts(row, queue, store=self.alias)
+            _, *figures = db.execute(COUNT_ROWS, {"name": queue}).fetchone()
+        # Read the clock last: the auditor takes each later event as not included in the count.
+        at_us = clock.time_ns() // 1_000
+        return sql_codec.decode_counts((at_us, *figures), queue, store=self.alias)
 
     def _write(self, sql: str, *params: str | int) -> None:
         with self._file.transaction(self.deadline_ms) as db:

@@ -12,6 +12,7 @@ from pytest_django import Settings
 from coordination import Message, queue
 from coordination.exceptions import NotSupportedByStore, QueueFull, StoreUnavailable
 from coordination.queues.api import Delivery, Queue
+from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.sqlite.bulk_operations import DEAD_LETTERS_OF
 from coordination.queues.stores.sqlite.operations import BY_RECEIPT, READY
 from coordination.queues.stores.sqlite.transaction import IN_GROUP, SELECT
@@ -115,6 +116,28 @@ def test_idle_poll_and_inspection_work_while_the_project_has_the_write_lock(q: Q
         assert q.reserve(wait=0.05) == []
         assert q.stats().delayed == 1
         assert q.peek() == []
+
+
+def test_count_is_not_older_than_a_message_that_it_includes(q: Queue) -> None:
+    q.stats()
+    reader = connections[SQLITE].connection
+
+    def publish() -> None:
+        with closing(connections[SQLITE]):
+            q.publish("x")
+
+    def publish_before_the_count(sql: str) -> None:
+        if "count(*)" in sql:
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(publish)
+
+    reader.set_trace_callback(publish_before_the_count)
+    counts = queue_store(SQLITE).count_rows(q.name)
+    reader.set_trace_callback(None)
+
+    ((published_us,),) = reader.execute("SELECT published_us FROM concord_queue_message")
+    assert counts.held == 1
+    assert counts.at_us >= published_us
 
 
 def test_waiters_are_woken_through_their_pipe_only_for_their_queue(tmp_path) -> None:

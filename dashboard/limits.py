@@ -50,7 +50,6 @@ BULK_OPERATION_ROWS: Final = 5
 BODY_CHARS: Final = 20_000
 
 # Memory of one web process.
-RECENT_EVENTS: Final = 5_000
 VIEW_ROWS: Final = 400
 """The maximum number of rows that a live list holds in memory.
 

@@ -33,7 +33,6 @@ from ..limits import (
     CATCH_UP_EVENTS,
     FEED_LINES,
     HEALTH_POLL_S,
-    RECENT_EVENTS,
     RECORDS_POLL_S,
     SESSION_CHECK_S,
     STATS_POLL_S,
@@ -77,7 +76,9 @@ class FeedHub:
         self.lag_ms: int | None = None
         self.stale = False
         """True while neither Redis nor the database can be read. Pages then show as stale."""
-        self.recent_events: deque[EventRow] = deque(maxlen=RECENT_EVENTS)
+        self.recent_events: deque[EventRow] = deque(maxlen=FEED_LINES)
+        self.event_count = 0
+        """The number of events that the hub has applied since it started."""
         self.stats = PolledStats()
         self.status = PolledStatus()
         self.registry = ViewRegistry()
@@ -214,6 +215,7 @@ class FeedHub:
             self.seq = item.event.seq
             self.lag_ms = max(0, now - item.event.at_ms)
             self.recent_events.append(item.event.brief())
+            self.event_count += 1
             self.registry.apply(item, as_of_ms)
         self._events_applied.set()
         if self._is_idle:  # further events wait for the next poll

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from ..limits import FEED_LINES, PENDING_EVENTS
+from ..limits import PENDING_EVENTS
 from .detail_views import RelatedData, TransactionDetailView
 from .hub import FeedHub
 from .live_lists import LiveList
@@ -215,7 +215,7 @@ class OverviewTopic(BaseTopic):
     def __init__(self) -> None:
         super().__init__("overview")
         self._revision = -1
-        self._event = 0
+        self._event_count = 0
 
     def frame(self, hub: FeedHub) -> Frame | None:
         stats = hub.stats
@@ -231,20 +231,13 @@ class OverviewTopic(BaseTopic):
         return self._delta(hub, agg=stats.overview if stats_changed else {}, ev=events, gap=gap)
 
     def _new_events(self, hub: FeedHub) -> tuple[list[Frame], int]:
-        recent = hub.recent_events
-        latest: list[Frame] = []
-        new_count = 0
-        for event in reversed(recent):
-            if event.seq <= self._event and not self.needs_snapshot:
-                break
-            new_count += 1
-            if len(latest) < FEED_LINES:
-                latest.append(event.to_json())
-            elif self.needs_snapshot:
-                break
-        if recent:
-            self._event = recent[-1].seq
-        return latest[::-1], max(0, new_count - len(latest))
+        """Return the latest events that the client lacks, and the number of those left out."""
+        new_count = hub.event_count - self._event_count
+        self._event_count = hub.event_count
+        events = list(hub.recent_events)
+        if not self.needs_snapshot:
+            events = events[-new_count:] if new_count else []
+        return [event.to_json() for event in events], max(0, new_count - len(events))
 
     def release(self, hub: FeedHub) -> None:
         """Do nothing on unsubscribe, because this topic holds no reference-counted shared data."""

@@ -113,6 +113,9 @@ def test_lock_is_refused_in_a_greenlet_when_threading_is_not_patched(project):
     indirect=["database"],
 )
 def test_child_and_parent_share_nothing(project, database, hooks):
+    if hooks == "no-hooks" and sys.version_info >= (3, 13):
+        # Concord therefore stops its threads before uWSGI forks, which the next test covers.
+        pytest.skip("Python itself can crash after a fork without hooks beside waiting threads")
     passes(project, "forked", hooks)
 
 

@@ -33,7 +33,6 @@ FIRST_PAGE = (WEEK_MS, "infinity", "infinity", "", 200)
         ),
         pytest.param(scans.TRANSACTIONS, FIRST_PAGE, "created_at", id="recheck"),
         pytest.param(coordinator.LEASE_DUE, (50, 1_000, 1_000), "next_at", id="due transactions"),
-        pytest.param(queries.LOCKS, (), "until", id="held locks"),
         pytest.param(EVENTS_BETWEEN, (1, 2, ["lock"]), "seq", id="event rows"),
         pytest.param(EVENTS_BETWEEN, (1, 2, ["lock"]), "last_seq", id="event batches"),
     ],
@@ -42,6 +41,17 @@ def test_frequent_query_uses_its_index(statement: str, values: Sequence[Any], co
     plan = _plan(statement, values)
     searched = [line for line in plan if "Index Cond" in line]
     assert any(f"({column} " in line for line in searched), "\n".join(plan)
+
+
+def test_held_locks_are_found_by_their_two_indexes() -> None:
+    with connection.cursor() as cursor:
+        # In an empty table, reading a whole unrelated index can be cheaper than combining two.
+        cursor.execute("SET LOCAL enable_indexscan = off")
+
+    plan = "\n".join(_plan(queries.LOCKS, ()))
+
+    assert "concord_lockrec_until" in plan
+    assert "concord_lockrec_queue" in plan
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,7 @@ def test_initial_value_survives_the_rollback_of_the_first_user(views):
 def test_a_shard_that_a_savepoint_released_is_not_waited_for(views):
     views.set(0)
     with open_transactions(2) as (first, second):
-        savepoint = first.run(transaction.savepoint)
+        savepoint = first.run(lambda: transaction.get_connection().savepoint())
         first.run(views.add, op_id="a")
         first.run(transaction.savepoint_rollback, savepoint)
         second.run(views.add, op_id="a")

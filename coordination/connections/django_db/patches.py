@@ -16,7 +16,6 @@ from django.apps import apps
 from django.core.management.commands import shell
 from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
-from django.db.backends.postgresql.operations import DatabaseOperations
 from django.db.backends.utils import CursorWrapper
 
 from coordination import runtime
@@ -261,6 +260,9 @@ def replace_plain_truncate(build: Callable[[BaseDatabaseWrapper, list[str]], str
     Django has no hook for the flush that ends a `TransactionTestCase` test. Its own statement stays
     if `build` returns None, or if the flush cascades or resets sequences, like `manage.py flush`.
     """
+    # Before Django has imported its models, this import would be circular.
+    from django.db.backends.postgresql.operations import DatabaseOperations
+
     operations: Any = DatabaseOperations
     original = operations.sql_flush
 

@@ -69,7 +69,7 @@ def test_a_snapshot_is_named_only_once_calls_leave_dead_rows(servers):
     with connect(servers, application_name="report") as report:
         report.execute(SNAPSHOT)
         update_often(servers, "concord_cursor")
-        assert problems() == ()
+        assert problems() == []
         update_often(servers)
 
         (problem,) = until(problems)
@@ -78,7 +78,7 @@ def test_a_snapshot_is_named_only_once_calls_leave_dead_rows(servers):
         assert "report)" in str(problem.effect)
         assert "seconds old" in str(problem.effect)
         report.execute("COMMIT")
-        assert problems() == ()
+        assert problems() == []
 
 
 def test_in_another_database_only_a_writer_counts(servers):
@@ -90,7 +90,7 @@ def test_in_another_database_only_a_writer_counts(servers):
     ):
         reader.execute(SNAPSHOT)
         update_often(servers)
-        assert problems() == ()
+        assert problems() == []
         writer.execute(WRITE)
         bystander.execute(SNAPSHOT)
         update_often(servers)

@@ -16,6 +16,7 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
+from coordination.connections.django_db.database import is_postgresql
 
 from .limits import QUERY_S
 
@@ -34,8 +35,8 @@ def records_alias() -> str:
 
 
 def has_records() -> bool:
-    """Return whether that database is PostgreSQL, the only one in which the observer runs."""
-    return connections[records_alias()].vendor == "postgresql"
+    """Return whether the observer can write records, for which it needs PostgreSQL."""
+    return is_postgresql(records_alias())
 
 
 def without_atomic_requests(view: _View) -> _View:

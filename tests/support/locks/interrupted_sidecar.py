@@ -5,7 +5,6 @@ interruptions.
 """
 
 import random
-import signal
 import sqlite3
 import sys
 import time
@@ -13,14 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from coordination.connections.sqlite.sidecar import Sidecar
-
-
-class Interrupted(Exception):
-    """Raised from a signal handler, like Celery's soft time limit."""
-
-
-def _interrupt(*_: object) -> None:
-    raise Interrupted
+from tests.support.runtime.interrupt_timer import Interrupted, InterruptTimer
 
 
 def _write(sidecar: Sidecar, deadline_ms: int) -> None:
@@ -32,14 +24,14 @@ def main(file: str, seconds: str) -> None:
     sidecar = Sidecar("a", lambda: Path(file), ["CREATE TABLE t (n INTEGER)"], application=7)
     _write(sidecar, 1_000)
     other = sqlite3.connect(file, timeout=0, isolation_level=None)
-    signal.signal(signal.SIGALRM, _interrupt)
+    timer = InterruptTimer()
     interrupted, end = 0, time.monotonic() + float(seconds)
     with ThreadPoolExecutor(1) as thread:
         while time.monotonic() < end:
             try:
-                signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-6, 1e-4))
+                timer.start(random.uniform(1e-6, 1e-4))
                 _write(sidecar, 1_000)
-                signal.setitimer(signal.ITIMER_REAL, 0)
+                timer.cancel()
             except Interrupted:
                 interrupted += 1
             other.execute("BEGIN IMMEDIATE")

@@ -6,38 +6,29 @@ It prints its counts as JSON.
 import faulthandler
 import json
 import random
-import signal
 import sys
 import threading
 import time
-from types import FrameType
 
 import django
 import pytest
 
+from tests.support.runtime.interrupt_timer import Interrupted, InterruptTimer
 from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 SPREAD_S = 0.008
 """The first wait is interrupted within this time of its start, so while it sends or reads."""
 
 
-class Interrupted(Exception):
-    """Raised by the signal handler."""
-
-
-def interrupt(_number: int, _frame: FrameType | None) -> None:
-    raise Interrupted
-
-
 def main(seconds: float) -> None:
     faulthandler.dump_traceback_later(20 + seconds, exit=True)
     django.setup()
-    signal.signal(signal.SIGALRM, interrupt)
+    timer = InterruptTimer()
     ends_at, counts = time.monotonic() + seconds, {"interrupted": 0, "granted": 0}
     spread_s = SPREAD_S
     while time.monotonic() < ends_at or min(counts.values()) <= 20:
         # Use a new name each time: an interrupted grant stays held until its lease expires.
-        outcome = once(f"interrupted-{random.getrandbits(64):x}", spread_s)
+        outcome = once(timer, f"interrupted-{random.getrandbits(64):x}", spread_s)
         counts[outcome] += 1
         # Follow the machine's speed, so that the signals cover a wait from its start to its end.
         spread_s *= 1.05 if outcome == "interrupted" else 0.9
@@ -47,7 +38,7 @@ def main(seconds: float) -> None:
     print(json.dumps(counts | {"woken": sum(is_woken() for _ in range(5))}))
 
 
-def once(name: str, spread_s: float) -> str:
+def once(timer: InterruptTimer, name: str, spread_s: float) -> str:
     """Wait for a lock that another thread releases, unless the signal comes first."""
     from coordination import lock
 
@@ -57,10 +48,10 @@ def once(name: str, spread_s: float) -> str:
     helper.start()
     try:
         try:
-            signal.setitimer(signal.ITIMER_REAL, spread_s * random.random() + 1e-5)
+            timer.start(spread_s * random.random() + 1e-5)
             lock(name, renew=False).acquire(wait=5)
         finally:
-            signal.setitimer(signal.ITIMER_REAL, 0)
+            timer.cancel()
     except Interrupted:
         return "interrupted"
     finally:

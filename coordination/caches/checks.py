@@ -22,6 +22,7 @@ from coordination.exceptions import CoordinationError
 from coordination.kernel.settings import ambiguities
 from coordination.kernel.settings.validators import match
 from coordination.kernel.suggestions import unknown_message
+from coordination.runtime.backend_settings import cache_aliases
 
 CacheSettings = Mapping[str, Any]
 SESSION_ENGINES = tuple(
@@ -198,7 +199,7 @@ def check_sources(app_configs: object, **_: Any) -> list[CheckMessage]:
     """Check that each write-back cache has a valid SOURCE (E060)."""
     return [
         Error(f"CACHES[{alias!r}]: {problem}", id="concord.E060")
-        for alias in _write_back_aliases()
+        for alias in cache_aliases("WriteBackCache")
         for problem in _source_errors(alias)
     ]
 
@@ -207,33 +208,27 @@ def check_journals(
     app_configs: object, databases: Sequence[str] | None = None, **_: Any
 ) -> list[CheckMessage]:
     """Check that Redis can provide each write-back cache's DURABILITY (E160)."""
-    messages: list[CheckMessage] = []
-    for alias in _write_back_aliases() if databases else ():
-        cache = caches[alias]
-        assert isinstance(cache, WriteBackCache)
-        try:
-            durability = cache.tiers.journal_options.durability
-        except ImproperlyConfigured:
-            continue  # reported as E050
-        values = cache.tiers.values
-        try:
-            messages += [
-                Error(f"CACHES[{alias!r}]: {problem}", id="concord.E160")
-                for problem in durability_errors(values.store, durability, at=values.prefix)
-            ]
-        except CoordinationError as error:
-            messages.append(Warning(f"CACHES[{alias!r}]: {error}", id="concord.W160"))
-    return messages
+    aliases = cache_aliases("WriteBackCache") if databases else ()
+    return [message for alias in aliases for message in check_journal(alias)]
 
 
-def _write_back_aliases() -> Iterator[str]:
-    for alias, cache in settings.CACHES.items():
-        try:
-            backend = import_string(str(cache.get("BACKEND")))
-        except ImportError:
-            continue  # reported by Django
-        if isinstance(backend, type) and issubclass(backend, WriteBackCache):
-            yield alias
+def check_journal(alias: str) -> list[CheckMessage]:
+    """Check that Redis can provide this cache's DURABILITY, if it is a write-back cache (E160)."""
+    cache = caches[alias]
+    if not isinstance(cache, WriteBackCache):
+        return []
+    try:
+        durability = cache.tiers.journal_options.durability
+    except ImproperlyConfigured:
+        return []  # reported as E050
+    values = cache.tiers.values
+    try:
+        return [
+            Error(f"CACHES[{alias!r}]: {problem}", id="concord.E160")
+            for problem in durability_errors(values.store, durability, at=values.prefix)
+        ]
+    except CoordinationError as error:
+        return [Warning(f"CACHES[{alias!r}]: {error}", id="concord.W160")]
 
 
 def _source_errors(alias: str) -> Iterator[str]:

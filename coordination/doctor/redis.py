@@ -8,6 +8,7 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination import registry
+from coordination.caches.checks import check_journal
 from coordination.caches.operations import get_cache
 from coordination.connections.redis.errors import is_rejection
 from coordination.connections.redis.server_info import ServerInfo, info_by_server
@@ -47,11 +48,11 @@ def cache_aliases() -> Iterator[str]:
 
 
 def probe_cache(alias: str) -> Probe:
-    """Check the permissions of a cache's account. An unreachable server is reported, not raised."""
+    """Check a cache's permissions and journal. An unreachable server is reported, not raised."""
     name, store = f"cache {alias}", get_cache(alias).tiers.values.store
     try:
         store.call("PING")
-        messages = (*_check_channels(store), *_check_keys(store))
+        messages = (*_check_channels(store), *_check_keys(store), *check_journal(alias))
     except CoordinationError as error:
         return _unreachable(name, error, f"CACHES[{alias!r}]['LOCATION']")
     return Probe(name=name, answered=True, detail=f"at {store.address}", messages=messages)

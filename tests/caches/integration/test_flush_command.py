@@ -149,3 +149,17 @@ def test_e160_reports_durability_that_redis_cannot_provide(
     own_redis.process.wait()
     (found,) = check_journals(None, databases=["default"])
     assert found.id == "concord.W160"
+
+
+@pytest.mark.django_db(transaction=True, databases="__all__")
+def test_doctor_fails_until_redis_provides_the_durability(installed, own_redis, settings, capsys):
+    settings.CACHES = {"default": entry(own_redis.url, DURABILITY="aof")}
+    with pytest.raises(SystemExit):
+        call_command("concord", "doctor")
+    (line,) = [line for line in capsys.readouterr().out.splitlines() if "concord.E160" in line]
+    assert "appendonly yes" in line
+
+    with own_redis.client() as client:
+        client.config_set("appendonly", "yes")
+    call_command("concord", "doctor")
+    assert "concord.E160" not in capsys.readouterr().out

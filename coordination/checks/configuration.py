@@ -2,14 +2,12 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from difflib import get_close_matches
 from typing import Any
 
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage, Error, Tags, Warning, register  # noqa: A004
 from django.core.exceptions import ImproperlyConfigured
-from django.utils.module_loading import import_string
 
 from coordination import conf, failpoints
 from coordination.checks.capabilities import register_capability_check
@@ -20,6 +18,7 @@ from coordination.kernel.settings.validators import match
 from coordination.kernel.settings.values import (
     Settings,
 )
+from coordination.runtime.backend_settings import cache_aliases
 
 
 @register(TAG)
@@ -117,12 +116,7 @@ def check_cache_journals(app_configs: object, **options: Any) -> list[CheckMessa
 
 def _cache_checks() -> Any:
     """Import the cache checks, which load redis-py, only if CACHES has a Concord backend."""
-    for entry in django_settings.CACHES.values():
-        with suppress(ImportError):  # Django reports it
-            bases = getattr(import_string(str(entry.get("BACKEND"))), "__mro__", ())
-            if any(base.__module__.startswith("coordination.") for base in bases):
-                break
-    else:
+    if not cache_aliases():
         return None
     from coordination.caches import checks
 

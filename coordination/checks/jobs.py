@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 
-from django.conf import settings as django_settings
 from django.core import checks
 from django.core.checks import CheckMessage, Error, register
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -11,6 +10,7 @@ from coordination.checks.registration import TAG, with_settings
 from coordination.django_tasks.schedule.declarations import TASK_MODULES, periodic_tasks
 from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.queues.app_modules import CONSUMER_MODULES
+from coordination.runtime.backend_settings import task_entries
 
 
 @register(TAG)
@@ -72,7 +72,4 @@ def _defers_write_lock(alias: str) -> bool:
 
 
 def _has_workers() -> bool:
-    # By name, because importing the backends would slow every command down.
-    entries = getattr(django_settings, "TASKS", {}).values()
-    has_tasks = any(str(entry.get("BACKEND")).startswith("coordination.") for entry in entries)
-    return has_tasks or CONSUMER_MODULES.mention_decorator()
+    return bool(task_entries()) or CONSUMER_MODULES.mention_decorator()

@@ -30,6 +30,7 @@ from coordination.kernel.settings.values import (
     Settings,
     StoreSettings,
 )
+from coordination.runtime.backend_settings import cache_aliases
 from coordination.supervisor import project
 from coordination.supervisor.roles import on_demand_roles
 from coordination.transactions.participants.registry import registered
@@ -118,9 +119,9 @@ def _outbox_check(alias: str) -> ServerCheck:
 
 def _cache_checks() -> Iterator[ServerCheck]:
     """Yield one check for each LOCATION of Concord's caches, named after the first cache there."""
-    write_back = project.cache_aliases("WriteBackCache")
+    write_back = cache_aliases("WriteBackCache")
     by_location: dict[str, str] = {}
-    for alias in (*write_back, *project.cache_aliases()):
+    for alias in (*write_back, *cache_aliases()):
         location = django_settings.CACHES[alias].get("LOCATION") or ""
         by_location.setdefault(
             str(location[0] if isinstance(location, list | tuple) else location), alias

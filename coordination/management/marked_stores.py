@@ -18,7 +18,7 @@ from coordination.observing.losses.monitor import (
     url_address,
 )
 from coordination.observing.losses.reports import VERDICTS, cache_subject, database_subject
-from coordination.supervisor.project import cache_aliases
+from coordination.runtime.backend_settings import cache_aliases
 
 if TYPE_CHECKING:
     from coordination.caches.backends.coherent import CoherentCache

@@ -1,18 +1,16 @@
 """Reads the project settings that decide which background processes `concord run` starts."""
 
-from collections.abc import Collection, Iterator, Mapping
-from typing import Any
+from collections.abc import Collection
 
 from celery import current_app
-from django.conf import settings as django_settings
 from django.db import DEFAULT_DB_ALIAS
-from django.utils.module_loading import import_string
 
 from coordination import conf
 from coordination.celery_support import application
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.queues.declared_consumers import declared_consumers
+from coordination.runtime.backend_settings import cache_aliases, task_entries
 from coordination.supervisor.roles import ProjectFacts
 from coordination.workers import celery_worker
 
@@ -44,21 +42,14 @@ def read_facts(*, strict: bool = False) -> ProjectFacts:
 
 def task_queues() -> dict[str, Collection[str]]:
     """Return the QUEUES of each `QueueBackend` by its alias, without needing a tasks framework."""
-    tasks = _using_backend(getattr(django_settings, "TASKS", {}), "QueueBackend")
-    return {alias: entry.get("QUEUES", ["default"]) for alias, entry in tasks}
+    return {alias: entry.get("QUEUES", ["default"]) for alias, entry in task_entries().items()}
 
 
 def atomic_databases() -> set[str]:
     """Return the aliases that the `atomic` options of declared consumers and task backends name."""
-    tasks = _using_backend(getattr(django_settings, "TASKS", {}), "QueueBackend")
-    options = [entry.get("OPTIONS", {}).get("ATOMIC") for _, entry in tasks]
+    options = [entry.get("OPTIONS", {}).get("ATOMIC") for entry in task_entries().values()]
     options += [consumer.options.atomic for consumer in declared_consumers(strict=False).values()]
     return {DEFAULT_DB_ALIAS if atomic is True else str(atomic) for atomic in options if atomic}
-
-
-def cache_aliases(class_name: str = "CoherentCache") -> list[str]:
-    """Return the aliases of the caches with this backend class; by default, all of Concord's."""
-    return [alias for alias, _ in _using_backend(django_settings.CACHES, class_name)]
 
 
 def was_never_migrated(using: str) -> bool:
@@ -69,22 +60,3 @@ def was_never_migrated(using: str) -> bool:
         return database.value(using, "SELECT to_regclass('concord_event')") is None
     except (StatementError, *UNREACHABLE):
         return False  # each process reports an outage and outlasts it
-
-
-def _using_backend(
-    setting: Mapping[str, Mapping[str, Any]], class_name: str
-) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield the (alias, entry) pairs of a setting such as CACHES that use a Concord backend.
-
-    An entry matches if its BACKEND is Concord's class named `class_name`, or a subclass.
-    """
-    for alias, entry in setting.items():
-        try:
-            bases = getattr(import_string(entry.get("BACKEND", "")), "__mro__", ())
-        except ImportError:
-            continue  # Django reports it when the entry is used
-        if any(
-            base.__name__ == class_name and base.__module__.startswith("coordination.")
-            for base in bases
-        ):
-            yield alias, entry

@@ -8,7 +8,7 @@ from typing import Final
 from coordination import conf
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.kernel.settings.values import DATABASE, RABBITMQ
-from coordination.supervisor.project import cache_aliases
+from coordination.runtime.backend_settings import cache_aliases
 
 _OPTIONAL_PAGES: Final = frozenset({"caches", "rings", "task-results", "schedule", "waits", "lab"})
 

@@ -23,7 +23,7 @@ from coordination.health.rules.definitions import (
 from coordination.health.rules.text_parts import concord_command, with_error
 from coordination.health.sql import sql_ago, sql_ms
 from coordination.observing.losses.reports import cache_subject
-from coordination.supervisor import project
+from coordination.runtime.backend_settings import cache_aliases
 
 SQL: Final = f"""
 SELECT name, evidence->>'overdue' AS reason, {sql_ms("checked_at")} AS checked_ms,
@@ -53,7 +53,7 @@ def _find_overdue(
 ) -> Iterator[RawProblem]:
     """Yield a problem for each verdict whose comparison is late, or whose auditor has stopped."""
     configured = {*conf.current().stores, *settings.DATABASES}
-    configured |= set(map(cache_subject, project.cache_aliases()))
+    configured |= set(map(cache_subject, cache_aliases()))
     for row in rows:
         has_stopped = facts.now_ms - row["checked_ms"] > thresholds.VERDICT_MS
         # A verdict's row stays behind when the last of its stores is removed from the settings.

@@ -36,8 +36,8 @@ from coordination.observing.rebuild import rebuild
 from coordination.observing.storage.compaction import HistoryCompactor
 from coordination.observing.work_share import WorkShare
 from coordination.queues.observe import pipeline as queues
+from coordination.runtime.backend_settings import cache_aliases
 from coordination.runtime.shutdown import stop_on_signal
-from coordination.supervisor.project import cache_aliases
 from coordination.transactions.observe import pipeline as transactions
 from coordination.workers.heartbeat import send_heartbeats_until
 from coordination.workers.neighbours import announce_until

@@ -98,6 +98,16 @@ AGE_SCHEDULE = """
 from coordination.models import ScheduleRow
 assert ScheduleRow.objects.update(confirmed_us=0)
 """
+BACKENDS = """
+from coordination.django_tasks import QueueBackend
+
+class Backend(QueueBackend):
+    pass
+
+class Other(QueueBackend.__base__):
+    def enqueue(self, task, args, kwargs):
+        pass
+"""
 WRITES = ("BEGIN IMMEDIATE", "INSERT", "UPDATE", "DELETE")
 
 
@@ -147,6 +157,19 @@ def test_check_names_the_transaction_mode_until_it_is_set(project, monkeypatch):
 
     monkeypatch.setitem(project.environment, "TRANSACTION_MODE", "immediate")
     assert "W162" not in project.manage("check").stderr
+
+
+@pytest.mark.parametrize(
+    ("backend", "warns"), [("orders.backends.Backend", True), ("orders.backends.Other", False)]
+)
+def test_transaction_mode_is_checked_for_a_subclass_of_the_task_backend(tmp_path, backend, warns):
+    settings = f"TASKS = {{'default': {{'BACKEND': {backend!r}}}}}"
+    project = UserProject(tmp_path, settings, {"orders/backends.py": BACKENDS})
+
+    checked = project.manage("check")
+
+    assert checked.returncode == 0, checked.stderr
+    assert ("concord.W162" in checked.stderr) == warns
 
 
 def test_workers_run_and_write_nothing_while_idle(project):

@@ -225,7 +225,10 @@ class BackgroundThread:
         self._replaced_id: int | None = None
 
     def _reset_after_patch(self) -> None:
-        if (thread := self.current) is not None:  # a native thread that was too busy to pause
+        thread = self.current
+        # Only a native thread that was too busy to pause must give way. One that started during the
+        # patching is a greenlet, which shares its native id with all later greenlets.
+        if thread is not None and thread.native_id != threading.get_native_id():
             self._replaced_id = thread.native_id
         self._reset()
 

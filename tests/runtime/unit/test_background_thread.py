@@ -1,5 +1,6 @@
 """The life cycle of a thread that starts on demand."""
 
+import subprocess
 import sys
 import threading
 import weakref
@@ -189,6 +190,37 @@ def test_thread_that_was_busy_during_patching_gives_way_to_a_new_one():
     assert runner.jobs
     runner.thread._resume()
     runner.assert_finishes()
+
+
+STARTS_DURING_PATCHING = """
+import time, zope.event
+from coordination.runtime import threads
+
+jobs = ["job"]
+
+def run():
+    while jobs and not thread.should_stop():
+        print(jobs.pop())
+
+def start(event):
+    if type(event).__name__ == "GeventDidPatchBuiltinModulesEvent":
+        thread.start()
+
+thread = threads.BackgroundThread("test", run, has_work=lambda: jobs)
+zope.event.subscribers.append(start)
+from gevent import monkey
+monkey.patch_all()
+while jobs:
+    time.sleep(0.01)
+"""
+
+
+def test_thread_that_starts_during_patching_does_its_work():
+    command = [sys.executable, "-c", STARTS_DURING_PATCHING]
+
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+
+    assert ran.stdout == "job\n", ran.stderr
 
 
 @without_collection()

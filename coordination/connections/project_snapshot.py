@@ -6,7 +6,7 @@ A fork inherits all these. Without them, a test's child would change the develop
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Final, Self
 
 import django
 from django.conf import ENVIRONMENT_VARIABLE, UserSettingsHolder, settings
@@ -14,6 +14,9 @@ from django.db import connections
 
 from coordination.connections import per_test_namespace
 from coordination.runtime import testmode
+
+_CONNECTION_KEYS: Final = ("NAME", "HOST", "PORT", "USER", "PASSWORD")
+"""Test runners, and fixtures that start a server, change these keys of a database in place."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,7 +26,8 @@ class ProjectSnapshot:
     settings_module: str | None
     overrides: dict[str, Any]
     """The settings from `override_settings()` and `settings.configure()`."""
-    database_names: dict[str, Any]
+    databases: dict[str, dict[str, Any]]
+    """The entries of DATABASES, reduced to `_CONNECTION_KEYS`."""
     development_names: dict[str, str]
     test_directory: Path | None
     namespace: str | None
@@ -38,7 +42,10 @@ class ProjectSnapshot:
         return cls(
             settings_module=module,
             overrides=overrides,
-            database_names={alias: entry["NAME"] for alias, entry in connections.settings.items()},
+            databases={
+                alias: {key: entry[key] for key in _CONNECTION_KEYS}
+                for alias, entry in connections.settings.items()
+            },
             development_names=testmode.development_names,
             test_directory=testmode.private_directory() if testmode.active() else None,
             namespace=namespace.name if namespace else None,
@@ -57,7 +64,7 @@ class ProjectSnapshot:
             setattr(settings, name, value)
         testmode.development_names.update(self.development_names)
         for alias, entry in connections.settings.items():
-            entry["NAME"] = self.database_names[alias]
+            entry.update(self.databases[alias])
         for alias, prefix in self.cache_prefixes.items():
             settings.CACHES[alias]["KEY_PREFIX"] = prefix
         if self.namespace is not None:

@@ -144,6 +144,7 @@ from coordination.testing import ConcordTestMixin
 def configuration():
     return [
         connection.settings_dict["NAME"], settings.COLOUR, settings.EMAIL_BACKEND,
+        connection.settings_dict["HOST"],
         settings.CACHES["default"]["KEY_PREFIX"], str(testmode.private_directory()),
     ]
 
@@ -158,6 +159,7 @@ class Pool(ConcordTestMixin, TransactionTestCase):
         self.jobs.publish(1)
 
     def test_child_is_isolated_with_its_test(self):
+        connection.settings_dict["HOST"] = "container"  # as a fixture that starts a server does
         self.jobs.run(report, pool="processes", concurrency=1)
         (reply,) = queue("replies", using="redis").reserve()
         self.assertEqual(reply.body, configuration())

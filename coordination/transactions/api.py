@@ -15,6 +15,8 @@ from coordination import conf
 from coordination.connections.django_db import atomic_blocks
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.thread_pools import require_no_event_loop
+from coordination.consensus.core.reserved_names import PAXOS
+from coordination.consensus.stores.backends import quorum
 from coordination.exceptions import CoordinationError, InvalidArgument, InvalidName
 from coordination.kernel import durations, names, transaction_ids
 from coordination.kernel.durations import Seconds
@@ -482,6 +484,9 @@ class DistributedTransaction(Enlisting):
         )
 
     def _new(self, *, prepares_all: bool = False) -> NewTransaction:
+        if self._register == PAXOS:
+            # Even an abort needs the quorum, so prepared branches would keep their row locks.
+            quorum().require_bootstrap()
         using = conf.current().transactions.using
         # The shortcuts in which a branch's own commit decides the outcome work only if the outcome
         # is stored in the transaction's row, and they skip the pre-commit phase of 3PC.

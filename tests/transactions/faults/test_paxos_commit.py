@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from coordination import distributed_transaction
+from coordination.consensus.operations import bootstrap
 from coordination.exceptions import (
     InvalidArgument,
     OutcomeUnknown,
@@ -18,6 +19,7 @@ from coordination.transactions.recovery import orphans
 from coordination.transactions.registers import paxos_votes, pruner, quorum_recovery
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.consensus.fixtures import (
+    BOOTSTRAP_MS,
     RedisQuorumServers,
     _quorum_servers,
     elect,
@@ -202,6 +204,28 @@ def test_outcome_is_unknown_without_a_majority_and_is_decided_later(
     assert row(tx.gid).ended_at is not None
     assert amounts() == ((90, 110) if row(tx.gid).outcome == "committed" else (100, 100))
     assert prepared() == []
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("options", [{"protocol": "paxos"}, {"register": "paxos"}], ids=str)
+def test_nothing_is_prepared_before_the_quorum_is_bootstrapped(servers_of_quorum, elect, options):
+    def transfer():
+        with distributed_transaction("move", deadline=3, **options) as tx:
+            tx.enlist("test.a.add", cents=-10)
+            tx.enlist("test.b.add", cents=10)
+
+    for server in servers_of_quorum.servers.values():
+        with server.client() as client:
+            client.flushall()
+    registers = elect(servers_of_quorum.stores(), bootstrapped=False)
+    for _ in range(2):
+        with pytest.raises(StoreUnavailable, match="--bootstrap"):
+            transfer()
+    assert (prepared(), Transaction.objects.count()) == ([], 0)
+
+    bootstrap(registers, deadline_ms=BOOTSTRAP_MS)
+    transfer()
+    assert amounts() == (90, 110)
 
 
 def test_sweeper_continues_past_an_unreachable_quorum(

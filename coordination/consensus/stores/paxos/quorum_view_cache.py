@@ -18,6 +18,10 @@ GRACE_S = 0.05
 The wait applies if a majority has replied, but a newer membership version than theirs is known to
 exist.
 """
+_NEVER_BOOTSTRAPPED = "they were never bootstrapped. Run `manage.py concord acceptors --bootstrap`"
+_PARTLY_BOOTSTRAPPED = (
+    "their bootstrap did not finish. Run `manage.py concord acceptors --bootstrap` again"
+)
 
 
 class QuorumViewCache:
@@ -28,6 +32,7 @@ class QuorumViewCache:
         self._view: QuorumView | None = None
         self._highest_version = 0
         """The highest membership version that any acceptor has reported."""
+        self._is_bootstrap_checked = False
 
     def current(self, *, until: float) -> QuorumView:
         """Return the cached quorum membership, or load it from the acceptors.
@@ -36,6 +41,20 @@ class QuorumViewCache:
         """
         view = self._view
         return self._load(until) if view is None else view
+
+    def require_bootstrap(self, *, until: float) -> None:
+        """Raise StoreUnavailable if the acceptors reply that they are not bootstrapped.
+
+        After any other result, later calls ask nothing, so an outage does not delay each of them.
+        """
+        if self._is_bootstrap_checked:
+            return
+        try:
+            self.current(until=until)
+        except StoreUnavailable as error:
+            if error.reason in (_NEVER_BOOTSTRAPPED, _PARTLY_BOOTSTRAPPED):
+                raise
+        self._is_bootstrap_checked = True
 
     def reload(self, *, until: float) -> QuorumView:
         """Reload the quorum's membership from the acceptors. Raises StoreUnavailable."""
@@ -87,14 +106,11 @@ class QuorumViewCache:
 
     def _raise_unavailable(self, errors: dict[str, str], *, bootstrapping: bool) -> None:
         if bootstrapping:
-            reason = (
-                "their bootstrap did not finish. Run `manage.py concord acceptors --bootstrap` "
-                "again"
-            )
+            reason = _PARTLY_BOOTSTRAPPED
         elif len(errors) == len(self._acceptors) and all(
             reason == "it is not initialized" for reason in errors.values()
         ):
-            reason = "they were never bootstrapped. Run `manage.py concord acceptors --bootstrap`"
+            reason = _NEVER_BOOTSTRAPPED
         else:
             reason = format_errors(errors)
         raise StoreUnavailable(

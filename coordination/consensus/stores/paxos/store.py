@@ -69,6 +69,11 @@ class PaxosRegisters:
         """Stop sending Paxos requests, and drop those that are still queued for slow acceptors."""
         self._closed = True
 
+    def require_bootstrap(self) -> None:
+        """Raise StoreUnavailable if the acceptors reply that they are not bootstrapped."""
+        until = deadlines.cap(clock.monotonic() + self.deadline_ms / 1000)
+        self.views.require_bootstrap(until=until)
+
     def decide(self, register: Register, value: str, *, deadline_ms: int | None = None) -> str:
         proposed_value = validate_value(value, register=register)
         result = self.decide_many({register: proposed_value}, deadline_ms=deadline_ms)[register]

@@ -24,6 +24,7 @@ from coordination.transactions.execution.branch_group import BranchGroup
 from coordination.transactions.execution.saga_runner import SagaRunner, with_local_route
 from coordination.transactions.execution.worker_batch import WorkerBatch
 from coordination.transactions.messaging import dispatch, peer_encryption, peer_signatures
+from coordination.transactions.participants.branch_plan import require_usable
 from coordination.transactions.stores.backends import store
 
 logger = logging.getLogger(__name__)
@@ -232,6 +233,9 @@ def _prepare_for_peer(work: BranchWork, brief: Brief) -> None:
     if work.outcome is not None:
         _finish_for_peer(work, brief)
         return
+    if work.using and work.mode is not Mode.HTTP:
+        # The caller could not check this. Do not vote: another worker may have run the branch.
+        require_usable(work.participant, work.using, work.mode)
     ballot = action_runner.prepare_branch(work)
     facts = {
         "vote": ballot.vote,

@@ -85,7 +85,7 @@ def make_enlistment(participant: str, args: Mapping[str, Any]) -> Enlistment:
     if registered is not None:
         registered.check_arguments(args)
         if registered.mode is not Mode.HTTP:
-            _require_usable(registered.name, registered.using, registered.mode)
+            require_usable(registered.name, registered.using, registered.mode)
     enlistment = Enlistment(
         participant=participant,
         node=settings.node if node is None else node,
@@ -139,7 +139,7 @@ def _routed_enlistment(registered: Participant, args: Mapping[str, Any]) -> Enli
     """
     assert registered.route is not None
     route = registered.route(args)
-    _require_usable(registered.name, route.using, route.mode)
+    require_usable(registered.name, route.using, route.mode)
     name = name_with_subject(registered.name, route.subject)
     return Enlistment(
         participant=name,
@@ -169,7 +169,7 @@ def unsupported_vendor_hint(vendor: str) -> str:
     )
 
 
-def _require_usable(name: str, using: str, mode: Mode) -> None:
+def require_usable(name: str, using: str, mode: Mode) -> None:
     """Raise InvalidArgument unless the database exists and supports the mode."""
     if using not in connections:
         raise InvalidArgument(unknown_message("database", using, connections), name=name)

@@ -9,10 +9,11 @@ from django.conf import settings as django_settings
 from django.test import override_settings
 
 from coordination import distributed_transaction
+from coordination.exceptions import InvalidArgument
 from coordination.transactions import tasks
-from coordination.transactions.core.types import Phase
+from coordination.transactions.core.types import Mode, Phase
 from coordination.transactions.messaging import dispatch, peer_signatures
-from coordination.transactions.participants import registry
+from coordination.transactions.participants import branch_plan, registry
 from coordination.transactions.recovery import sweeper
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
@@ -81,6 +82,20 @@ def test_no_from_the_peer_aborts_the_local_branch(ours: None) -> None:
     work_off()
 
     assert (state(gid), amounts()) == (("aborted", True), (100, 100))
+
+
+def test_peer_worker_on_an_unsuitable_database_leaves_the_branch_to_another(ours, monkeypatch):
+    gid = begin()
+    (request,) = taken("far.prepare")
+    with their_project(), monkeypatch.context() as patch:
+        patch.setitem(branch_plan.VENDORS, Mode.XA, ())
+        with pytest.raises(InvalidArgument, match="does not support that mode"):
+            tasks.prepare_branches(**request)
+    assert ledger.prepared("bank_b") == []
+
+    sweep()
+    work_off()
+    assert (state(gid), amounts()) == (("committed", True), (90, 110))
 
 
 def test_local_no_aborts_the_peers_branch(ours: None) -> None:

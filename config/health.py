@@ -7,6 +7,7 @@ so a frozen server causes a 503 instead of a hang.
 
 import asyncio
 from collections.abc import Callable
+from contextlib import closing
 from functools import cache, partial
 
 from django.conf import settings
@@ -16,17 +17,20 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
 from config import celery_app
-from coordination.exceptions import CoordinationError
+from coordination.connections.django_db.errors import StatementError
+from coordination.connections.postgresql.connection import PostgreSQLConnectionLost
+from coordination.exceptions import CoordinationError, StoreUnavailable
 from coordination.health.probes.broker_check import BrokerConnection
 from coordination.health.probes.store_pings import ping_redis
 from coordination.health.server_checks import database_pool
-from coordination.health.write_rejections import is_write_rejection
+from coordination.health.write_rejections import is_denial, is_write_rejection
 from coordination.runtime import deadlines
 from coordination.runtime.clock import monotonic
 
 PROBE_TIMEOUT_S = 1.5
 # How long a result is cached, so that frequent probes do not load the servers.
 CACHE_S = 1.0
+UNDEFINED_TABLE = "42P01"
 
 _cached: tuple[float, dict[str, str]] = (float("-inf"), {})
 
@@ -83,19 +87,25 @@ class _NotReadyError(Exception):
 
 
 def _ping(ping: Callable[[], None]) -> None:
-    """Accept a server that only rejects writes: operators then need the dashboard most."""
+    """Accept a server that is full or read-only: operators then need the dashboard most."""
     try:
         ping()
     except CoordinationError as error:
-        if not is_write_rejection(f"{error} {getattr(error, 'reason', '')}"):
+        text = f"{error} {getattr(error, 'reason', '')}"
+        if is_denial(text) or not is_write_rejection(text):
             raise
 
 
 def _probe_database(alias: str, known: frozenset[tuple[str, str]]) -> None:
-    pool = database_pool(alias)
-    if pool.value("SELECT to_regclass('django_migrations')::text") is None:
-        raise _NotReadyError("not migrated")
-    applied = pool.rows("SELECT app, name FROM django_migrations")
+    """Use a new connection, as each request does. An open one would hide a full server."""
+    until = deadlines.cap(monotonic() + PROBE_TIMEOUT_S)
+    try:
+        with closing(database_pool(alias).open(until, prepares=False)) as connection:
+            applied = connection.run(b"SELECT app, name FROM django_migrations", (), until)
+    except (PostgreSQLConnectionLost, StatementError) as error:
+        if isinstance(error, StatementError) and error.sqlstate == UNDEFINED_TABLE:
+            raise _NotReadyError("not migrated") from None
+        raise StoreUnavailable(str(error), store=alias) from error
     missing = known.difference(map(tuple, applied))
     if missing:
         raise _NotReadyError(f"{len(missing)} migrations not applied")

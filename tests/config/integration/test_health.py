@@ -16,7 +16,10 @@ from config import health
 from config.servers import Servers
 from config.servers.ports import free_port
 from coordination.health.probes.broker_check import BrokerConnection
+from tests.support.connections.own_redis import own_redis
 from tests.support.deadlines import within
+
+__all__ = ["own_redis"]
 
 pytestmark = pytest.mark.django_db(databases=["default", "bank_a", "bank_b"], transaction=True)
 
@@ -60,6 +63,35 @@ async def test_readyz_answers_in_time_while_a_server_is_frozen(frozen_redis: Non
 async def test_readyz_names_each_database_that_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(settings.DATABASES["bank_b"], "PORT", str(free_port()))
     assert await ready() == (503, {"bank_b": "StoreUnavailable"})
+
+
+def test_readyz_notices_that_new_connections_fail():
+    allow = f"ALTER DATABASE {settings.DATABASES['bank_b']['NAME']} ALLOW_CONNECTIONS"
+    assert Client().get("/readyz").status_code == 200
+
+    with connection.cursor() as cursor:
+        cursor.execute(f"{allow} false")
+        try:
+            response = Client().get("/readyz")
+        finally:
+            cursor.execute(f"{allow} true")
+
+    assert response.json()["problems"] == {"bank_b": "StoreUnavailable"}
+
+
+@pytest.mark.parametrize(
+    ("command", "status"),
+    [(("CONFIG", "SET", "maxmemory", 1), 200), (("ACL", "SETUSER", "default", "-ping"), 503)],
+    ids=["full", "denied"],
+)
+async def test_readyz_accepts_a_full_redis_but_not_a_denial(own_redis, settings, command, status):
+    store = {"BACKEND": "redis", "LOCATION": own_redis.url}
+    stores = settings.COORDINATION["STORES"] | {"redis": store}
+    settings.COORDINATION = settings.COORDINATION | {"STORES": stores}
+    with own_redis.client() as client:
+        client.execute_command(*command)
+
+    assert (await ready())[0] == status
 
 
 async def test_readyz_is_200_while_one_of_several_hosts_is_silent(

@@ -21,7 +21,7 @@ CAPABILITY_IDS: Final = frozenset(
         "concord.E190",  # PostgreSQL for alerts
     }
 )
-"""An id belongs here only if its feature refuses to work, instead of giving a weaker guarantee."""
+"""An id belongs here only if its feature then fails whole, and gives no weaker guarantee."""
 
 _CONSEQUENCE: Final = "Other features work meanwhile. `concord doctor` reports this as an error."
 

@@ -15,9 +15,9 @@ import pytest
 from django.db import connections
 from pytest_django import DjangoDbBlocker
 
+from coordination.connections.django_db.lifecycle import close_persistent
 from coordination.connections.postgresql import listener, pool
 from coordination.connections.shared_connections import close_idle
-from coordination.transactions.client import aio
 from tests.support.scratch_databases import migrated_template, scratch_database
 
 ALIASES = ["default", "bank_a", "bank_b"]
@@ -89,7 +89,7 @@ def switch_database(using: str, name: str) -> None:
     close_idle(using)
     listener.stop_all()
     pool.drop_all()
-    aio._threads._shut_down()  # these threads keep their own connections
+    close_persistent()
 
 
 def empty(using: str) -> None:

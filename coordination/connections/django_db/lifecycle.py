@@ -166,10 +166,8 @@ def _close_if_standby(connection: BaseDatabaseWrapper) -> None:
         close_if_standby(connection)
 
 
-def _close_before_test_database_is_dropped(*, connection: BaseDatabaseWrapper, **_: Any) -> None:
-    # Django makes this connection to clone or drop a test database, which must then be unused.
-    if connection.alias != NO_DB_ALIAS:
-        return
+def close_persistent() -> None:
+    """Between tests, close the connections that Concord's idle threads have kept open."""
     while _persistent:
         idle = _persistent.pop()
         idle.inc_thread_sharing()
@@ -177,6 +175,12 @@ def _close_before_test_database_is_dropped(*, connection: BaseDatabaseWrapper, *
             idle.close()
         finally:
             idle.dec_thread_sharing()
+
+
+def _close_before_test_database_is_dropped(*, connection: BaseDatabaseWrapper, **_: Any) -> None:
+    # Django makes this connection to clone or drop a test database, which must then be unused.
+    if connection.alias == NO_DB_ALIAS:
+        close_persistent()
 
 
 connection_created.connect(_close_before_test_database_is_dropped)

@@ -55,6 +55,12 @@ def commit(cursor, key):
     cursor.execute(TRANSACTION, {"key": key})
 
 
+def commit_without_nested_loops(cursor, key):
+    """Statistics can make another kind of join look cheaper, so it must read as few rows."""
+    cursor.execute("SET LOCAL enable_nestloop = off")
+    commit(cursor, key)
+
+
 @pytest.mark.parametrize(
     ("call", "tables"),
     [
@@ -64,6 +70,7 @@ def commit(cursor, key):
         (read_register, "concord_register"),
         (ask_acceptor, "concord_acceptor_cell"),
         (commit, "concord_transaction, concord_branch"),
+        (commit_without_nested_loops, "concord_transaction, concord_branch"),
     ],
 )
 def test_call_does_not_read_the_rows_of_earlier_calls(call, tables):

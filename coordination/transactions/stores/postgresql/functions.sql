@@ -193,7 +193,8 @@ BEGIN
         c.vote::text, c.actual::text, c.after_commit, c.attempts, t.outcome::text,
         (extract(epoch FROM t.deadline_at - clock_timestamp()) * 1000)::bigint,
         concord_electorate(t), t.period, t.protocol::text, c.result, v_has_references
-    FROM claimed c JOIN concord_transaction t ON t.gid = c.transaction_id ORDER BY c.seq;
+    -- With c.transaction_id, a plan that was cached for a small table could read all its rows.
+    FROM claimed c JOIN concord_transaction t ON t.gid = p_gid ORDER BY c.seq;
 END $$;
 
 
@@ -220,7 +221,7 @@ BEGIN
         c.vote::text, c.actual::text, c.after_commit, c.attempts, t.outcome::text,
         (extract(epoch FROM t.deadline_at - clock_timestamp()) * 1000)::bigint,
         concord_electorate(t), t.period, t.protocol::text
-    FROM claimed c JOIN concord_transaction t ON t.gid = c.transaction_id ORDER BY c.seq;
+    FROM claimed c JOIN concord_transaction t ON t.gid = p_gid ORDER BY c.seq;
 END $$;
 
 

@@ -9,10 +9,10 @@ from django.db import connections
 from django.test.utils import modify_settings
 from pytest_django import DjangoDbBlocker, Settings
 
+from tests.support.databases import empty
 from tests.support.guarded import models
 from tests.support.transactions import branch_modes
 
-LOGS = ("django_admin_log", "django_session", "auth_user")
 __all__ = ["_django_db_helper", "app", "on_postgresql", "store", "using"]
 
 
@@ -22,15 +22,8 @@ def _django_db_helper(django_db_setup: None, django_db_blocker: DjangoDbBlocker)
     with django_db_blocker.unblock():
         yield
         empty("default")
-
-
-def empty(alias: str) -> None:
-    with connections[alias].cursor() as cursor:
-        cursor.execute("DELETE FROM concord_optimistic")
-        cursor.execute("DELETE FROM concord_event WHERE object = 'optimistic'")
-        cursor.execute("DELETE FROM concord_lock_refusal")
-        for table in LOGS:
-            cursor.execute(f"DELETE FROM {table}")
+        with connections["default"].cursor() as cursor:
+            cursor.execute("DELETE FROM django_session")
 
 
 @pytest.fixture(scope="module")

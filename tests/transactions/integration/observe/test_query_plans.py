@@ -44,11 +44,10 @@ def test_frequent_query_uses_its_index(statement: str, values: Sequence[Any], co
 
 
 def test_held_locks_are_found_by_their_two_indexes() -> None:
-    with connection.cursor() as cursor:
+    with transaction.atomic(), connection.cursor() as cursor:
         # In an empty table, reading a whole unrelated index can be cheaper than combining two.
         cursor.execute("SET LOCAL enable_indexscan = off")
-
-    plan = "\n".join(_plan(queries.LOCKS, ()))
+        plan = "\n".join(_plan(queries.LOCKS, ()))
 
     assert "concord_lockrec_until" in plan
     assert "concord_lockrec_queue" in plan

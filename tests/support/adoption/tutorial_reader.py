@@ -70,7 +70,8 @@ class TutorialReader:
         self.stop(command)
         with (self.folder / "terminals.log").open("a") as log:
             self.processes[command] = subprocess.Popen(
-                ["bash", "-c", f"{self.activation}exec {command}"],
+                # A shell's background job, which pytest may be, ignores SIGINT.
+                ["env", "--default-signal=INT", "bash", "-c", f"{self.activation}exec {command}"],
                 cwd=self.folder,
                 env=self.environment,
                 stdin=subprocess.DEVNULL,

@@ -170,7 +170,9 @@ class Pool(ConcordTestMixin, TransactionTestCase):
                 self.jobs.run(handler, pool="processes")
 
     def test_child_that_cannot_load_costs_no_attempt(self):
-        with self.settings(LOGGING_CONFIG="missing.module"), self.assertRaises(PoolBroken):
+        with self.settings(), self.assertRaises(PoolBroken):
+            # Django 6.1 would apply an override of this setting to this process too.
+            settings.LOGGING_CONFIG = "missing.module"
             self.jobs.run(report, pool="processes", concurrency=1)
         self.assertEqual(len(self.jobs.reserve()), 1)
 """

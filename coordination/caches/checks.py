@@ -17,12 +17,12 @@ from coordination.caches.backends.write_notify import WriteNotifyTiers
 from coordination.caches.client.options import DJANGO_REDIS_KEYS, KEYS, format_of
 from coordination.caches.client.tiers import Tiers
 from coordination.caches.client.write_back.durability import durability_errors
+from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.redis.address import identity_of, redis_urls_in
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings import ambiguities
 from coordination.kernel.settings.validators import match
 from coordination.kernel.suggestions import unknown_message
-from coordination.runtime.backend_settings import cache_aliases
 
 CacheSettings = Mapping[str, Any]
 SESSION_ENGINES = tuple(

@@ -12,13 +12,13 @@ from django.core.exceptions import ImproperlyConfigured
 from coordination import conf, failpoints
 from coordination.checks.capabilities import register_capability_check
 from coordination.checks.registration import TAG, with_settings
+from coordination.connections.backend_settings import cache_aliases
 from coordination.kernel.settings import ambiguities
 from coordination.kernel.settings.parser import KEYS
 from coordination.kernel.settings.validators import match
 from coordination.kernel.settings.values import (
     Settings,
 )
-from coordination.runtime.backend_settings import cache_aliases
 
 
 @register(TAG)

@@ -14,6 +14,7 @@ from django.db import connections
 
 from coordination import conf
 from coordination.celery_support import application
+from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.connections.redis.address import is_redis
 from coordination.health.causes import KEY_CHECK_ID, Cause
@@ -30,7 +31,6 @@ from coordination.kernel.settings.values import (
     Settings,
     StoreSettings,
 )
-from coordination.runtime.backend_settings import cache_aliases
 from coordination.supervisor import project
 from coordination.supervisor.roles import on_demand_roles
 from coordination.transactions.participants.registry import registered

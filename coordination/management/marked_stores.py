@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coordination import conf, registry
+from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.kernel.settings.values import RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
 from coordination.locks.stores.sqlite.sidecar import sidecar_of
@@ -18,7 +19,6 @@ from coordination.observing.losses.monitor import (
     url_address,
 )
 from coordination.observing.losses.reports import VERDICTS, cache_subject, database_subject
-from coordination.runtime.backend_settings import cache_aliases
 
 if TYPE_CHECKING:
     from coordination.caches.backends.coherent import CoherentCache

@@ -7,10 +7,10 @@ from django.db import DEFAULT_DB_ALIAS
 
 from coordination import conf
 from coordination.celery_support import application
+from coordination.connections.backend_settings import cache_aliases, task_entries
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.queues.declared_consumers import declared_consumers
-from coordination.runtime.backend_settings import cache_aliases, task_entries
 from coordination.supervisor.roles import ProjectFacts
 from coordination.workers import celery_worker
 

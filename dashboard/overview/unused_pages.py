@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from coordination import conf
+from coordination.connections.backend_settings import cache_aliases
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.kernel.settings.values import DATABASE, RABBITMQ
-from coordination.runtime.backend_settings import cache_aliases
 
 _OPTIONAL_PAGES: Final = frozenset({"caches", "rings", "task-results", "schedule", "waits", "lab"})
 

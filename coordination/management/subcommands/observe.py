@@ -13,6 +13,7 @@ from typing import Any
 
 from coordination import conf, registry
 from coordination.caches.observe import pipeline as caches
+from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.django_db import database
 from coordination.counters.observe import pipeline as counters
 from coordination.history import sampler as history
@@ -36,7 +37,6 @@ from coordination.observing.rebuild import rebuild
 from coordination.observing.storage.compaction import HistoryCompactor
 from coordination.observing.work_share import WorkShare
 from coordination.queues.observe import pipeline as queues
-from coordination.runtime.backend_settings import cache_aliases
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.transactions.observe import pipeline as transactions
 from coordination.workers.heartbeat import send_heartbeats_until

@@ -21,7 +21,7 @@ CAPABILITY_IDS: Final = frozenset(
         "concord.E190",  # PostgreSQL for alerts
     }
 )
-"""An id belongs here only if its feature then fails whole, and gives no weaker guarantee."""
+"""Add an id only if its feature stops working. It must not go on with a weaker guarantee."""
 
 _CONSEQUENCE: Final = "Other features work meanwhile. `concord doctor` reports this as an error."
 

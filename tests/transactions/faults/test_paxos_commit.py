@@ -214,9 +214,7 @@ def test_nothing_is_prepared_before_the_quorum_is_bootstrapped(servers_of_quorum
             tx.enlist("test.a.add", cents=-10)
             tx.enlist("test.b.add", cents=10)
 
-    for server in servers_of_quorum.servers.values():
-        with server.client() as client:
-            client.flushall()
+    servers_of_quorum.empty()
     registers = elect(servers_of_quorum.stores(), bootstrapped=False)
     for _ in range(2):
         with pytest.raises(StoreUnavailable, match="--bootstrap"):

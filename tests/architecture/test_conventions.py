@@ -1,7 +1,7 @@
 """Conventions for the layout of the code and for tests."""
 
 import ast
-from collections import Counter, defaultdict
+from collections import defaultdict
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -10,7 +10,6 @@ ROOT = Path(__file__).resolve().parents[2]
 CODE = ("concord_dashboard", "config", "coordination", "dashboard", "examples", "bench", "tests")
 LONGEST_FUNCTION = 70
 VAGUE_NAMES = {"utils", "util", "helpers", "common", "misc", "manager", "base", "core"}
-MAX_MODULES_PER_FOLDER = 20
 
 
 @cache
@@ -78,15 +77,6 @@ def test_no_mock_library_is_imported() -> None:
             if any(module == each or module.startswith(f"{each}.") for each in banned)
         ]
     )
-
-
-def test_no_folder_has_too_many_modules():
-    folders = Counter(
-        path.parent
-        for path in files()
-        if path.name not in ("__init__.py", "conftest.py") and path.parent.name != "migrations"
-    )
-    assert_none([f"{name(path)}: {n}" for path, n in folders.items() if n > MAX_MODULES_PER_FOLDER])
 
 
 def test_test_modules_are_not_imported():

@@ -12,7 +12,7 @@ from tests.support.connections.pool_statements import statements
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import balanced, drained
 from tests.support.queues.postgresql_store import events, proxy, store, warm
-from tests.support.transactions.ledger import execute
+from tests.support.queues.postgresql_waiters import add_waiters, waiters
 from tests.support.waiting import until
 
 __all__ = ["proxy", "statements", "store"]
@@ -24,17 +24,9 @@ pytestmark = [
 
 
 def with_waiters(name, count):
-    """Return a queue with registered waiters that never poll, so only a wakeup removes one."""
     q = warm(name)
-    for number in range(count):
-        q.store.reserve(
-            q.declared, op=f"waiter{number}", count=1, waiter_ttl_ms=600_000, result_ttl_ms=1
-        )
+    add_waiters(q, count)
     return q
-
-
-def waiters():
-    return execute("default", "SELECT count(*) FROM concord_queue_waiter")[0][0]
 
 
 def test_one_statement_wakes_a_consumer_for_each_message_of_every_queue(statements):

@@ -2,7 +2,6 @@
 
 import secrets
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -11,7 +10,8 @@ from coordination.exceptions import InvalidArgument, TransactionAborted
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
-from tests.support.threads import at_once, disconnected
+from tests.support.queues.postgresql_waiters import add_waiters, waiters
+from tests.support.threads import at_once
 from tests.support.transactions import ledger
 from tests.support.transactions.effects import Effect, Published
 from tests.support.waiting import until
@@ -166,24 +166,17 @@ def test_commit_wakes_a_postgresql_consumer(
 ) -> None:
     published = Published(using=postgresql_queues)
     published.seen()
-    with ThreadPoolExecutor(1) as thread:
-        waiting = thread.submit(disconnected, lambda: published.queue.reserve(wait=20))
-        until(lambda: waiters() == 1)
-        tx = distributed_transaction("sale")
-        published.enlist(tx)
-        if not last:
-            tx.publish("zz.behind", 1, using=postgresql_queues)
-        tx.submit()
-        told = waiters()
-        (taken,) = waiting.result()
-    taken.ack()
+    add_waiters(published.queue, 1)
+    assert waiters() == 1
 
-    # A notified waiter leaves the list before it has polled by itself.
-    assert told == 0
+    tx = distributed_transaction("sale")
+    published.enlist(tx)
+    if not last:
+        tx.publish("zz.behind", 1, using=postgresql_queues)
+    tx.submit()
 
-
-def waiters() -> int:
-    return int(ledger.execute("default", "SELECT count(*) FROM concord_queue_waiter")[0][0])
+    until(lambda: waiters() == 0)
+    assert published.seen() == 1
 
 
 def test_queue_and_counter_participants_can_be_enlisted_by_name(effect: Effect) -> None:

@@ -1,7 +1,6 @@
 """`tx.publish()` and `tx.add()` use holds on a PostgreSQL server that cannot prepare."""
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 
@@ -25,7 +24,8 @@ from tests.support.counters import counter_observing
 from tests.support.databases import ALIASES, switch_database
 from tests.support.queues import observation
 from tests.support.queues.encryption import use_keys
-from tests.support.threads import at_once, disconnected
+from tests.support.queues.postgresql_waiters import add_waiters, waiters
+from tests.support.threads import at_once
 from tests.support.transactions.effects import Added, Published, finish, prepare, prepared
 from tests.support.transactions.ledger import execute
 from tests.support.transactions.retention import judge
@@ -297,16 +297,14 @@ def test_sharded_counter_must_be_declared_with_its_shards():
 
 
 def test_commit_wakes_a_consumer():
-    def waiters():
-        return execute("default", "SELECT op FROM concord_queue_waiter")
-
     published = Published(using="database")
-    with ThreadPoolExecutor(1) as thread:
-        waiting = thread.submit(disconnected, lambda: published.queue.reserve(wait=20))
-        until(waiters)
-        submit(published)
-        assert waiters() == []
-        assert len(waiting.result()) == 1
+    add_waiters(published.queue, 1)
+    assert waiters() == 1
+
+    submit(published)
+
+    until(lambda: waiters() == 0)
+    assert published.seen() == 1
 
 
 def test_messages_keep_their_ids_and_options():

@@ -53,6 +53,17 @@ def test_open_transactions_fill_two_new_queues_in_either_order():
     assert [queue(name).stats().held for name in "ab"] == [20, 20]
 
 
+def test_messages_of_prepared_transactions_count_towards_the_limit(connect):
+    warm("a")
+    session = connect()
+    for number in (1, 2):
+        publish(session, "a", [number], bound=3)
+        session.execute(f"PREPARE TRANSACTION 'publisher-{number}'")
+
+    assert publish(session, "a", [3, 4], bound=3) == "full"
+    assert publish(session, "a", [3], bound=3) == "ok"
+
+
 def test_duplicates_of_a_committed_message_do_not_wait_for_each_other():
     first = queue("a").publish(0, dedup_id="d")
     both_are_open = Barrier(2, timeout=20)

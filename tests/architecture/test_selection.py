@@ -54,6 +54,14 @@ def test_alone(): ...
 @pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.core)])
 def test_marked(case): ...
 """
+SKIPPED = """
+import pytest
+from tests.support.environment import missing
+
+def test_page(): missing("chromium")
+
+def test_register(): pytest.skip("the row is the register")
+"""
 CHANCE = """
 import random
 import warnings
@@ -189,9 +197,8 @@ def test_only_a_random_run_depends_on_chance(tmp_path):
     assert has_failed
 
 
-def test_last_line_names_what_was_not_tested(packages):
-    skipped = "import pytest\ndef test_it(): pytest.skip('chromium is not installed')"
-    packages.write("tests/dashboard/browser/test_it.py", skipped)
+def test_last_line_names_only_what_the_machine_lacks(packages):
+    packages.write("tests/dashboard/browser/test_it.py", SKIPPED)
 
     last_line = packages.pytest().splitlines()[-1]
 

@@ -22,6 +22,7 @@ from coordination.runtime import clock
 from dashboard.format.timestamps import epoch_ms
 from tests.support.databases import WITH_LEDGERS
 from tests.support.deadlines import within
+from tests.support.environment import lacks
 from tests.support.runtime.interrupting import is_interrupted
 from tests.support.threads import at_once
 from tests.support.transactions import ledger
@@ -101,7 +102,7 @@ def test_a_connection_the_server_has_ended_is_lost_and_then_replaced() -> None:
 
 def test_transaction_timeout_raises_connection_lost() -> None:
     if connections["bank_a"].pg_version < 170_000:
-        pytest.skip("transaction_timeout came with PostgreSQL 17")
+        pytest.skip(lacks("transaction_timeout needs PostgreSQL 17"))
     database.run("bank_a", Statement("SET transaction_timeout = 100"))
 
     with pytest.raises(ConnectionLost, match="transaction timeout"):

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from tests.support.environment import lacks
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
@@ -24,7 +25,7 @@ signal.pause()
 @pytest.fixture
 def as_pid_1(tmp_path):
     if not shutil.which("unshare") or subprocess.call([*UNSHARE, "true"]):
-        pytest.skip("this user may not create a PID namespace")
+        pytest.skip(lacks("this user may not create a PID namespace"))
 
     def start(subcommand, files=None):
         command = [*UNSHARE, sys.executable, "manage.py", "concord", subcommand]

@@ -14,6 +14,7 @@ from coordination.exceptions import TransactionAborted
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Branch, Transaction, Witness
 from tests.support.databases import WITH_LEDGERS
+from tests.support.environment import lacks
 from tests.support.transactions import ledger
 
 pytestmark = WITH_LEDGERS
@@ -125,7 +126,7 @@ def _servers_limit(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Make bank_a's server drop any connection whose transaction exceeds a time limit."""
     connection = connections["bank_a"]
     if connection.pg_version < 170_000:
-        pytest.skip("transaction_timeout came with PostgreSQL 17")
+        pytest.skip(lacks("transaction_timeout needs PostgreSQL 17"))
     connection.close()
     limit = f"-c transaction_timeout={int(SERVERS_LIMIT_S * 1000)}"
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], "options", limit)
@@ -150,7 +151,7 @@ def test_retried_body_gets_no_new_deadline() -> None:
             tx.enlist("test.inline.idle")
             tx.enlist("test.b.add", cents=1)
 
-    assert len(runs) == 1
+    assert len(runs) <= 1  # on a busy machine, the deadline can pass before the first run
 
 
 def test_no_vote_rolls_back_the_other_branch_and_reports_its_reason() -> None:

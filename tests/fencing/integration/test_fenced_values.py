@@ -74,7 +74,7 @@ def test_a_value_and_its_token_are_kept(own: OwnRedis) -> None:
 
 def test_a_holder_paused_past_its_lease_is_refused_by_the_value(own: OwnRedis) -> None:
     first = held(lock("a", ttl=0.1, renew=False).acquire())
-    fenced_value("a").set("first", token=first)
+    fenced_value("a").set("first", token=first.token)
     with lock("a", wait=20) as later:
         fenced_value("a").set("later", token=later)
 

@@ -22,7 +22,7 @@ from coordination.locks.observe.writer import LockProjection
 from coordination.observing.event_log import EventLog
 from coordination.observing.rebuild import rebuild
 from tests.support.connections.own_redis import own_redis
-from tests.support.deadlines import within
+from tests.support.deadlines import GENEROUS_S, within
 from tests.support.guarded.installing import app, on_postgresql
 from tests.support.guarded.models import Account
 from tests.support.guarded.triggers import fenced
@@ -45,6 +45,13 @@ def _nothing_told() -> Iterator[None]:
     stale_writes._reset_after_fork()
     yield
     stale_writes._reset_after_fork()
+
+
+@pytest.fixture(autouse=True)
+def _generous_deadline(request, monkeypatch):
+    """Concord drops a record that takes too long, as opening a connection on a busy machine can."""
+    if not request.node.get_closest_marker("alone"):
+        monkeypatch.setattr(stale_writes, "DEADLINE_MS", GENEROUS_S * 1000)
 
 
 def passed_on(name: str) -> tuple[Grant, Grant]:

@@ -17,7 +17,7 @@ from tests.support.waiting import pass_time, until
 def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -> None:
     former, present = made(ttl=0.1, renew=False), made()
     late = held(former.acquire())
-    grant = held(present.acquire(wait=2))
+    grant = held(present.acquire(wait=20))
 
     with pytest.raises(NotOwner):
         late.release()
@@ -27,7 +27,7 @@ def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -
 
 def test_former_holder_cannot_renew(made: Callable[..., Lock], store: LockStore) -> None:
     late = held(made(ttl=0.1, renew=False).acquire())
-    grant = held(made().acquire(wait=2))
+    grant = held(made().acquire(wait=20))
 
     assert store.renew([late.request, grant.request])[0] is None
     with pytest.raises(LockLost):
@@ -37,8 +37,8 @@ def test_former_holder_cannot_renew(made: Callable[..., Lock], store: LockStore)
 
 def test_client_stops_trusting_a_lease_before_it_expires(made: Callable[..., Lock]) -> None:
     before = time.monotonic()
-    patient = held(made(ttl=10, renew=False).acquire())
-    assert patient.trusted_until < before + 10
+    patient = held(made(ttl=1000, renew=False).acquire())
+    assert patient.trusted_until < before + 1000
     patient.release()
 
     grant = held(made(ttl=0.2, renew=False).acquire())

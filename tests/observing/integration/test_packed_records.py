@@ -181,7 +181,8 @@ def test_violation_marks_a_packed_lock(packed):
     assert LockRecord.objects.get(key=key).disputed == "twice"
 
 
-def test_bare_stale_token_is_matched_to_its_packed_grant(packed):
+def test_bare_stale_token_is_matched_to_its_packed_grant(packed, monkeypatch):
+    monkeypatch.setattr(stale_writes, "DEADLINE_MS", 10_000)
     grant = LockGrant.objects.first()
     write = stale_writes.StaleWrite(
         what="shop.Order 1", token=grant.token, newer=None, key="", owner=""

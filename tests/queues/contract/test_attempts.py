@@ -13,6 +13,7 @@ from coordination.queues.client.message_iterator import release
 from coordination.queues.core import retry_rules
 from coordination.queues.core.types import Capability, MessageState, SettleAction, Settlement
 from tests.support.queues.consumption import balanced, drained, one
+from tests.support.waiting import until
 
 
 def test_dead_letter_keeps_id_body_headers_and_error(
@@ -71,6 +72,7 @@ def test_expired_lease_redelivers_message_alone_as_suspect(
     q = made(visibility=0.05)
     q.publish_many(range(3))
     q.reserve(batch=2)  # never settled
+    q.redeclare(visibility=60)
     seen = []
     while len(seen) < 3:
         taken = q.reserve(batch=10, wait=5)
@@ -85,6 +87,7 @@ def test_released_suspect_stays_suspect(made: Callable[..., Queue]) -> None:
     q = made(visibility=0.1)
     q.publish("x")
     one(q)  # never settled
+    q.redeclare(visibility=60)
     release(q, deque([one(q)]))
     assert one(q).suspect
 
@@ -109,8 +112,12 @@ def test_poison_message_is_eventually_dead_lettered(made: Callable[..., Queue], 
     q = made(visibility=0.03, max_attempts=3)
     id_ = q.publish("poison")
     assert [one(q).attempts for _ in range(3)] == [1, 2, 3]
-    assert q.reserve(wait=0.3) == []
-    assert (q.stats().held, q.stats().dead) == (0, 1)
+
+    def is_dead_lettered() -> bool:
+        assert q.reserve() == []
+        return (q.stats().held, q.stats().dead) == (0, 1)
+
+    until(is_dead_lettered)
     letter = one(queue(f"{q.name}.dlq", using=using))
     assert (letter.id, letter.source) == (id_, q.name)
     assert "said nothing" in (letter.error or "")

@@ -118,6 +118,7 @@ def test_message_whose_lease_expired_runs_alone(made: Callable[..., Queue]) -> N
     q = made(visibility=0.3)
     q.publish("suspect")
     one(q)  # never settled
+    q.redeclare(visibility=60)
     q.publish_many(range(6))
     at_once: list[int] = []
     active: set[object] = set()
@@ -278,6 +279,7 @@ def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[.
     q = made(visibility=0.3)
     q.publish("suspect")
     one(q)  # never settled
+    q.redeclare(visibility=60)
     pass_time(0.4)
     begun, stop = list[object](), threading.Event()
     q.publish("first", **({"priority": 9} if Capability.PRIORITY in q.store.capabilities else {}))

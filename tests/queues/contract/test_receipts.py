@@ -26,6 +26,7 @@ def test_stale_receipt_is_rejected_and_changes_nothing(
     q = made(visibility=0.05)
     q.publish("x")
     first = one(q)
+    q.redeclare(visibility=60)
     second = one(q)
     assert (second.id, second.attempts) == (first.id, 2)
     with pytest.raises(StaleReceipt) as raised:

@@ -44,10 +44,16 @@ CACHE_DATABASE = 2
 PBKDF2PasswordHasher.iterations = 1
 
 
+def pytest_collectstart() -> None:
+    """Pause garbage collection, which would scan the growing list of tests again and again."""
+    gc.disable()
+
+
 def pytest_collection_finish() -> None:
     """Exclude the thousands of collected tests from garbage collection, which is then faster."""
     gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 @pytest.fixture(scope="module", autouse=True)

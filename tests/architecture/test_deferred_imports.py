@@ -5,6 +5,8 @@ import pkgutil
 from importlib import import_module
 from pathlib import Path
 
+import pytest
+
 import coordination
 
 SOURCE = Path(coordination.__file__).parent
@@ -16,6 +18,7 @@ def imports_by_file():
         yield path, sorted(found, key=lambda node: node.lineno)
 
 
+@pytest.mark.slow
 def test_every_deferred_import_of_concord_succeeds():
     deferred = {
         (node.module, alias.name)
@@ -38,6 +41,7 @@ def test_every_lazy_export_exists():
             getattr(package, name)
 
 
+@pytest.mark.slow
 def test_redis_is_imported_before_its_submodules():
     """Threads that enter a package through different submodules can deadlock."""
     first = {

@@ -6,6 +6,7 @@ import tomllib
 from importlib.metadata import packages_distributions, requires, version
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 
 from coordination.checks.libraries import DATABASE_BEAT_VERSIONS
@@ -35,6 +36,7 @@ def _imported() -> set[str]:
     return found - sys.stdlib_module_names - newer - of_type_checkers - set(PACKAGES)
 
 
+@pytest.mark.slow
 def test_every_import_of_the_packages_is_a_declared_dependency() -> None:
     names = {each.name.lower() for each in _declared()}
     homes = packages_distributions()

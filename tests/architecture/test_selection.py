@@ -163,7 +163,6 @@ def test_folders_and_markers_select_the_core_tier(tmp_path, folder, core):
     assert suite.collect("--tier", "core") == core
 
 
-@pytest.mark.core
 def test_each_test_is_in_exactly_one_tier(packages):
     packages.write("tests/locks/contract/test_more.py", MARKED + TIERS)
 
@@ -178,6 +177,17 @@ def test_core_marker_can_limit_the_cases(tmp_path):
 
     assert len(GRID.intersection(suite.collect("--tier", "core"))) == 2
     assert GRID.issubset(suite.collect())
+
+
+@pytest.mark.parametrize(
+    ("folder", "marks", "count"),
+    [("contract", "[]", 1), ("contract", "pytest.mark.every_case", 2), ("unit", "[]", 2)],
+)
+def test_core_tier_has_one_case_of_a_test_that_uses_servers(tmp_path, folder, marks, count):
+    suite = Suite(tmp_path)
+    suite.write(f"tests/locks/{folder}/test_it.py", CONTRACT.format("it") + f"pytestmark = {marks}")
+
+    assert len(suite.collect("--tier", "core")) == count
 
 
 def test_only_a_random_run_depends_on_chance(tmp_path):

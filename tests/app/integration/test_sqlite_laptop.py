@@ -120,7 +120,6 @@ def project(tmp_path_factory):
     return project
 
 
-@pytest.mark.core
 def test_missing_capabilities_are_errors_for_a_deployment(project):
     checked = project.manage("check", "--deploy")
 

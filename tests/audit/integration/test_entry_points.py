@@ -288,6 +288,7 @@ def test_permission_of_earlier_releases(rows, codename):
     check_every_action(client_with(codename, *LEGACY_VIEWS), rows, allowed=allowed_for(codename))
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("codename", NAMED)
 def test_named_permission(rows, codename):
@@ -311,6 +312,7 @@ def test_anonymous_user_is_sent_to_the_login_page(rows):
     assert not AuditEntry.objects.exists()
 
 
+@pytest.mark.slow
 def test_read_only_refuses_a_superuser(rows, settings):
     settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
     root = User.objects.create(username="ada", is_staff=True, is_superuser=True)

@@ -49,6 +49,7 @@ def test_migrate_creates_each_permission_once_and_the_groups():
         assert Permission.objects.get(codename=each.codename).content_type.model == each.model
 
 
+@pytest.mark.slow
 def test_permissions_are_created_in_bulk(django_assert_max_num_queries):
     migrate()
     Permission.objects.all().delete()
@@ -59,6 +60,7 @@ def test_permissions_are_created_in_bulk(django_assert_max_num_queries):
     assert Permission.objects.count() == len(PERMISSIONS)
 
 
+@pytest.mark.slow
 def test_migrate_keeps_an_administrators_edits_and_a_projects_own_group():
     Group.objects.create(name="concord_resolver")
     migrate()
@@ -96,6 +98,7 @@ def test_group_opens_the_pages_and_only_auditors_open_the_audit_log(group):
     assert ('href="/interventions/"' in client.get("/").text) == is_auditor
 
 
+@pytest.mark.slow
 def test_old_codenames_work_when_another_backend_grants_them(settings):
     settings.AUTHENTICATION_BACKENDS = [
         *settings.AUTHENTICATION_BACKENDS,

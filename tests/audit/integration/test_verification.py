@@ -153,6 +153,7 @@ def test_keys_rotate_from_secret_key_to_audit_keys(settings):
     assert AuditEntry.objects.get(number=10).key_id == "new"
 
 
+@pytest.mark.slow
 def test_concurrent_writers_leave_no_gaps(monkeypatch):
     monkeypatch.setattr(repository, "DEADLINE_MS", 60_000)
 

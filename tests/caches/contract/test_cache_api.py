@@ -168,6 +168,7 @@ def test_many_methods(cache: CoherentCache) -> None:
     assert cache.get_many(["a", "b", "c"]) == {"c": "c"}
 
 
+@pytest.mark.slow
 def test_large_batches_get_a_deadline_per_page(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     cache = make(options={"DEADLINE": 30, "L1": False})
     values = {f"key-{n}": n for n in range(3 * PAGE + 1)}

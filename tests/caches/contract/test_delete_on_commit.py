@@ -206,7 +206,7 @@ def test_commits_whose_hooks_run_in_the_other_order_converge(project: CoherentCa
     assert project.get("name") == "second"
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_commit_succeeds_when_the_cache_is_unreachable(
     backend: str,
     settings: Settings,
@@ -271,6 +271,7 @@ def test_cache_outside_the_settings_is_rejected_in_a_transaction(make: Make) -> 
         make().delete_on_commit("name")
 
 
+@pytest.mark.slow
 def test_key_blocked_by_a_dead_transaction_can_be_cached_after_a_timeout(
     project: CoherentCache,
 ) -> None:

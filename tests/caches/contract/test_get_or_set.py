@@ -190,6 +190,7 @@ def test_value_is_recomputed_before_it_expires(cache: CoherentCache) -> None:
     until(read, "somebody is early")
 
 
+@pytest.mark.slow
 def test_failed_early_recomputation_returns_the_cached_value(cache: CoherentCache) -> None:
     failed = []
 

@@ -40,7 +40,7 @@ def test_serve_returns_the_stale_copy_while_redis_is_down(
         cache.get("another")
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_raise_fails_fast_during_an_outage_but_not_after_idling(
     make: Make, own_redis: OwnRedis
 ) -> None:
@@ -70,7 +70,7 @@ def test_raise_fails_fast_during_an_outage_but_not_after_idling(
     until(is_read, "it is read again")
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_outage_is_detected_when_readers_find_no_idle_connection(
     make: Make, own_redis: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:

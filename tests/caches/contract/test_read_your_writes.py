@@ -21,7 +21,7 @@ from tests.support.waiting import until
 
 ANSWER_S = 60
 
-pytestmark = ON_BOTH_SERVERS
+pytestmark = [ON_BOTH_SERVERS, pytest.mark.every_case]
 
 
 @pytest.fixture(autouse=True)

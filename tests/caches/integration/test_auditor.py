@@ -55,6 +55,7 @@ def test_verdict_holds_with_evidence_once_copies_are_read(rates: CoherentCache) 
     assert len(record.processes) == 1
 
 
+@pytest.mark.slow
 def test_concurrent_auditors_count_each_read_once(rates: CoherentCache) -> None:
     rates.set("eur", 1.08)
     read_copies(rates, "eur")
@@ -110,6 +111,7 @@ def test_read_past_its_bound_violates_the_verdict_with_evidence(
     assert CacheRecord.objects.get().disputed == ""
 
 
+@pytest.mark.slow
 def test_unreachable_redis_makes_the_verdict_unproven(
     rates: CoherentCache, settings: Settings
 ) -> None:

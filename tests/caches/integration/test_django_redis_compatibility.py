@@ -318,6 +318,7 @@ def test_sentinel_client(make, sentinels):
     assert cache.keys("*") == ["key"]
 
 
+@pytest.mark.slow
 def test_extra_methods_in_a_cluster(make, redis_cluster):
     expected = list(exercise(make()))
 

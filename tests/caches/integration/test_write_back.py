@@ -48,6 +48,7 @@ def test_a_write_is_in_the_database_after_the_flush(open_cache: Open) -> None:
     assert (found.id, found.name, found.price, found.labels) == (7, "new", 1.5, {"x": [1]})
 
 
+@pytest.mark.slow
 def test_reads_do_not_wait_forever_for_the_database(
     open_cache: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +148,7 @@ class Lite(Offers):
     using = LITE
 
 
+@pytest.mark.slow
 def test_rows_in_sqlite_are_written_and_compared_too(
     installed: None, transactional_db: None, location: str, tmp_path: Path
 ) -> None:

@@ -243,6 +243,7 @@ def test_forked_child_is_a_separate_node(node: Node) -> None:
     assert newest(parent, "key") == 2
 
 
+@pytest.mark.slow
 def test_clear_invalidates_the_local_copies_of_owners(node: Node) -> None:
     first, second = node(), node()
     for number in range(20):
@@ -251,6 +252,7 @@ def test_clear_invalidates_the_local_copies_of_owners(node: Node) -> None:
         assert newest(first, "key") is None
 
 
+@pytest.mark.slow
 def test_home_policy_follows_the_hash_ring(node: Node) -> None:
     nodes = [node(OWNER="home") for _ in range(3)]
     names = {key: name_of(nodes[0], key) for key in (f"key-{number}" for number in range(30))}

@@ -181,7 +181,7 @@ def test_connections_that_bypassed_blocked_calls_close_at_once(monkeypatch):
     assert pool_of("default").size == 1
 
 
-@pytest.mark.core
+@pytest.mark.slow
 def test_pool_shrinks_and_closes_without_a_further_call(monkeypatch):
     monkeypatch.setattr(bounded_pool, "SHRINK_EVERY_S", 0.5)
     with blocked_calls([new_primitive()] * 3, running=3):

@@ -31,6 +31,7 @@ def test_mailbox_still_receives_decisions(fail_once):
         assert expectation.wait(until=clock.monotonic() + 20, poll=lambda: None) == decision
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_rabbitmq_still_publishes(fail_once, rabbitmq_queues, name):
     source = queue(name, using=rabbitmq_queues)

@@ -337,6 +337,7 @@ def test_without_use_tz_times_are_those_that_were_written(settings: Settings) ->
     assert epoch_ms(from_django) == epoch_ms(ours)
 
 
+@pytest.mark.slow
 def test_one_timeout_drops_all_idle_connections(monkeypatch) -> None:
     monkeypatch.setattr(bounded_pool, "SHRINK_EVERY_S", 600)
     monkeypatch.setattr(bounded_pool, "BACKLOG_S", 600)

@@ -44,6 +44,7 @@ def test_running_out_of_channels_raises_and_loses_no_message(few_channels: None,
     assert q.reserve(wait=0.1) == []
 
 
+@pytest.mark.slow
 def test_idle_queue_releases_its_channel(
     few_channels: None, q: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -150,6 +150,7 @@ def test_writes_succeed_without_channels(signed_in: Callable[..., str]) -> None:
     cache.tiers.close()
 
 
+@pytest.mark.slow
 def test_waiters_make_progress_without_channels(
     signed_in: Callable[..., str], settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -222,6 +222,7 @@ def test_a_reply_that_trickles_in_keeps_the_deadline() -> None:
         thread.join(timeout=20)
 
 
+@pytest.mark.slow
 def test_a_blocking_command_may_wait_longer_than_the_deadline(store: RedisStore) -> None:
     reply = store.blocking("BLPOP", "empty", 1.6, block_ms=1_600, deadline_ms=1_500)
 

@@ -2,12 +2,15 @@
 
 import select
 
+import pytest
+
 from coordination.connections.redis.store import RedisStore
 from tests.support.connections.own_redis import OwnRedis, own_redis, tls_url
 
 __all__ = ["own_redis", "tls_url"]
 
 
+@pytest.mark.slow
 def test_pending_reply_over_tls_is_read_completely(tls_url: str) -> None:
     store = RedisStore("tls", tls_url)
     store.call("SET", "n", "x" * 200_000)

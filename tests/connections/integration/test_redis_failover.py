@@ -66,6 +66,7 @@ def test_replica_rejects_a_write_without_applying_it(
     store.close()
 
 
+@pytest.mark.slow
 def test_one_timeout_drops_all_idle_connections(
     address: LosingProxy, own_redis: OwnRedis, other_redis: OwnRedis
 ) -> None:

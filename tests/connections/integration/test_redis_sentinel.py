@@ -67,6 +67,7 @@ def test_a_dashboards_reader_finds_the_primary(location: str) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_unknown_service_is_named_in_the_error(location: str) -> None:
     store = RedisStore("redis", location.replace("orders", "unknown"))
     with pytest.raises(StoreUnavailable, match="service 'unknown'"):

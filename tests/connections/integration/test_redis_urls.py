@@ -86,6 +86,7 @@ def test_each_new_connection_asks_the_credential_provider(own_redis, monkeypatch
             call_async(url, "PING")
 
 
+@pytest.mark.slow
 def test_celerys_spelling_of_ssl_cert_reqs_is_applied(tls_url):
     untrusted = tls_url.partition("?")[0]
 

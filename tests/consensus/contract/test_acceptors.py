@@ -42,6 +42,8 @@ from coordination.exceptions import NotSupportedByStore, StoreUnavailable
 from tests.support.consensus.fixtures import RedisQuorumServers
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.every_case
+
 MS = 5_000
 ME = "a" * 16
 VIEW = QuorumView(3, (QuorumMember("acceptor", ME), QuorumMember("b", "x"), QuorumMember("c", "y")))

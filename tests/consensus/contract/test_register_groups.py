@@ -170,6 +170,7 @@ def scripts_run(servers: RedisQuorumServers) -> dict[str, int]:
     return run
 
 
+@pytest.mark.slow
 def test_without_a_majority_results_are_unknown_and_show_if_the_value_was_sent(
     redis_quorum: str, servers_of_quorum: RedisQuorumServers, freeze: Callable[..., None]
 ) -> None:

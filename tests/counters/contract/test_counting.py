@@ -13,6 +13,8 @@ from coordination.exceptions import BoundExceeded, InvalidArgument, NotSupported
 from tests.support.counters.counter_stores import STORES
 from tests.support.threads import at_once
 
+pytestmark = pytest.mark.every_case
+
 MOST = 2**53 - 1
 
 Make = Callable[..., Counter]

@@ -11,6 +11,8 @@ from coordination.counters.api import Counter
 from coordination.exceptions import BoundExceeded
 from tests.support.threads import disconnected
 
+pytestmark = pytest.mark.every_case
+
 Make = Callable[..., Counter]
 
 

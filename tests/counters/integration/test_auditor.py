@@ -299,6 +299,7 @@ def test_events_in_transit_are_no_violation(own: OwnRedis) -> None:
     assert not Violation.objects.exists()
 
 
+@pytest.mark.slow
 def test_unreachable_store_is_reported_without_a_violation(own: OwnRedis) -> None:
     count("a", 1)
     judged()

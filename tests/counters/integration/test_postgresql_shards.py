@@ -39,6 +39,7 @@ def row_count():
     return execute("default", "SELECT count(*) FROM concord_counter")[0][0]
 
 
+@pytest.mark.slow
 def test_more_transactions_than_shards_get_more_rows_and_reuse_them(views):
     for _ in range(2):
         with open_transactions(5) as transactions:

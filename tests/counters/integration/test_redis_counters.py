@@ -206,6 +206,7 @@ def test_change_is_not_applied_if_its_event_fails(own: OwnRedis) -> None:
     assert c.read() == (5, 1)
 
 
+@pytest.mark.slow
 def test_event_stream_is_trimmed(own: OwnRedis) -> None:
     c = counter("a")
     with own.client() as client:

@@ -79,6 +79,7 @@ def test_first_change_with_a_lost_reply_is_applied_once(
         registry.zookeeper_store("zookeeper").close()
 
 
+@pytest.mark.slow
 def test_concurrent_adds_with_lost_replies_count_once(
     own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str
 ) -> None:

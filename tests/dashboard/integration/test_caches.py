@@ -94,6 +94,7 @@ def test_the_owner_of_a_key_has_the_newest_version(sessions: WriteMigrateCache) 
     assert [(tier["status"], tier["bound_us"]) for tier in tiers] == [("newest", 0)] * 2
 
 
+@pytest.mark.slow
 def test_a_key_that_cannot_be_looked_up_says_why(rates: CoherentCache, settings: Settings) -> None:
     settings.CACHES = {"away": entry(LOCATION="redis://127.0.0.1:1/2")}
     record("away")

@@ -173,6 +173,7 @@ def test_the_admin_adjusts_and_resets_with_a_reason() -> None:
     assert re.search(r"\b10\b[^<]* 1\.", the_admin(client, "reset", **done).content.decode())
 
 
+@pytest.mark.slow
 def test_the_admin_rejects_read_only_users_and_invalid_amounts() -> None:
     count("a", 5)
     reader = make_user("vera", "view_counterrecord", is_staff=True)

@@ -129,6 +129,7 @@ def test_database_and_memory_agree_on_every_filter() -> None:
         assert every_row(row_filter) == expected, text
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
 def test_paging_forwards_and_backwards_shows_every_row_once() -> None:
     observe(*many(2 * PAGE_ROWS + 7), *(Story(ago_s=30 + i) for i in range(PAGE_ROWS + 3)))

@@ -34,6 +34,7 @@ def scenario(title: str) -> str:
     return one.comparison.query
 
 
+@pytest.mark.slow
 def test_a_partition_breaks_classic_3pc_but_not_3pc_with_a_register(client: Client) -> None:
     sides = found(client, scenario("Network partition"))
     assert sides["3pc-classic"].broken == "c and p1 committed, p2 aborted"

@@ -114,6 +114,7 @@ def test_a_release_request_marks_the_lease_and_keeps_the_holder(name: str) -> No
     assert holder.revoked_at is not None
 
 
+@pytest.mark.slow
 def test_force_releasing_a_semaphore_needs_all_displayed_tokens(name: str) -> None:
     grants = [
         semaphore(name, permits=2, ttl=30, renew=False, using="redis").acquire(wait=0)

@@ -225,6 +225,7 @@ def test_the_page_of_a_lock_shows_holder_queue_grants_and_refusals() -> None:
         assert said in text
 
 
+@pytest.mark.slow
 def test_a_semaphore_and_a_barrier_have_pages_too() -> None:
     permits = [held(f"w-{i}", 10 + i, mode="permit", limit=5) for i in range(3)]
     parties = [queued(f"p-{i}", mode="party", limit=4) for i in range(2)]

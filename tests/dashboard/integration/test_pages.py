@@ -347,6 +347,7 @@ def test_the_csp_forbids_inline_code_except_the_import_map() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_panel_that_fails_shows_unknown_and_breaks_nothing() -> None:
     def fail() -> list[dict[str, str]]:
         raise RuntimeError("no")

@@ -247,6 +247,7 @@ def test_an_unconfigured_store_shows_an_error() -> None:
     assert NOTHING_DONE in text
 
 
+@pytest.mark.slow
 def test_the_queue_page_limits_the_number_of_messages(q: Queue) -> None:
     row = record(q.name, ready=MESSAGE_ROWS + 9)
     for _ in range(MESSAGE_ROWS + 9):

@@ -172,6 +172,7 @@ def test_unrunnable_task_is_rejected_before_enqueueing(database: QueueBackend, n
     assert not TaskRow.objects.exists()
 
 
+@pytest.mark.slow
 def test_task_that_cannot_be_imported_is_delayed(database: QueueBackend, name: str) -> None:
     q = database.queue(name)
     task_bodies.add.using(queue_name=name).enqueue()

@@ -293,6 +293,7 @@ def test_valkey_is_reported_with_its_own_name_and_version() -> None:
     assert redis_probe._version({"redis_version": "8.8.0"}) == "Redis 8.8.0"
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True, databases="__all__")
 def test_a_frozen_server_is_reported_and_not_waited_for(
     settings: Settings, own_redis: OwnRedis
@@ -313,6 +314,7 @@ def test_a_frozen_server_is_reported_and_not_waited_for(
     assert all(answered.values())
 
 
+@pytest.mark.slow
 def test_slow_probe_does_not_delay_the_others() -> None:
     never = threading.Event()
     quick = Probe(name="quick", answered=True, detail="")

@@ -227,6 +227,7 @@ def _near(name: str, other: str) -> bool:
     return _shard(name) == _shard(other)
 
 
+@pytest.mark.slow
 def test_a_write_whose_reply_was_lost_is_not_written_twice(own: OwnRedis) -> None:
     call = FencedWriteId(id="call", result_ttl_ms=10_000)
     fenced_value("other").set("x", token=1)  # loads the script, so the dropped reply is the write's

@@ -50,6 +50,7 @@ def _nothing_told() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _generous_deadline(request, monkeypatch):
     """Concord drops a record that takes too long, as opening a connection on a busy machine can."""
+    stale_writes._pool.cache_clear()
     if not request.node.get_closest_marker("alone"):
         monkeypatch.setattr(stale_writes, "DEADLINE_MS", GENEROUS_S * 1000)
 
@@ -151,6 +152,7 @@ def test_write_rejected_by_the_trigger_is_recorded() -> None:
     assert refused() == [told]
 
 
+@pytest.mark.slow
 def test_stale_write_is_recorded_before_the_process_exits() -> None:
     """The process pauses past its lease, and has only its token number."""
     held_now, go_on = os.pipe(), os.pipe()

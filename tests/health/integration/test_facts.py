@@ -185,6 +185,7 @@ def test_unflushed_changes_are_unknown_while_their_cache_is_not_sampled(alias, u
     assert (health.problems, health.unknown) == ((), unknown)
 
 
+@pytest.mark.slow
 def test_the_observer_lags_only_with_more_than_one_batch_of_old_events():
     def add_events(versions):
         Event.objects.bulk_create(
@@ -284,6 +285,7 @@ def test_rabbitmq_and_zookeeper_respond_to_the_pings(settings, rabbitmq_url, zoo
     assert checks["rabbit"].run() is checks[zookeeper_store].run() is None
 
 
+@pytest.mark.slow
 def test_many_violations_of_one_guarantee_do_not_hide_another():
     Violation.objects.bulk_create(
         Violation(verdict="atomicity", gid=f"g{each}", kind="mixed") for each in range(ROWS_MAX + 1)

@@ -108,6 +108,7 @@ def test_an_audit_log_that_is_closed_to_changes_lacks_no_grant():
         assert problems() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("using", ["default", "bank_a"])
 def test_a_database_that_becomes_read_only(monkeypatch, using):
     monkeypatch.setattr("coordination.health.reachability.CONFIRM_S", 0)
@@ -122,6 +123,7 @@ def test_a_database_that_becomes_read_only(monkeypatch, using):
     assert problems() == {}
 
 
+@pytest.mark.slow
 def test_the_session_that_blocks_concord_is_named(monkeypatch):
     monkeypatch.setattr(thresholds, "BLOCKED_MS", 50)
     pool = PostgreSQLPool("bank_a", store="bank_a")
@@ -169,6 +171,7 @@ def test_a_redis_that_denies_the_work(settings, own_redis, command):
     assert [str(each.title) for each in problems().values()] == ["The store other rejects writes"]
 
 
+@pytest.mark.slow
 def test_the_redis_of_a_cache_is_probed(settings, own_redis):
     cache = settings.CACHES["default"] | {"LOCATION": own_redis.url}
     settings.CACHES = settings.CACHES | {"pages": cache}

@@ -112,6 +112,7 @@ def test_command_lists_and_acknowledges(capsys):
     assert (entry.action, entry.name, entry.status) == ("acknowledge_loss", "redis", "done")
 
 
+@pytest.mark.slow
 def test_pages_lead_to_the_acknowledgement():
     lose(5, "cache stock")
     incident = f"/incidents/{open_incidents()[0].id}/"

@@ -64,7 +64,6 @@ def problems():
     return [Problem.from_raw(raw) for raw in inspection.findings]
 
 
-@pytest.mark.core
 def test_a_snapshot_is_named_only_once_calls_leave_dead_rows(servers):
     with connect(servers, application_name="report") as report:
         report.execute(SNAPSHOT)

@@ -39,7 +39,7 @@ def using(request):
     return connected_store(request)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_only_waits_that_time_out_are_counted_on_each_store(using):
     name = secrets.token_hex(6)
     kinds = {

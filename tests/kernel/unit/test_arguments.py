@@ -27,6 +27,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.dictionaries(text, values, max_size=5))
 def test_accepted_arguments_round_trip(arguments: dict[str, object]) -> None:
     assert json.loads(json_arguments(arguments, what="pay")) == arguments

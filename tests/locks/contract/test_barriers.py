@@ -94,7 +94,7 @@ def test_mismatched_party_count_is_rejected(
     assert gate(1).wait(20) == 0  # the barrier has no waiters left
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_party_that_polls_late_does_not_rejoin(store: LockStore, name: str) -> None:
     first, second = (party(name) for _ in range(2))
     store.acquire(first, waiter_ttl_ms=20_000)

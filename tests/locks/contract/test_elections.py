@@ -80,7 +80,7 @@ def test_a_dead_leader_is_replaced_when_its_lease_ends(
     )
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_stop_event_withdraws_the_candidate(
     candidate: Callable[..., Election], threads: ThreadPoolExecutor
 ) -> None:

@@ -110,6 +110,7 @@ def test_idle_waiters_cost_one_call_for_each_heartbeat(
         each.result()
 
 
+@pytest.mark.slow
 def test_heartbeat_finds_a_lost_notification_and_wakes_only_its_waiter(
     store: LockStore, name: str, using: str, calls: CountedCalls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -132,6 +133,7 @@ def test_heartbeat_finds_a_lost_notification_and_wakes_only_its_waiter(
     assert calls.finished.count("acquire") == 1 + 2 * len(requests)
 
 
+@pytest.mark.slow
 def test_heartbeat_survives_an_unexpected_error(
     store: LockStore, name: str, calls: CountedCalls
 ) -> None:
@@ -215,7 +217,7 @@ async def test_crowd_of_tasks_leaves_threads_for_other_calls(
     assert max(calls.concurrency) <= call_limits.ASYNC_JOINS_MAX + call_limits.POLLS_MAX
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.sample(2)
 def test_crowd_that_is_woken_together_passes(store: LockStore, name: str, using: str) -> None:
     with crowd() as threads:

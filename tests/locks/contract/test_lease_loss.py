@@ -14,6 +14,7 @@ from tests.support.locks.store_requests import held
 from tests.support.waiting import pass_time, until
 
 
+@pytest.mark.every_case
 def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -> None:
     former, present = made(ttl=0.1, renew=False), made()
     late = held(former.acquire())
@@ -25,6 +26,7 @@ def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -
     grant.release()
 
 
+@pytest.mark.every_case
 def test_former_holder_cannot_renew(made: Callable[..., Lock], store: LockStore) -> None:
     late = held(made(ttl=0.1, renew=False).acquire())
     grant = held(made().acquire(wait=20))
@@ -57,7 +59,7 @@ def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
         assert made().acquire(wait=0) is None
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_renewal_stops_at_max_hold(made: Callable[..., Lock]) -> None:
     grant = held(made(ttl=0.3, max_hold=0.5).acquire())
 
@@ -90,7 +92,7 @@ def test_lost_lock_does_not_hide_an_exception_from_the_body(
         _ = 1 / 0
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_revoked_lease_is_renewed_until_the_grace_period_ends(
     made: Callable[..., Lock], name: str, using: str
 ) -> None:

@@ -4,6 +4,8 @@ import secrets
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
+import pytest
+
 from coordination.locks.client import acquisition
 from coordination.locks.core.types import (
     Blocked,
@@ -18,6 +20,8 @@ from coordination.locks.core.types import (
 from coordination.locks.stores.protocol import LockStore
 from tests.support.locks.store_requests import WAITER_TTL_MS, expect_granted, make_request
 from tests.support.waiting import pass_time
+
+pytestmark = pytest.mark.every_case
 
 
 def permit(name: str, limit: int, *, ttl_ms: int = 5_000) -> LockRequest:

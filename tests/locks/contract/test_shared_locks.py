@@ -1,5 +1,7 @@
 """Readers and writers."""
 
+import pytest
+
 from coordination.locks.core.types import Blocked, ClaimState, LockMode
 from coordination.locks.stores.protocol import LockStore
 from tests.support.locks.store_requests import (
@@ -8,6 +10,8 @@ from tests.support.locks.store_requests import (
     lock_info,
     make_request,
 )
+
+pytestmark = pytest.mark.every_case
 
 
 def test_readers_share_and_a_writer_waits_for_all_of_them(store: LockStore, name: str) -> None:

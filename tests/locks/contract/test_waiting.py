@@ -23,6 +23,8 @@ from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 __all__ = ["without_polling"]
 
+pytestmark = pytest.mark.every_case
+
 
 @pytest.fixture(params=[*STORES, "redis_cluster"])
 def using(request: pytest.FixtureRequest) -> str:
@@ -92,7 +94,7 @@ def test_a_dead_waiter_is_skipped(store: LockStore, name: str) -> None:
     assert store.acquire(dead, waiter_ttl_ms=0) != RequestFinished()
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_handover_to_a_dead_waiter_passes_to_the_next(
     made: Callable[..., Lock], store: LockStore, name: str, threads: ThreadPoolExecutor
 ) -> None:

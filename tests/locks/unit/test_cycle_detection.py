@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -83,6 +84,7 @@ def contended(info: LockInfo) -> ContendedResource:
     return ContendedResource(key=info.name, name=info.name, holders=holders, waiters=waiters)
 
 
+@pytest.mark.slow
 @given(situations())
 def test_displayed_graph_agrees_with_the_detector(infos: list[LockInfo]) -> None:
     decided = {wait.context for each in deadlocks_in(*infos) for wait in each.waits}

@@ -137,6 +137,7 @@ def test_each_kind_of_pending_row_wakes_its_loop(steps, monkeypatch):
         wakes("Finishing the orphans of 'bank_a'", partial(ledger.execute, "bank_a", prepare))
 
 
+@pytest.mark.slow
 def test_locked_table_blocks_the_poll_but_not_the_other_loops():
     with sweeping() as pollers, transaction.atomic():
         connections["default"].cursor().execute("LOCK TABLE concord_queue_sweep")

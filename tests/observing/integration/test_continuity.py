@@ -149,6 +149,7 @@ def test_pointing_a_store_at_an_unrelated_server_is_no_loss(own, settings, tmp_p
         other.kill()
 
 
+@pytest.mark.slow
 def test_every_node_of_a_cluster_is_checked_and_resharding_is_no_loss(redis_cluster, clustered):
     running = a_monitor(clustered)
     keys = [f"{{{tag}}}" for tag in registry.redis_store(clustered).hash_tag_per_primary()]

@@ -133,6 +133,7 @@ def holding():
     return set(Verdict.objects.filter(state="HOLDS").values_list("name", flat=True))
 
 
+@pytest.mark.slow
 def test_resting_loops_send_no_sql_and_their_evidence_stays_fresh(own_redis, monkeypatch):
     running = resting_after("redis")
     ((began,),) = run_sql("SELECT now()")

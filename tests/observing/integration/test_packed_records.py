@@ -226,6 +226,7 @@ def test_nothing_is_left_after_the_retention(packed, settings):
     assert not Event.objects.filter(object="lock").exists()
 
 
+@pytest.mark.slow
 def test_limits_on_the_number_of_records_include_packed_ones(packed, monkeypatch):
     use("order:0")
     queue("packed").publish("newest")

@@ -90,6 +90,7 @@ def counter_results(batches: list[list[StoreEvent]]) -> object:
     return records, findings, state, counts
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.integers(1, 100), st.integers(0, 10), st.data())
 def test_any_split_of_counter_events_gives_the_same_record_and_findings(

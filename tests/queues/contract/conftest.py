@@ -48,9 +48,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Deselect tests of features that a store lacks. A separate test checks that using such a
     feature raises an error.
     """
-    without = [each for each in items if _undeclared(each) or _skips_cluster(each)]
+    without = {each for each in items if _undeclared(each) or _skips_cluster(each)}
     if without:
-        config.hook.pytest_deselected(items=without)
+        config.hook.pytest_deselected(items=list(without))
         items[:] = [each for each in items if each not in without]
 
 

@@ -15,6 +15,8 @@ from coordination.queues.core.types import Capability, MessageState, SettleActio
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.every_case
+
 
 def test_dead_letter_keeps_id_body_headers_and_error(
     made: Callable[..., Queue], using: str

@@ -152,6 +152,7 @@ def test_child_settles_through_its_parent(made, in_processes):
     assert (dead_letter(q).body, q.reserve(), q.stats().in_flight) == ("reject", [], 0)
 
 
+@pytest.mark.slow
 @pytest.mark.one_store
 def test_children_end_with_their_parent_and_are_replaced_while_idle(q, tmp_path):
     def work(log):
@@ -307,6 +308,7 @@ def test_timeout_cancels_an_async_handler(made):
         assert cancelled.wait(DEADLINE_S)
 
 
+@pytest.mark.slow
 @pytest.mark.one_store
 def test_consumer_ends_when_too_many_threads_are_stuck(q, monkeypatch):
     monkeypatch.setattr(workers, "STUCK_THREADS_MAX", 1)

@@ -37,7 +37,7 @@ def test_message_is_acked_if_handler_returns_and_retried_if_it_raises(q: Queue) 
     balanced(q)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_reserves_no_more_than_concurrency(q: Queue) -> None:
     begun, go_on = threading.Semaphore(0), threading.Event()
 
@@ -112,7 +112,7 @@ def test_always_failing_handler_dead_letters_the_message(
     balanced(q)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.needs(Capability.EXTEND)
 def test_message_whose_lease_expired_runs_alone(made: Callable[..., Queue]) -> None:
     q = made(visibility=0.3)
@@ -139,7 +139,7 @@ def test_message_whose_lease_expired_runs_alone(made: Callable[..., Queue]) -> N
     balanced(q)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_system_exit_in_handler_is_a_failed_attempt(q: Queue) -> None:
     seen: list[int] = []
 
@@ -189,7 +189,7 @@ def test_unprintable_exception_is_a_failed_attempt(
     assert told in one(queue(f"{q.name}.dlq", using=using)).error
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_handler_returning_a_coroutine_fails(made: Callable[..., Queue], using: str) -> None:
     q = made(max_attempts=1)
 
@@ -211,7 +211,7 @@ def test_conflicting_declaration_raises_instead_of_retrying(
     assert one(made()).attempts == 1
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.needs(Capability.REPEATABLE_STEPS)  # RabbitMQ keeps retry state in this process
 def test_message_reserved_during_outage_is_processed_afterwards(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
@@ -236,7 +236,7 @@ def test_message_reserved_during_outage_is_processed_afterwards(
     assert done == [1]
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_message_processed_during_outage_is_acked_afterwards(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -257,7 +257,7 @@ def test_message_processed_during_outage_is_acked_afterwards(
     assert q.stats().dead == 0
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_shutdown_completes_when_settling_keeps_failing(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -274,7 +274,7 @@ def test_shutdown_completes_when_settling_keeps_failing(
         assert begun.wait(DEADLINE_S)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[..., Queue]) -> None:
     q = made(visibility=0.3)
     q.publish("suspect")
@@ -296,7 +296,7 @@ def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[.
     assert q.stats().in_flight == 0
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_sigterm_stops_consumer_and_restores_signal_handler(q: Queue) -> None:
     before = signal.getsignal(signal.SIGTERM)
     done: list[object] = []

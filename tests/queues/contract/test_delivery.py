@@ -10,6 +10,8 @@ from coordination.queues.api import Queue
 from coordination.queues.core.types import Capability
 from tests.support.queues.consumption import balanced
 
+pytestmark = pytest.mark.every_case
+
 ALSO_ON_CLUSTER = True
 
 

@@ -79,7 +79,7 @@ def test_message_is_not_acked_while_another_attempt_can_roll_back(q, effects, th
     assert effects.counts() == {"again": 1}
 
 
-@pytest.mark.core
+@pytest.mark.slow
 @on_each_inbox
 def test_record_lasts_over_a_year_until_the_ack_and_then_for_op_id_ttl(made, effects, settings):
     settings.COORDINATION = settings.COORDINATION | {"OP_ID_TTL": timedelta(days=3)}
@@ -164,6 +164,7 @@ def test_failed_attempt_leaves_nothing_and_can_be_redriven(made, using, effects,
     assert effects.counts() == {"x": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.one_store
 def test_error_that_postgresql_remembers_is_not_taken_for_a_commit(made):
     q = made(max_attempts=1)
@@ -178,6 +179,7 @@ def test_error_that_postgresql_remembers_is_not_taken_for_a_commit(made):
     assert "was rolled back" in one(queue(f"{q.name}.dlq", using=q.store.alias)).error
 
 
+@pytest.mark.slow
 @pytest.mark.one_store
 def test_failing_commit_hook_does_not_dead_letter_a_message_that_took_effect(made, effects):
     q = made(max_attempts=1)
@@ -192,7 +194,7 @@ def test_failing_commit_hook_does_not_dead_letter_a_message_that_took_effect(mad
     assert (q.stats().held, q.stats().dead) == (0, 0)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @on_each_publish_path
 def test_async_handler_writes_and_publishes_in_the_transaction(made, using, effects):
     q = made()
@@ -280,7 +282,7 @@ def test_op_id_that_is_used_again_after_its_time_is_a_new_message(q, effects, se
     assert (run(), run()) == (2, 2)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @on_each_inbox
 def test_consumer_deletes_only_expired_records(q, effects):
     q.publish_many(range(3))

@@ -12,6 +12,8 @@ from coordination.queues.core.types import Capability
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.every_case
+
 
 def test_same_op_id_on_two_queues_keeps_both_dead_letters(name: str, using: str) -> None:
     shared = queue(f"{name}:dead", using=using)

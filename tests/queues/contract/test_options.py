@@ -14,6 +14,8 @@ from coordination.queues.core.types import Capability, MessageState
 from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
 from tests.support.waiting import pass_time, until
 
+pytestmark = pytest.mark.every_case
+
 
 @pytest.mark.core(1)
 @pytest.mark.needs(Capability.DELAY)
@@ -91,7 +93,7 @@ def test_expired_message_is_deleted_and_counted(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.needs(Capability.EXPIRY)
 def test_large_expired_backlog_is_never_delivered(q: Queue) -> None:
     for _ in range(3):
@@ -103,7 +105,7 @@ def test_large_expired_backlog_is_never_delivered(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.needs(Capability.EXPIRY, Capability.GROUPS)
 def test_group_continues_after_large_expired_backlog(q: Queue) -> None:
     for _ in range(3):
@@ -114,7 +116,7 @@ def test_group_continues_after_large_expired_backlog(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_repeated_reserve_of_settled_messages_does_not_spin(q: Queue) -> None:
     q.publish("x")
     (message,) = q.reserve(op_id="a", wait=DEADLINE_S)
@@ -124,7 +126,7 @@ def test_repeated_reserve_of_settled_messages_does_not_spin(q: Queue) -> None:
     assert time.process_time() - begun < 0.3
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.needs(Capability.EXPIRY)
 def test_in_flight_message_does_not_expire(q: Queue) -> None:
     q.publish("x", expires=2)
@@ -134,6 +136,7 @@ def test_in_flight_message_does_not_expire(q: Queue) -> None:
     balanced(q)
 
 
+@pytest.mark.slow
 @pytest.mark.needs(Capability.EXPIRY, Capability.GROUPS)
 def test_group_continues_after_first_message_expires(q: Queue) -> None:
     q.publish("x", group="g", expires=0.05, delay=0.5)

@@ -110,7 +110,7 @@ def test_stop_releases_prefetched_messages_without_an_attempt(q: Queue) -> None:
     balanced(q)
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.sample(2)
 def test_failure_or_own_settlement_affects_only_its_message(q: Queue, using: str) -> None:
     seen: list[tuple[int, int]] = []
@@ -156,6 +156,7 @@ def test_message_that_could_expire_while_waiting_is_not_prefetched(
     assert held == [1] * 6
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.needs(Capability.EXPIRY)
 def test_message_does_not_start_if_its_lease_expired_during_a_release(
@@ -207,7 +208,7 @@ def test_last_attempt_is_not_held_while_another_handler_runs(
     assert sorted(attempts) == [1] * 21 + [2] * 3
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("max_attempts", [1, 2])
 def test_crash_dead_letters_only_the_message_that_caused_it(
@@ -236,6 +237,7 @@ def test_crash_dead_letters_only_the_message_that_caused_it(
     assert dead.queue.reserve() == []
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 def test_unsent_acks_hold_back_further_batches(
     q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch

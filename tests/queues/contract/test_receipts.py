@@ -19,6 +19,7 @@ ALSO_ON_CLUSTER = True
 pytestmark = pytest.mark.needs(Capability.REJECTS_STALE_RECEIPTS)
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize("verb", ["ack", "nack", "reject", "extend"])
 def test_stale_receipt_is_rejected_and_changes_nothing(
     made: Callable[..., Queue], verb: str
@@ -81,7 +82,7 @@ def test_repeated_reserve_returns_same_messages(q: Queue, store: QueueStore) -> 
     assert [each.id for each in left] == [each.id for each in first[1:]]
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.needs(Capability.EXTEND, Capability.PORTABLE_RECEIPTS)
 def test_repeated_reserve_renews_its_leases(made: Callable[..., Queue]) -> None:
     q = made(visibility=3)

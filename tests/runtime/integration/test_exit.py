@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 # Python clears the globals of the modules that are still referenced, in reverse import order.
 PROGRAM = """
 from gevent import monkey
@@ -19,6 +21,7 @@ os.kept = RedisConnection(options, options.address, timeout_s=30)
 """
 
 
+@pytest.mark.slow
 def test_a_gevent_connection_may_outlive_the_modules():
     command = [sys.executable, "-c", PROGRAM, os.environ["REDIS_URL"]]
 

@@ -107,6 +107,7 @@ def test_damaged_value_prevents_a_verdict(stored):
     assert "1 values could not be decrypted" in output
 
 
+@pytest.mark.slow
 def test_prepared_branch_prevents_a_verdict(use_keys, monkeypatch):
     monkeypatch.setattr(reencryption, "PREPARED_WAIT_S", 0.1)
     use_keys("old")

@@ -13,7 +13,7 @@ from tests.support.security.key_rotation import use_keys
 __all__ = ["clustered", "redis_cluster", "use_keys"]
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "command", "left", "rewritten"),
     [

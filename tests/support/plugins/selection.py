@@ -14,6 +14,8 @@ import pytest
 
 #: The tests in these folders are in the core tier, unless they are marked `slow` or `alone`.
 CORE_FOLDERS = {"architecture", "unit", "contract", "integration"}
+#: The core tier has one case of each test in these folders, unless the test is marked `every_case`.
+SERVER_FOLDERS = {"contract", "integration"}
 #: The parameters with which contract tests choose a store.
 STORE_PARAMETERS = (
     *("using", "store", "backend", "place", "register"),
@@ -60,7 +62,11 @@ def _sampled(cases):
 
 def _core(cases):
     """Return the cases of one test that `make test` runs."""
-    return _limit([case for case in cases if _is_marked(case, "core") or _is_quick(case)], "core")
+    marked = [case for case in cases if _is_marked(case, "core")]
+    quick = [case for case in cases if _is_quick(case) and not _is_marked(case, "core")]
+    if quick and _is_in(quick[0], SERVER_FOLDERS) and not _is_marked(quick[0], "every_case"):
+        quick = [min(quick, key=lambda case: _rank(case.nodeid))]
+    return _limit(marked, "core") | set(quick)
 
 
 def _limit(cases, marker_name):
@@ -73,8 +79,11 @@ def _limit(cases, marker_name):
 
 
 def _is_quick(case):
-    folders = case.nodeid.partition("::")[0].split("/")
-    return not CORE_FOLDERS.isdisjoint(folders) and not _is_marked(case, "slow", "alone")
+    return _is_in(case, CORE_FOLDERS) and not _is_marked(case, "slow", "alone")
+
+
+def _is_in(case, folders):
+    return not folders.isdisjoint(case.nodeid.partition("::")[0].split("/"))
 
 
 def _is_marked(case, *names):

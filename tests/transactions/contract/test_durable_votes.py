@@ -13,7 +13,11 @@ from coordination.transactions.core.types import BranchBallot, Form, Outcome, Pr
 from tests.support.databases import ALIASES
 from tests.support.transactions import rows
 
-pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = [
+    pytest.mark.core,
+    pytest.mark.django_db(transaction=True, databases=ALIASES),
+    pytest.mark.every_case,
+]
 
 PROTOCOLS = [protocol for protocol in Protocol if protocol is not Protocol.PAXOS]
 

@@ -171,6 +171,7 @@ def test_no_retry_inside_a_snapshot_transaction(using: str, name: str, level: st
     assert tried == [1]
 
 
+@pytest.mark.slow
 @on_postgresql_alone
 def test_deadlock_is_retried(using: str, name: str) -> None:
     rows = [Document.objects.using(using).create(title=str(n)) for n in range(2)]

@@ -106,6 +106,7 @@ def test_task_that_no_queue_receives_is_not_sent(app):
         send(signature("shop.mail", exchange=app.conf.task_default_queue, routing_key="typo"))
 
 
+@pytest.mark.slow
 @on_rabbitmq
 def test_task_that_a_full_queue_rejects_is_not_sent(app):
     limit = {"x-max-length": 1, "x-overflow": "reject-publish"}

@@ -93,6 +93,7 @@ def test_silence_proves_nothing_just_after_the_server_has_started(monkeypatch):
     assert Cause.SWEEPER_MISSING in read_health().unknown
 
 
+@pytest.mark.slow
 def test_beside_an_earlier_observer_only_a_process_with_heartbeats_can_be_missing():
     assert causes() == []
     client = signed_in(viewer())

@@ -81,6 +81,7 @@ def assert_denied(calls, code):
         assert caught.value.applied is False, name
 
 
+@pytest.mark.slow
 def test_unreadable_node_is_not_taken_for_an_absent_one(server, root, store, locks):
     for write in writes(store).values():
         write()

@@ -51,6 +51,7 @@ def test_holder_learns_of_a_silent_server_before_the_granted_session_ends(server
                 pass_time(0.25)
 
 
+@pytest.mark.slow
 def test_deadline_of_the_enclosing_call_applies(server):
     counter("stock").add(1)
     with pytest.raises(StoreUnavailable):

@@ -40,6 +40,7 @@ def ids(response):
     return [item.row.id for item in response.context["rows"]]
 
 
+@pytest.mark.slow
 def test_paging_under_a_sort_with_ties_and_nulls_shows_every_row_once():
     values = {f"n{i:03}": (None, 5, 40, None)[i % 4] for i in range(2 * PAGE_ROWS + 21)}
     locks.save(*(locks.record(name, hold_ms_p95=value) for name, value in values.items()))
@@ -103,6 +104,7 @@ def test_filters_use_the_viewers_zone_and_tell_names_from_typos():
     assert client.get(URL, {"suggest": "operator", "text": "R"}).json() == {"values": ["vera"]}
 
 
+@pytest.mark.slow
 def test_an_export_has_every_matching_row_or_says_that_it_was_cut(monkeypatch):
     monkeypatch.setattr(views, "_EXPORT_BATCH", 7)
     interventions(60, actor="otto", reason='=清理, "old"')
@@ -124,6 +126,7 @@ def test_an_export_has_every_matching_row_or_says_that_it_was_cut(monkeypatch):
         assert client.get(URL, invalid).status_code == HTTPStatus.BAD_REQUEST
 
 
+@pytest.mark.slow
 def test_the_selection_is_exported_exactly_and_only_to_viewers():
     interventions(9)
     client, posted = signed_in(viewer()), {"format": "json", "id": ["7", "2", "7", "99"]}

@@ -40,6 +40,7 @@ def test_a_resolved_transaction_is_not_shown_as_undecided():
     assert badge(client.get(f"/transactions/{tx.gid}/")) in {"Aborted", "Rolling back"}
 
 
+@pytest.mark.slow
 def test_a_force_released_lock_is_not_shown_as_held():
     name = f"page:{secrets.token_hex(4)}"
     token = lock(name, ttl=120, renew=False, using="redis").acquire(wait=0).token

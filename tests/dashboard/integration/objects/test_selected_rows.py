@@ -108,6 +108,7 @@ def test_a_bulk_release_request_needs_permission_a_reason_and_the_holders(acquir
     assert not was_asked(name)
 
 
+@pytest.mark.slow
 def test_locks_in_use_come_before_free_ones():
     save(
         record("a-free"),

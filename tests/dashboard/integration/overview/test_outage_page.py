@@ -50,6 +50,7 @@ def test_connection_from_before_a_restart_is_replaced():
     assert Client().get("/login/").status_code == 200
 
 
+@pytest.mark.slow
 def test_a_signed_in_user_needs_no_ping(monkeypatch):
     client = signed_in(make_user("root", is_superuser=True))
     monkeypatch.setattr(connection, "is_usable", lambda: pytest.fail("the database was pinged"))

@@ -79,6 +79,7 @@ def test_dead_letters_are_counted_once_and_not_as_ready():
     assert (figures["Ready"], figures["Dead letters"]) == (4, 2)
 
 
+@pytest.mark.slow
 def test_the_queue_badge_counts_the_queues_that_the_overview_lists():
     for number in range(9):
         queues.record(f"mails-{number}", dead=1)

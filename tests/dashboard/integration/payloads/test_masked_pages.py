@@ -97,6 +97,7 @@ def test_no_page_or_export_shows_the_secret_unless_redaction_is_off(root, settin
     assert [address for address, text in pages.items() if SECRET not in text] == []
 
 
+@pytest.mark.slow
 def test_a_poll_reuses_no_result_from_before_redaction_was_turned_on(root, settings):
     address = f"/feed.json?topic=transaction:{send_secret().gid}"
     configure(settings, REDACT=None)

@@ -68,6 +68,7 @@ def test_reveal_is_refused_without_permission_csrf_token_or_reason(forms):
     assert statuses("rita").count("refused") == len(forms) - 1
 
 
+@pytest.mark.slow
 def test_reveal_of_a_malformed_or_unknown_name_is_a_clear_error():
     client = signed_in(make_user("rita", "view_payload", *VIEW))
     for kind, bad in ("lock", "x"), ("transaction", "A B"), ("task", "\0"), ("counter", "x"):

@@ -165,6 +165,7 @@ def test_a_damaged_or_outdated_form_never_covers_the_whole_queue(client, q):
     assert q.stats().dead == 1
 
 
+@pytest.mark.slow
 def test_a_dead_letter_without_a_record_has_a_page_and_can_be_requeued(client, q):
     (id_,) = fail(q, LEASE_EXPIRED_ERROR)
     page = client.get(browse(client, q, "lease")["rows"][0]["url"]).text
@@ -202,6 +203,7 @@ def test_the_limits_are_reported_as_they_apply(client, q, monkeypatch):
     assert client.post(url(q, "export"), form).status_code == 303
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("q", ["rabbitmq_queues"], indirect=True)
 def test_browsing_does_not_use_up_the_brokers_delivery_limit(q, monkeypatch):
     monkeypatch.setattr(topology, "DELIVERIES_MAX", 4)

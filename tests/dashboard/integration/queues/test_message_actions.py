@@ -79,6 +79,7 @@ def test_selected_dead_letters_have_a_result_and_leave_the_table():
     assert (q.stats().ready, q.stats().dead) == (1, 1)
 
 
+@pytest.mark.slow
 def test_the_export_has_whole_bodies_and_headers(monkeypatch):
     q, _ = with_dead_letters(1)
     body = {"text": "ü" * 30_000, "amount": Decimal("1.10")}
@@ -99,6 +100,7 @@ def test_the_export_has_whole_bodies_and_headers(monkeypatch):
     assert "Nothing was exported" in client.post(url(q, "export"), form, follow=True).text
 
 
+@pytest.mark.slow
 def test_a_purge_is_refused_after_a_late_commit():
     q = queue(f"late:{secrets.token_hex(5)}", using="database")
     q.publish("first")

@@ -117,6 +117,7 @@ def test_request_revoke_leaves_the_lock_with_its_holder(taken: LockRecord) -> No
     assert holder.revoked_at is not None
 
 
+@pytest.mark.slow
 def test_unresponsive_store_is_reported(taken: LockRecord, freeze_redis: Any) -> None:
     by = client()
     freeze_redis()

@@ -178,7 +178,7 @@ def test_every_store_produces_the_same_records(any_alias: str) -> None:
     assert LockRefusal.objects.get(key=row.key).owner == "late"
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_expiry_is_recorded_without_another_request(every_alias: str) -> None:
     name = secrets.token_hex(4)
     held(lock(name, owner="brief", ttl=0.05, renew=False).acquire())

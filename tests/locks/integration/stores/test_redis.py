@@ -223,6 +223,7 @@ def test_tokens_increase_after_redis_loses_all_data(own: OwnRedis) -> None:
     assert held(lock("a").acquire()).token > before
 
 
+@pytest.mark.slow
 def test_holder_notices_that_redis_lost_its_lock(own: OwnRedis) -> None:
     grant = held(lock("a", ttl=3).acquire())
     own.client().flushall()
@@ -232,6 +233,7 @@ def test_holder_notices_that_redis_lost_its_lock(own: OwnRedis) -> None:
         grant.ensure_held()
 
 
+@pytest.mark.slow
 def test_leases_are_renewed_over_a_short_outage(own: OwnRedis) -> None:
     grant = held(lock("a", ttl=4).acquire())
     first_end = grant.expires_at
@@ -252,6 +254,7 @@ def test_scripts_are_reloaded_after_a_flush(own: OwnRedis) -> None:
     assert [each is not None for each in renewed] == [True] * 3
 
 
+@pytest.mark.slow
 def test_a_forked_child_does_not_hold_what_its_parent_holds(own: OwnRedis) -> None:
     one = lock("a", ttl=2)
     grant = held(one.acquire())
@@ -296,6 +299,7 @@ def test_store_without_lock_support_is_rejected_before_any_io(settings: Settings
         lock("a", using="broker")
 
 
+@pytest.mark.slow
 def test_process_exits_while_a_generator_still_holds_a_lock(own: OwnRedis) -> None:
     end_holding("a", {"BACKEND": "redis", "LOCATION": own.url})
     held(lock("a").acquire(wait=0)).release()

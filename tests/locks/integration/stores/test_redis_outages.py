@@ -86,6 +86,7 @@ def test_outage_at_release_does_not_fail_the_block(
     held(lock("a").acquire(wait=10)).release()  # sooner than the lease would expire
 
 
+@pytest.mark.slow
 def test_lock_released_during_outage_is_free_after_reconnect(
     durable: OwnRedis,
 ) -> None:
@@ -176,6 +177,7 @@ def test_new_request_during_an_outage_fails_at_once(own: OwnRedis) -> None:
     own.start()
 
 
+@pytest.mark.slow
 def test_unlimited_wait_fails_after_the_maximum_outage(
     own: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:

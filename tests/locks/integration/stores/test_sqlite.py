@@ -143,6 +143,7 @@ def test_call_blocked_by_a_frozen_transaction_raises_within_the_deadline(
     held(lock("a").acquire()).release()
 
 
+@pytest.mark.slow
 def test_killed_holder_blocks_only_until_its_lease_expires() -> None:
     with child(holding(SQLITE, "a", ttl=1)) as pid:
         until(lambda: lock("a").info().holders != ())
@@ -150,6 +151,7 @@ def test_killed_holder_blocks_only_until_its_lease_expires() -> None:
         acquire_when_woken(lock("a"))
 
 
+@pytest.mark.slow
 def test_killed_waiter_is_skipped_and_its_pipe_removed() -> None:
     holder = held(lock("a").acquire())
     with child(waiting(SQLITE, "a")) as pid:
@@ -186,6 +188,7 @@ def test_a_waiter_in_another_process_is_woken_at_once() -> None:
     assert succeeded(pid)
 
 
+@pytest.mark.slow
 def test_waiter_polls_without_notifications(store: SqliteLocks) -> None:
     holder = held(lock("a").acquire())
     with ThreadPoolExecutor(1) as thread:

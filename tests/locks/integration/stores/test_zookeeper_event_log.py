@@ -52,6 +52,7 @@ def test_every_change_leaves_an_event_and_none_is_missing(own: ZooKeeperLocks) -
     assert own.events(after=found[4].position) == found[5:]
 
 
+@pytest.mark.slow
 def test_positions_have_no_gap_over_the_segments_of_the_log(
     own: ZooKeeperLocks, threads: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,6 +100,7 @@ def test_expired_claim_is_removed_without_another_request(
     assert [each.kind for each in own.events()] == ["lock.granted", "lock.expired"]
 
 
+@pytest.mark.slow
 def test_many_names_leave_nothing_behind_but_events(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:

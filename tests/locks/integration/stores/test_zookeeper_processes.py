@@ -77,6 +77,7 @@ def test_clean_exit_frees_locks_at_once(
             waiter.result(20).release()
 
 
+@pytest.mark.slow
 def test_a_forked_child_does_not_hold_what_its_parent_holds(own: ZooKeeperLocks) -> None:
     one = lock("a", ttl=2)
     grant = held(one.acquire())

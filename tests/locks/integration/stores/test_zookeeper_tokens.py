@@ -25,6 +25,7 @@ from tests.support.waiting import until
 __all__ = ["own", "own_zookeeper", "root", "use"]
 
 
+@pytest.mark.slow
 def test_claims_and_rising_tokens_outlive_a_restart(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:

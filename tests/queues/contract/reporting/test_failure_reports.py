@@ -89,7 +89,6 @@ def stalls():
 
 
 @pytest.mark.slow
-@pytest.mark.core(1)
 def test_health_names_a_queue_whose_messages_cannot_start(made, monkeypatch, caplog):
     monkeypatch.setattr(stall_rules, "STALL_S", 0.2)
     monkeypatch.setattr(stall_reports, "POLL_S", 0.05)

@@ -61,6 +61,7 @@ def copied() -> list[tuple[int, int]]:
     )
 
 
+@pytest.mark.slow
 def test_thousand_events_are_imported_once_and_projected(own: OwnRedis) -> None:
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda number: use(f"n{number}", 20), range(20)))
@@ -173,6 +174,7 @@ def test_unreadable_events_do_not_stop_the_importer(own: OwnRedis) -> None:
     assert eras()[-1] == 3
 
 
+@pytest.mark.slow
 def test_import_resumes_after_store_outages(own: OwnRedis) -> None:
     stop = threading.Event()
     importer, observer = an_importer(), an_observer()

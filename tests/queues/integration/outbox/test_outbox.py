@@ -266,6 +266,7 @@ def test_batches_spanning_groups_do_not_block_each_other(own: OwnRedis, q: Queue
     assert [each.body for each in drained(q)] == [0, 0, 1, 1]
 
 
+@pytest.mark.slow
 def test_unreachable_store_does_not_block_other_stores(
     own: OwnRedis, q: Queue, settings: Settings
 ) -> None:
@@ -282,6 +283,7 @@ def test_unreachable_store_does_not_block_other_stores(
     assert OutboxMessage.objects.filter(attempts__gt=0).count() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("long_backoff")
 def test_frozen_store_delays_only_the_first_commit(own: OwnRedis, q: Queue) -> None:
     q.publish("before")
@@ -298,6 +300,7 @@ def test_frozen_store_delays_only_the_first_commit(own: OwnRedis, q: Queue) -> N
     assert rows() == []
 
 
+@pytest.mark.slow
 def test_blocked_database_does_not_delay_the_outbox_of_another(
     own: OwnRedis, q: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -321,6 +324,7 @@ def test_lost_connection_is_reported_as_not_applied(own: OwnRedis, q: Queue) -> 
         transaction.set_rollback(True)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("long_backoff")
 def test_paused_queue_does_not_block_other_queues(own: OwnRedis, q: Queue) -> None:
     paused = queue(f"{q.name}:paused", using="redis")

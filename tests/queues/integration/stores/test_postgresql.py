@@ -292,6 +292,7 @@ def _deadlocks() -> int:
     return int(number)
 
 
+@pytest.mark.slow
 def test_reserve_uses_primary_key_without_statistics() -> None:
     q = warm("a")
     execute(

@@ -55,7 +55,6 @@ def entries_read(session, action):
 
 
 @pytest.mark.slow
-@pytest.mark.core
 def test_new_session_reads_no_more_after_many_messages(connect):
     warm("a")
     publish(connect(), "a", [0])  # This transaction stays open.

@@ -1,5 +1,7 @@
 """Purge and redrive on RabbitMQ, whose broker does not know which messages are leased."""
 
+import pytest
+
 from coordination import queue
 from coordination.queues.api import Queue
 from tests.support.connections.rabbitmq_node import Node
@@ -10,6 +12,7 @@ from tests.support.waiting import until
 __all__ = ["configured", "node", "q"]
 
 
+@pytest.mark.slow
 def test_purge_and_redrive_skip_leased_messages_after_connection_loss(q: Queue, node: Node) -> None:
     letters = queue(f"{q.name}.dlq", using="rabbitmq")
     q.publish_many(["in hand", "dead", "dead, too", "ready"])

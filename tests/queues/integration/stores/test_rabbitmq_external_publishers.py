@@ -75,6 +75,7 @@ def test_header_with_a_short_integer_does_not_block_the_queue(q: Queue, node: No
     odd.ack()
 
 
+@pytest.mark.slow
 def test_poison_message_without_id_is_eventually_dead_lettered(q: Queue, node: Node) -> None:
     brief = queue(f"{q.name}:brief", using="rabbitmq", visibility=0.1, max_attempts=2)
     assert brief.stats().held == 0

@@ -284,6 +284,7 @@ async def test_async_call_to_frozen_server_raises_within_the_deadline(own: OwnRe
     balanced(q)
 
 
+@pytest.mark.slow
 def test_consumer_survives_restart_and_acks_afterwards(
     own: OwnRedis, threads: ThreadPoolExecutor
 ) -> None:

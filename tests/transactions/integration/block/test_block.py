@@ -28,7 +28,7 @@ from tests.support.transactions.ledger import amount, execute, sweep_prepared
 from tests.support.waiting import pass_time, until
 
 __all__ = ["four_ledgers"]
-pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.every_case]
 
 BOTH = ("default", "bank_a")
 

@@ -343,6 +343,7 @@ def test_hold_is_dumped_flushed_and_loaded(target, tmp_path):
     assert target.seen() == 1
 
 
+@pytest.mark.slow
 def test_audits_hold_after_a_commit_and_an_abort_and_with_open_holds(settings):
     observation.only(settings, {"database": {"BACKEND": "database", "USING": "default"}})
     effects = [Added(using="database"), Published(using="database", room=2)]

@@ -81,6 +81,7 @@ def test_self_deadlock_is_detected_in_workers(messages: list[list[int]]) -> None
     assert ledger.amount("bank_b") == 100
 
 
+@pytest.mark.slow
 def test_self_deadlock_is_detected_behind_other_waiters() -> None:
     with ThreadPoolExecutor(1) as others:
 
@@ -98,6 +99,7 @@ def test_self_deadlock_is_detected_behind_other_waiters() -> None:
     assert ledger.amount("bank_b") == 110
 
 
+@pytest.mark.slow
 def test_self_deadlock_is_detected_with_an_exhausted_pool(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -129,6 +131,7 @@ def test_hanging_deadlock_check_times_out(monkeypatch: pytest.MonkeyPatch) -> No
     ledger.execute("bank_b", END_LOOKS)
 
 
+@pytest.mark.slow
 def test_wait_for_another_transaction_is_not_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
     looks, has_it, looked = (
         self_deadlock._cancel_if_deadlocked,

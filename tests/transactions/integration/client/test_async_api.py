@@ -116,6 +116,7 @@ async def test_running_participant_does_not_block_the_event_loop() -> None:
     assert await tx.aresult() == "committed"
 
 
+@pytest.mark.slow
 async def test_concurrent_transactions_are_independent() -> None:
     async def one(number: int) -> str:
         async with distributed_transaction("many") as tx:

@@ -138,6 +138,7 @@ def test_later_event_continues_a_packed_history():
     assert (record.version, record.gap) == (len(transaction_events(gid)), False)
 
 
+@pytest.mark.slow
 def test_key_is_idempotent_until_pruning_erases_its_part_of_the_batches():
     gid = packed()[0]
     amount = ledger.amount("bank_a")
@@ -155,6 +156,7 @@ def test_key_is_idempotent_until_pruning_erases_its_part_of_the_batches():
     assert (ledger.amount("bank_a"), Violation.objects.count()) == (amount + 1, 0)
 
 
+@pytest.mark.slow
 def test_killed_packer_and_pruner_leave_each_history_whole(die_at):
     audited()
     before = contents(Event, TransactionRecord)

@@ -213,6 +213,7 @@ def crossing(first: str, second: str) -> str:
     return tx.gid
 
 
+@pytest.mark.slow
 def test_a_deadlock_over_two_databases_ends_by_the_deadline_and_leaves_nothing() -> None:
     gids = at_once(
         partial(crossing, "test.cross.first.a", "test.b.add"),

@@ -282,6 +282,7 @@ def out_of_reach(using: str) -> Iterator[None]:
         settings["PORT"] = port
 
 
+@pytest.mark.slow
 def test_concurrent_pruners_do_not_conflict() -> None:
     for _ in range(30):
         move()
@@ -304,6 +305,7 @@ def test_transaction_of_another_node_is_not_pruned() -> None:
     assert (remembered(), everywhere()) == before
 
 
+@pytest.mark.slow
 def test_a_late_message_of_the_broker_finds_nothing_to_do() -> None:
     """The message is sent, lost, made obsolete by another process, pruned, and then redelivered."""
     tx = distributed_transaction("sent", wait=False)

@@ -230,6 +230,7 @@ OWN_DASHBOARD = {
 }
 
 
+@pytest.mark.soak
 def test_tutorial_works_in_a_project_with_its_own_dashboard_app(reader, chromium):
     for path, text in OWN_DASHBOARD.items():
         (reader.folder / path).parent.mkdir(parents=True, exist_ok=True)

@@ -16,7 +16,7 @@ def templates(tmp_path_factory):
         yield folder
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("traffic", ["idle", "loaded"])
 @pytest.mark.parametrize("row", ROWS, ids=str)

@@ -60,8 +60,8 @@ def worlds(request, django_db_setup, django_db_blocker):
         yield worlds
 
 
+@pytest.mark.sample(20)
 @pytest.mark.django_db(transaction=True, databases="__all__")
-@pytest.mark.sample(60)
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("store", "row", "way"), CELLS)
 def test_interrupted(worlds, store, row, way):

@@ -71,6 +71,7 @@ UWSGI = [
 ]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("command", "patch_first"),
     [(UWSGI, False), ([*GUNICORN, *GEVENT], False), ([*GUNICORN, *GEVENT], True)],

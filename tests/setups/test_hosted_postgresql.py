@@ -128,6 +128,7 @@ def losses():
     return list(LossReport.objects.values_list("kind", flat=True))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("name", ["fsync", "full_page_writes"])
 def test_operator_vouches_for_durable_storage(hosted, settings, name):
     with turned_off(hosted, name):

@@ -17,6 +17,7 @@ def with_tenants(project):
     return project
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "scenario",
     ["requests_that_hold_every_pooled_connection", "commands_with_more_threads_than_connections"],
@@ -29,6 +30,7 @@ def test_pool_of_two_connections(project, scenario):
     project.python("-m", SCENARIOS, scenario)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("tuned", [False, True], ids=["defaults", "pool-and-other-settings"])
 def test_work_runs_in_the_tenant_of_its_caller(with_tenants, tuned):
     if tuned:

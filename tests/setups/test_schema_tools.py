@@ -72,6 +72,7 @@ def test_database_without_migrations_equals_a_migrated_one(project):
     assert any("FUNCTION public.concord_queue_publish" in line for line in migrated)
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("migrated")
 def test_schema_can_be_rebuilt_after_all_tables_were_dropped(project):
     before = schema_of(project.database)
@@ -92,6 +93,7 @@ def test_dump_of_sqlite_can_be_loaded_after_a_flush(project, tmp_path):
     run(project, MIGRATE, DUMP, LOAD)
 
 
+@pytest.mark.soak
 def test_sqlite_without_migrations_counts_its_messages(project, tmp_path):
     project.settings["DATABASES"]["default"] = sqlite(tmp_path / "db")
     project.settings["MIGRATION_MODULES"] = {"coordination": None}

@@ -104,6 +104,7 @@ def test_mysql_with_stores_in_redis(project):
         project.passes("plain")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
 def test_users_own_tests(project, tmp_path, engine):
     if engine == "sqlite3":

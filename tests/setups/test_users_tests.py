@@ -54,6 +54,7 @@ def use_database_store(project):
     project.settings["COORDINATION"]["DEFAULT"] = "database"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("arguments", [(), ("--parallel", "2")], ids=["serial", "parallel"])
 def test_tests_on_sqlite_in_memory(project, development, arguments):
     use_database_store(project)
@@ -69,12 +70,14 @@ def test_pytest_on_sqlite_ignores_the_configured_sidecar(project, development):
     assert "9 passed" in run_pytest(project, "plain", "--no-migrations")
 
 
+@pytest.mark.soak
 def test_run_without_a_test_database_uses_a_temporary_sidecar(project, development):
     use_database_store(project)
 
     assert "Ran 1 test" in django_test(project, f"{SUITES}.plain.WithoutDatabase")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("arguments", [(), ("--parallel", "2")], ids=["serial", "parallel"])
 def test_tests_on_postgresql_without_migrations(project, arguments):
     use_database_store(project)
@@ -97,6 +100,7 @@ def test_mixin_isolates_parallel_tests_on_every_store(project, node):
     assert redis_keyspace(project) == b"# Keyspace"
 
 
+@pytest.mark.soak
 def test_fixture_isolates_tests_under_xdist(project, development):
     assert "7 passed" in run_pytest(project, "with_fixture", "-n", "2")
     assert redis_keyspace(project) == b"# Keyspace"

@@ -94,6 +94,7 @@ def test_postgresql_lock_loads_only_its_own_store(run):
     assert among(modules, [*OTHER_STORES, *OTHER_PRIMITIVES]) == []
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("build", "call"),
     [

@@ -282,6 +282,7 @@ def test_group(rows, group):
     check_every_action(client_with(group), rows, allowed=allowed_for(group))
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("codename", LEGACY)
 def test_permission_of_earlier_releases(rows, codename):

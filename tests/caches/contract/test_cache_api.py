@@ -149,6 +149,7 @@ def test_incr_is_exact_beyond_lua_number_precision(cache: CoherentCache) -> None
     assert cache.incr("greatest", -(2**53) - 1) == -2
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 async def test_a_thousand_increments_at_once_add_up(make: Make) -> None:
     cache = make(options={"DEADLINE": 30})

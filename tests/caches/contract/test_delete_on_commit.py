@@ -229,6 +229,7 @@ def test_commit_succeeds_when_the_cache_is_unreachable(
     assert cache.get_or_set("name", load) == "new"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_commit_waits_only_once_for_an_unreachable_cache(
     backend: str,

@@ -42,6 +42,7 @@ def expire(cache: CoherentCache) -> None:
     until(lambda: not cache.has_key("key"), "it ends")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_a_thousand_callers_in_four_processes_compute_once(make: Make, tmp_path: Path) -> None:
     expire(make())

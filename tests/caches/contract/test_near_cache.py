@@ -38,6 +38,7 @@ def test_no_copies_are_kept_with_l1_disabled(make: Make) -> None:
     assert not cache.tiers.near.copies
 
 
+@pytest.mark.sample(2)
 @pytest.mark.alone
 def test_probe_that_was_not_sent_is_not_awaited(make: Make) -> None:
     cache = make(options={"MAX_STALENESS": 30})
@@ -51,6 +52,7 @@ def test_probe_that_was_not_sent_is_not_awaited(make: Make) -> None:
         until(lambda: not listener.is_probe_overdue(0), "nothing is awaited")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 def test_probes_keep_working_over_tls(make: Make, tls_url: str) -> None:
     cache = make(at=tls_url)

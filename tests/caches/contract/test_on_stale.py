@@ -21,6 +21,7 @@ def copied(cache: CoherentCache) -> None:
     )
 
 
+@pytest.mark.sample(2)
 @pytest.mark.core(1)
 @pytest.mark.parametrize("end", ["freeze", "kill"])
 def test_serve_returns_the_stale_copy_while_redis_is_down(

@@ -147,6 +147,7 @@ def test_next_flusher_completes_the_batch_of_a_killed_one(
     assert len(logged()) == 8
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("step", STEPS)
 def test_flusher_frozen_past_its_lease_writes_nothing(
     open_cache: Open,

@@ -63,6 +63,7 @@ def configured(**settings):
             connection.close_pool()
 
 
+@pytest.mark.sample(2)
 @pytest.mark.alone
 @every_way
 def test_a_statement_ends_at_the_deadline(run):
@@ -103,6 +104,7 @@ def test_the_calls_deadline_applies_to_zookeeper(zookeeper_store):
         by(0, read, "test:unwritten")
 
 
+@pytest.mark.sample(3)
 @pytest.mark.alone
 @every_way
 @pytest.mark.parametrize("options", [{}, {"pool": True}], ids=["direct", "pooled"])
@@ -122,6 +124,7 @@ def test_nothing_is_sent_after_the_deadline(run):
     assert refused.value.applied is False
 
 
+@pytest.mark.sample(2)
 @pytest.mark.alone
 @every_way
 def test_a_stalled_caller_gets_the_reply_that_has_arrived(run):

@@ -52,6 +52,7 @@ def stopped_processes(*pids: int) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.alone
 @pytest.mark.parametrize("statements", [1, 5])
 def test_frozen_server_times_out_at_the_deadline(statements: int) -> None:

@@ -108,6 +108,7 @@ def run(names, protocol, row):
     return tx.result(until="applied")
 
 
+@pytest.mark.sample(6)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "protocol"),

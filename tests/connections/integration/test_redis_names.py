@@ -53,6 +53,7 @@ def test_a_server_that_freezes_and_thaws_within_the_deadline_applies_once(own: O
     assert read("a") == (1, 1)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.alone
 @pytest.mark.parametrize("moment", ["read", "write", "verify"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, moment: str) -> None:

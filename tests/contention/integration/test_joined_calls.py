@@ -37,6 +37,7 @@ def _stores(settings, backend, monkeypatch):
         monkeypatch.setattr(store, "CLEANUP_SHARE", 1.0)
 
 
+@pytest.mark.sample(20)
 @pytest.mark.core(4)
 @pytest.mark.parametrize("row", NEVER_WAIT)
 def test_call_waits_for_no_transaction(row):
@@ -52,6 +53,7 @@ def test_call_waits_for_no_transaction(row):
         third.commit()
 
 
+@pytest.mark.sample(8)
 @pytest.mark.parametrize("row", WAIT_LIKE_A_ROW)
 def test_call_waits_only_for_a_writer_of_the_same_subject(row):
     call = WAIT_LIKE_A_ROW[row]

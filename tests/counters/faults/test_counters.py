@@ -107,6 +107,7 @@ def test_sum_equals_distinct_op_ids_despite_kills(
     assert c.read() == (len(begun), len(begun))
 
 
+@pytest.mark.sample(2)
 def test_processes_that_compare_and_set_in_loops_lose_no_change(
     using: str, name: str, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:

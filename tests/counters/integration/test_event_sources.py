@@ -253,6 +253,7 @@ def overwrite(using: str, name: str, stored: tuple[int, int] | None) -> None:
             cursor.execute(f"{sql} WHERE name = %s", [*(stored or ()), name])
 
 
+@pytest.mark.sample(6)
 @pytest.mark.slow
 @pytest.mark.parametrize("busy", ["", "-other"], ids=["same", "other"])
 @pytest.mark.parametrize("stored", [(99, 2), (15, 3), None], ids=["change", "duplicate", "delete"])

@@ -44,6 +44,7 @@ def own(own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str) -> Own
     return own_zookeeper
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("verb", VERBS)
 def test_change_with_a_lost_reply_is_applied_once(

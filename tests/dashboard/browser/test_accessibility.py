@@ -31,6 +31,7 @@ def test_axe_detects_planted_violations(web: Web, open_tab: OpenTab) -> None:
     assert "button-name" in found
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(300)
 def test_empty_pages_are_accessible(web: Web, open_tab: OpenTab) -> None:
     with open_tab(web, lock_operator()) as page:

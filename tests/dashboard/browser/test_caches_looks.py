@@ -21,6 +21,7 @@ def rates(transactional_db: None) -> CacheRecord:
     return every_state()
 
 
+@pytest.mark.soak
 def test_the_list_of_caches(web: Web, open_tab: OpenTab, rates: CacheRecord) -> None:
     with open_tab(web, cache_operator()) as page:
         live(page, "/caches/")

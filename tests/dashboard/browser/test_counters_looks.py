@@ -23,6 +23,7 @@ def moment(transactional_db: None) -> None:
     every_state()
 
 
+@pytest.mark.soak
 def test_the_list_of_counters(web: Web, open_tab: OpenTab, moment: None) -> None:
     with open_tab(web, counter_operator()) as page:
         live(page, "/counters/")
@@ -53,6 +54,7 @@ def test_one_counter(web: Web, open_tab: OpenTab, moment: None) -> None:
         take(page, "counter-reset")
 
 
+@pytest.mark.soak
 def test_disputed_sharded_and_bounded_counters(web: Web, open_tab: OpenTab, moment: None) -> None:
     in_rows()
     at_its_bound()
@@ -70,6 +72,7 @@ def test_disputed_sharded_and_bounded_counters(web: Web, open_tab: OpenTab, mome
         examine(page, "counter, import:rows")
 
 
+@pytest.mark.soak
 def test_the_longest_names_and_values_are_not_cut_off(
     web: Web, open_tab: OpenTab, transactional_db: None
 ) -> None:

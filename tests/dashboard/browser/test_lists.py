@@ -123,6 +123,7 @@ def test_the_focus_stays_on_its_row_over_live_updates(
 
 
 # This test measures the recovery time, so other tests must not compete for the CPU.
+@pytest.mark.sample(1)
 @pytest.mark.alone
 def test_the_page_goes_stale_when_the_server_dies_and_recovers_without_reload(
     web: Web, open_tab: OpenTab, shown: ListScenario

@@ -157,6 +157,7 @@ def test_an_operator_resolves_with_keyboard_and_reason(web: Web, open_tab: OpenT
         expect(page.locator("#resolve")).not_to_be_visible()
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(300)
 def test_no_page_has_a_broken_link(web: Web, open_tab: OpenTab) -> None:
     observe(*many(4), in_doubt(), heuristic())
@@ -179,6 +180,7 @@ def test_no_page_has_a_broken_link(web: Web, open_tab: OpenTab) -> None:
         assert len(seen) >= 9
 
 
+@pytest.mark.soak
 def test_a_slow_handshake_after_a_long_outage_is_not_dropped(web, open_tab):
     with open_tab(web, viewer()) as page:
         page.clock.install()

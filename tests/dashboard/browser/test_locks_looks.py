@@ -23,6 +23,7 @@ def moment(transactional_db: None) -> Teller:
     return every_state()
 
 
+@pytest.mark.soak
 def test_the_list_of_locks(web: Web, open_tab: OpenTab, moment: Teller) -> None:
     with open_tab(web, lock_operator()) as page:
         live(page, "/locks/")

@@ -80,6 +80,7 @@ def test_workers_of_which_one_is_silent(web: Web, open_tab: OpenTab) -> None:
         examine(page, "overview with workers")
 
 
+@pytest.mark.soak
 def test_the_transaction_page_in_each_state(web: Web, open_tab: OpenTab, moment) -> None:
     with open_tab(web, operator()) as page:
         for name, story in moment.items():
@@ -97,6 +98,7 @@ def test_the_transaction_page_in_each_state(web: Web, open_tab: OpenTab, moment)
         take(page, "resolve")
 
 
+@pytest.mark.soak
 def test_pages_while_the_guarantee_is_violated(web: Web, open_tab: OpenTab, moment) -> None:
     broken(moment["astray"])
     with open_tab(web, operator()) as page:

@@ -58,6 +58,7 @@ def test_one_queue(web: Web, open_tab: OpenTab, emails: QueueRecord) -> None:
             take(page, f"queue-{look}")
 
 
+@pytest.mark.soak
 def test_one_message(web: Web, open_tab: OpenTab, emails: QueueRecord) -> None:
     letter = a_past(emails)
     a_long_life(emails, letter)

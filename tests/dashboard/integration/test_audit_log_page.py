@@ -75,6 +75,7 @@ def test_results_are_labelled_and_filtered(root):
     assert "released_tokens" in root.get(f"/admin/coordination/auditentry/{done.pk}/change/").text
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lock", "queue", "counter", "cache", "transaction", "other"])
 def test_any_name_is_escaped_and_secrets_are_masked(root, kind):

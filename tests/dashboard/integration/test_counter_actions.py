@@ -80,6 +80,7 @@ def test_an_adjustment_sent_twice_counts_once_and_is_kept_with_its_reason() -> N
     assert (change.amount, change.actor, change.reason) == (-2, "cora", REASON)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "said"),

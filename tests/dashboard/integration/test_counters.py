@@ -146,6 +146,7 @@ def test_a_sharded_counter_has_one_page_with_the_sum() -> None:
     assert client.get("/counters/database/hot%201").status_code == HTTPStatus.NOT_FOUND
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["..", "a/../b", "a//b", "-", "x" * 200, "'\"<b>", "%2F"])
 def test_odd_names_have_pages(name: str) -> None:

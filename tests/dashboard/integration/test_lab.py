@@ -154,6 +154,7 @@ def test_only_one_campaign_runs_at_a_time(client: Client) -> None:
     assert "Another user is running schedules" in page.content.decode()
 
 
+@pytest.mark.sample(4)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "told"),

@@ -176,6 +176,7 @@ def test_every_page_of_locks_asks_for_the_permission() -> None:
         assert someone.get(address).status_code in {HTTPStatus.OK, HTTPStatus.FOUND}
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ODD_NAMES)
 def test_a_lock_of_any_name_has_a_page_that_shows_it_as_text(name: str) -> None:

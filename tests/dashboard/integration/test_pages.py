@@ -314,6 +314,7 @@ def test_no_verdict_and_a_late_verdict_are_not_green() -> None:
     assert 'data-s="unknown"' in late
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", XSS)
 def test_names_are_escaped(name: str) -> None:

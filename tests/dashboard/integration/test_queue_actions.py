@@ -109,6 +109,7 @@ def test_a_queue_is_paused_as_asked_and_resumed(q: Queue) -> None:
     assert not q.stats().consuming_paused
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "told"),

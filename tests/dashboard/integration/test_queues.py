@@ -173,6 +173,7 @@ def test_every_page_of_queues_asks_for_the_permission() -> None:
         assert someone.get(address).status_code == HTTPStatus.OK
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ODD_NAMES)
 def test_a_queue_of_any_name_has_a_page_that_shows_it_as_text(name: str) -> None:

@@ -81,6 +81,7 @@ def test_a_saga_compensates_without_blocking():
     assert labels == ["working", "APPLIED", "COMPENSATED"]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", sorted(ADAPTERS))
 def test_random_runs_can_be_drawn_and_offer_only_valid_faults(protocol):

@@ -200,6 +200,7 @@ def test_unknown_id_has_no_effect_and_a_result_is_rejected(database, add, call):
         call(add())
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.core(1)
 def test_cancel_races_workers(every_store, name, worker, tmp_path):

@@ -75,6 +75,7 @@ def test_racing_schedulers_make_up_one_missed_run(every_store, name, deploy):
     assert shown().next_run_at == next_run_at
 
 
+@pytest.mark.sample(8)
 @pytest.mark.core(4)
 @pytest.mark.parametrize("point", [*(f"schedule.{point}" for point in POINTS), "relay"])
 def test_run_is_enqueued_once_wherever_a_scheduler_is_killed(

@@ -94,6 +94,7 @@ def test_receiver_of_task_finished_finds_the_result_saved(database, name):
     assert seen == ["SUCCESSFUL"]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_atomic_task_that_is_killed_after_its_commit_keeps_its_effect_and_value(

@@ -276,6 +276,7 @@ def test_concurrent_writers_never_lower_the_token(own: OwnRedis) -> None:
     assert order == sorted(order)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", ["read", "set", "delete"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, verb: str) -> None:

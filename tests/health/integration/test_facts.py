@@ -371,6 +371,7 @@ def break_disk(server):
         until(lambda: client.info()["rdb_last_bgsave_status"] == "err", "a failed save")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("mailbox", ["redis", "other"])
 @pytest.mark.parametrize("fault", [fill, demote, break_disk])

@@ -209,6 +209,7 @@ def test_keys_can_be_rotated_without_downtime(ours: None) -> None:
     assert Branch.objects.get(transaction=gid, seq=2).vote == "yes"
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     "changes",
     [

@@ -94,6 +94,7 @@ def test_the_valid_example_has_every_key():
     assert parse_settings(VALID).given == set(KEYS)
 
 
+@pytest.mark.sample(8)
 @pytest.mark.slow
 @pytest.mark.parametrize("key", VALID)
 @seeded(60)

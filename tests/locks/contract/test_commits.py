@@ -60,6 +60,7 @@ def test_reentry_extends_the_lease(made: Callable[..., Lock]) -> None:
             assert grant.expires_at - begun > timedelta(seconds=50)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.core(1)
 @pytest.mark.django_db(transaction=True)
 def test_a_lock_is_not_free_while_the_commit_runs(

@@ -41,6 +41,7 @@ def test_one_leader_at_a_time_with_increasing_tokens(
     assert terms == sorted(set(terms))
 
 
+@pytest.mark.sample(2)
 @pytest.mark.core(1)
 def test_deposed_leader_is_notified_and_runs_again(
     candidate: Callable[..., Election], using: str, name: str, threads: ThreadPoolExecutor
@@ -80,6 +81,7 @@ def test_a_dead_leader_is_replaced_when_its_lease_ends(
     )
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_stop_event_withdraws_the_candidate(
     candidate: Callable[..., Election], threads: ThreadPoolExecutor

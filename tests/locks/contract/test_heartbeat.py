@@ -192,6 +192,7 @@ def test_heartbeat_serves_the_queue_behind_an_expired_claim(
     assert store.release(served) is ReleaseResult.RELEASED
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_crowd_that_joins_and_times_out_together_takes_turns(
     store: LockStore, name: str, using: str, calls: CountedCalls

@@ -59,6 +59,7 @@ def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
         assert made().acquire(wait=0) is None
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 def test_renewal_stops_at_max_hold(made: Callable[..., Lock]) -> None:
     grant = held(made(ttl=0.3, max_hold=0.5).acquire())
@@ -92,6 +93,7 @@ def test_lost_lock_does_not_hide_an_exception_from_the_body(
         _ = 1 / 0
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 def test_revoked_lease_is_renewed_until_the_grace_period_ends(
     made: Callable[..., Lock], name: str, using: str

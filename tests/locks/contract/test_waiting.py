@@ -108,6 +108,7 @@ def test_handover_to_a_dead_waiter_passes_to_the_next(
     waiter.result(BEFORE_EXPIRY_S).release()
 
 
+@pytest.mark.sample(2)
 @pytest.mark.alone
 def test_dead_holder_blocks_only_until_its_lease_expires(
     made: Callable[..., Lock], store: LockStore, name: str

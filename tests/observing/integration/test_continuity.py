@@ -277,6 +277,7 @@ def test_copy_of_a_database_is_trusted_only_if_an_observer_ran(own, is_watched):
     assert found == ([] if is_watched else [(COORDINATOR, "replaced")])
 
 
+@pytest.mark.sample(4)
 @pytest.mark.slow
 @pytest.mark.parametrize("later_changes", [0, 1, 6])
 @pytest.mark.parametrize("damage", ["none", "cap", "newest entry", "stream"])

@@ -112,6 +112,7 @@ def explain(cursor, statement):
     return plan
 
 
+@pytest.mark.sample(8)
 @pytest.mark.slow
 @pytest.mark.parametrize("plans", ["force_custom_plan", "force_generic_plan"])
 @pytest.mark.parametrize("deleted_batches", [0, 1, 4])

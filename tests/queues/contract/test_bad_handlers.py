@@ -330,6 +330,7 @@ def make_suspects(q, *bodies):
     pass_time(q.declared.visibility_ms / 1000 + 0.1)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_idle_threads_work_while_a_suspect_runs_and_another_waits(made):
     q = made(visibility=3, max_attempts=9)

@@ -18,6 +18,7 @@ from tests.support.queues.consumption import DEADLINE_S, balanced, one
 from tests.support.waiting import pass_time, until
 
 
+@pytest.mark.sample(2)
 @pytest.mark.core(1)
 def test_message_is_acked_if_handler_returns_and_retried_if_it_raises(q: Queue) -> None:
     done: list[tuple[int, int]] = []
@@ -37,6 +38,7 @@ def test_message_is_acked_if_handler_returns_and_retried_if_it_raises(q: Queue) 
     balanced(q)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_reserves_no_more_than_concurrency(q: Queue) -> None:
     begun, go_on = threading.Semaphore(0), threading.Event()
@@ -91,6 +93,7 @@ def test_lease_is_renewed_while_handler_runs(made: Callable[..., Queue]) -> None
     balanced(q)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.core(1)
 def test_always_failing_handler_dead_letters_the_message(
     made: Callable[..., Queue], using: str
@@ -112,6 +115,7 @@ def test_always_failing_handler_dead_letters_the_message(
     balanced(q)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.needs(Capability.EXTEND)
 def test_message_whose_lease_expired_runs_alone(made: Callable[..., Queue]) -> None:
@@ -139,6 +143,7 @@ def test_message_whose_lease_expired_runs_alone(made: Callable[..., Queue]) -> N
     balanced(q)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_system_exit_in_handler_is_a_failed_attempt(q: Queue) -> None:
     seen: list[int] = []
@@ -161,6 +166,7 @@ class Unprintable(Exception):
         raise RuntimeError("no words")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "told"),
@@ -189,6 +195,7 @@ def test_unprintable_exception_is_a_failed_attempt(
     assert told in one(queue(f"{q.name}.dlq", using=using)).error
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_handler_returning_a_coroutine_fails(made: Callable[..., Queue], using: str) -> None:
     q = made(max_attempts=1)
@@ -236,6 +243,7 @@ def test_message_reserved_during_outage_is_processed_afterwards(
     assert done == [1]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 def test_message_processed_during_outage_is_acked_afterwards(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
@@ -257,6 +265,7 @@ def test_message_processed_during_outage_is_acked_afterwards(
     assert q.stats().dead == 0
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_shutdown_completes_when_settling_keeps_failing(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
@@ -274,6 +283,7 @@ def test_shutdown_completes_when_settling_keeps_failing(
         assert begun.wait(DEADLINE_S)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[..., Queue]) -> None:
     q = made(visibility=0.3)
@@ -296,6 +306,7 @@ def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[.
     assert q.stats().in_flight == 0
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 def test_sigterm_stops_consumer_and_restores_signal_handler(q: Queue) -> None:
     before = signal.getsignal(signal.SIGTERM)

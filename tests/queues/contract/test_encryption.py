@@ -149,6 +149,7 @@ def test_consume_skips_and_areserve_reports_an_unreadable_message(with_keys):
     assert message.body == 3
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("key_ids", [(), ("a",)], ids=["off", "on"])
 def test_log_quotes_the_handlers_error_only_without_keys(with_keys, caplog, key_ids):

@@ -100,6 +100,7 @@ def test_record_lasts_over_a_year_until_the_ack_and_then_for_op_id_ttl(made, eff
     assert effects.counts() == {"x": 1}
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 def test_message_that_returns_after_its_commit_is_acked_without_running(made, effects, tmp_path):
     q = made(visibility=1)

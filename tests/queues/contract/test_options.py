@@ -116,6 +116,7 @@ def test_group_continues_after_large_expired_backlog(q: Queue) -> None:
     balanced(q)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 def test_repeated_reserve_of_settled_messages_does_not_spin(q: Queue) -> None:
     q.publish("x")
@@ -164,6 +165,7 @@ def test_full_queue_rejects_the_whole_batch(made: Callable[..., Queue]) -> None:
     balanced(q)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.core(1)
 @pytest.mark.needs(Capability.MAX_LENGTH, Capability.EXPIRY, Capability.GROUPS)
 @pytest.mark.parametrize("options", [{}, {"group": "g"}], ids=["plain", "of a group"])

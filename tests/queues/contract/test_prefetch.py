@@ -50,6 +50,7 @@ def run_until(q: Queue, handler: Callable[[Delivery], object], *, calls: int) ->
     assert len(seen) == calls
 
 
+@pytest.mark.sample(2)
 @pytest.mark.core(1)
 def test_fast_handler_gets_batches_in_order(q: Queue, calls: QueueCallLog) -> None:
     done: list[int] = []

@@ -74,6 +74,7 @@ def test_consume_releases_unyielded_messages_and_ends_when_idle(q: Queue) -> Non
     balanced(q)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_consume_counts_no_attempt_for_expired_prefetched_messages(
     made: Callable[..., Queue],
@@ -107,6 +108,7 @@ async def test_async_publish_reserve_and_settle(q: Queue) -> None:
     await second.aack()
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_polling")
 async def test_cancelled_waiters_do_not_swallow_notifications(
@@ -131,6 +133,7 @@ async def test_cancelled_waiters_do_not_swallow_notifications(
         await asyncio.wait_for(asyncio.wrap_future(waiting), SOON_S)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_polling")
 async def test_cancelled_waiter_passes_its_notification_on(q: Queue) -> None:

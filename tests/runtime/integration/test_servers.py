@@ -125,6 +125,7 @@ def test_no_thread_runs_while_uwsgi_forks(project, database, monkeypatch):
     assert_no_failures(uwsgi_response(project, monkeypatch, "used"))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("options", [(), ("--py-call-uwsgi-fork-hooks",)], ids=["plain", "hooks"])
 def test_lease_of_the_uwsgi_master_is_renewed_after_the_fork(project, monkeypatch, options):
     assert uwsgi_response(project, monkeypatch, "holding", *options) == {}

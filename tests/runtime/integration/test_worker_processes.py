@@ -146,6 +146,7 @@ def test_handlers_in_threads_start_clean(consumer_project, patch):
     assert notes(project).count(CLEAN) == 2, done.stderr
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("log_queue", ["queue.Queue", "queue.SimpleQueue", "multiprocessing.Queue"])
 def test_children_flush_and_report_what_they_lack(consumer_project, log_queue):
     project = consumer_project(log_queue)

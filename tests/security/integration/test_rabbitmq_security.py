@@ -111,6 +111,7 @@ def test_message_larger_than_a_tls_record_is_delivered(emails, options):
     assert message.body == "x" * 200_000
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -126,6 +127,7 @@ def test_mistake_is_named_without_the_password(broker, emails, options, message)
     assert options.get("password", broker[0]) not in str(caught.value)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("more", "expected"),
     [("", "works"), ("&server_name_indication=other.test", "mismatch"), ("&verify=none", "works")],

@@ -291,6 +291,7 @@ def test_tls_options_apply_whatever_the_version_of_redis_py(use, certificates, c
         client()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", ["standalone", "sentinel", "wrong CA", "wrong host"])
 def test_deployed_project_verifies_the_server(use, server, setup, request):

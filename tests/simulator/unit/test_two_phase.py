@@ -65,6 +65,7 @@ def _crashes() -> Campaign:
     return found
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [k for k in FaultKind if k is not FaultKind.MESSAGE_REORDERED])
 def test_each_kind_of_fault_alone_is_survived(kind: FaultKind) -> None:

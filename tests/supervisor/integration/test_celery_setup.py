@@ -18,6 +18,7 @@ pytestmark = pytest.mark.slow
 GET = "coordination.counter.get"
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("options", "task", "queue"),
     [

@@ -63,6 +63,7 @@ def run_job(project, expected):
     until((project.folder / expected).exists)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["run --only=tasks", "run-tasks", "consume jobs"])
 def test_new_code_runs_after_an_edit_and_after_a_syntax_error(project, command):

@@ -176,6 +176,7 @@ def test_bank_keeps_its_total_while_callers_the_sweeper_and_each_server_are_kill
     assert_audited()
 
 
+@pytest.mark.soak
 def test_same_bank_loses_money_with_nested_atomic(far, servers):
     """A kill must strike between two commits, so this control searches until one does."""
     assert any(run_bank(nested_atomic, far, servers) for _ in range(20))

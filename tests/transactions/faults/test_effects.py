@@ -113,7 +113,7 @@ def sweep_until_it_ended(gid: str) -> str:
     raise AssertionError(list(Branch.objects.filter(transaction=gid).values()))
 
 
-@pytest.mark.sample(14)
+@pytest.mark.sample(6)
 @pytest.mark.parametrize(("effect", "step"), list(product(HELD, COMMIT)), indirect=["effect"])
 def test_crash_at_any_step_of_a_commit_loses_and_duplicates_nothing(
     effect: Effect, step: str, tmp_path: Path

@@ -68,6 +68,7 @@ def assert_whole(row: Transaction, using: str = "bank_a") -> None:
     assert (row.heuristic, [prepared(alias) for alias in ALIASES]) == ("", [[], [], []])
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("using", ["bank_a", "default"])
 @pytest.mark.parametrize("point", POINTS)
 def test_caller_killed_while_nesting_only_delays_the_transaction(

@@ -120,6 +120,7 @@ def test_killed_saga_is_compensated_after_the_deadline_unless_decided(
     assert_all_or_nothing(row)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("at", ["1.action", "2.action", "3.action"])
 @pytest.mark.parametrize("enlist", [enlist_three, enlist_pivot], ids=case)
 def test_step_killed_halfway_has_no_effect(enlist: Enlist, at: str, tmp_path: Path) -> None:
@@ -221,6 +222,7 @@ def test_messages_that_are_lost_late_and_repeated_in_any_order_change_nothing(
     assert_all_or_nothing(row)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("at", ["1.action", "2.action", "3.action"])
 @pytest.mark.parametrize("enlist", [enlist_three, enlist_pivot], ids=case)
 def test_postgresql_restart_during_a_step_only_delays_it(
@@ -276,6 +278,7 @@ def test_commit_with_a_lost_reply_is_not_repeated(at: str, monkeypatch: pytest.M
     assert journal().count("action 1") == 1
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("enlist", "at"),
     [

@@ -91,6 +91,7 @@ def lose_permission(user: User) -> None:
     user.user_permissions.clear()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.alone
 @pytest.mark.parametrize(
     ("lose", "code"),
@@ -111,6 +112,7 @@ def test_a_revoked_session_closes_its_sockets_within_a_second(
             assert mine.closed() == code
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("frame", "codes"),

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 PAGES = ("/", "/login/", "/incidents/1/", "/feed.json", "/admin/coordination/transaction/")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "is_atomic"), [("stopped", False), ("stopped", True), ("frozen", False)]

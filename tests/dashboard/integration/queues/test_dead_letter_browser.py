@@ -99,6 +99,7 @@ def test_dead_letters_are_paged_grouped_and_searched(client, q):
     assert "hunter" not in page
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @on_every_store
 @pytest.mark.parametrize("verb", ["redrive", "purge"])

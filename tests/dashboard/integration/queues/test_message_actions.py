@@ -30,6 +30,7 @@ rabbitmq_queues = stores.rabbitmq_queues
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("verb", ["redrive", "move", "purge"])
 @pytest.mark.parametrize(("suffix", "scope"), [("", "dead_letters"), (".dlq", "held_dead_letters")])

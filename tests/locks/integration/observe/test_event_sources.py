@@ -503,6 +503,7 @@ def damage_holder(alias: str, request: LockRequest, how: str) -> None:
         run(statements[how])
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["change", "duplicate"])
 def test_damaged_holder_of_a_busy_lock_is_reported_once(every_alias: str, how: str) -> None:

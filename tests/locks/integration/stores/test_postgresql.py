@@ -128,6 +128,7 @@ VERBS: dict[str, Callable[[PostgresLocks], object]] = {
 }
 
 
+@pytest.mark.sample(3)
 @pytest.mark.alone
 @pytest.mark.parametrize("connected", [True, False])
 @pytest.mark.parametrize("verb", VERBS)

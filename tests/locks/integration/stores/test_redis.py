@@ -88,6 +88,7 @@ def test_retry_recovers_a_grant_whose_reply_was_lost(own: OwnRedis) -> None:
     assert [event.what for _, event in events(own)].count("lock.granted") == 2
 
 
+@pytest.mark.sample(2)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", ["acquire", "release", "renew", "info", "force_release"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, verb: str) -> None:

@@ -132,6 +132,7 @@ async def test_task_cancelled_on_exit_releases_even_with_a_full_thread_pool(
     held(await lock("a").aacquire(wait=10))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.alone
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_outage_raises_when_the_wait_ends(

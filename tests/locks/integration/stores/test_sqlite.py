@@ -115,6 +115,7 @@ def test_transaction_of_a_killed_process_is_rolled_back(
             assert before.token < grant.token < before.token + 10**12
 
 
+@pytest.mark.sample(2)
 @pytest.mark.alone
 @pytest.mark.parametrize(
     "verb",

@@ -49,6 +49,7 @@ def fail_in_hook(message):
     transaction.on_commit(fail)
 
 
+@pytest.mark.sample(2)
 @on_redis
 @pytest.mark.slow
 @pytest.mark.core(1)
@@ -88,6 +89,7 @@ def stalls():
     return [problem for problem in problems if problem.cause is Cause.QUEUE_STALLED]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 def test_health_names_a_queue_whose_messages_cannot_start(made, monkeypatch, caplog):
     monkeypatch.setattr(stall_rules, "STALL_S", 0.2)
@@ -114,6 +116,7 @@ def test_health_names_a_queue_whose_messages_cannot_start(made, monkeypatch, cap
     assert caplog.text.count("will be retried") == 1
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 def test_expired_lease_of_the_last_attempt_is_one_error(made, caplog):
     q = made(max_attempts=1, visibility=0.3)

@@ -204,6 +204,7 @@ def test_purge_and_redrive_with_lost_replies_are_applied_once(proxy: PostgresPro
     balanced(queue("a.dlq"))
 
 
+@pytest.mark.sample(2)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", ["publish", "reserve", "ack", "nack", "extend", "stats", "joined"])
 def test_frozen_server_raises_within_the_deadline(

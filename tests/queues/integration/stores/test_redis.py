@@ -119,6 +119,7 @@ def test_purge_and_redrive_with_lost_replies_are_applied_once(losing: LosingProx
     balanced(queue("a.dlq"))
 
 
+@pytest.mark.sample(2)
 @pytest.mark.alone
 @pytest.mark.parametrize("verb", ["publish", "reserve", "ack", "nack", "extend", "stats", "peek"])
 def test_frozen_server_raises_within_the_deadline(

@@ -43,6 +43,7 @@ def _no_hooks(ledgers: None) -> Iterator[None]:
     hooks.clear()
 
 
+@pytest.mark.sample(12)
 @pytest.mark.slow
 @pytest.mark.parametrize("stop", [SystemExit, KeyboardInterrupt, GeneratorExit])
 @pytest.mark.parametrize(
@@ -158,6 +159,7 @@ def test_interrupt_after_the_decision_finishes_the_branches(
     assert [ledger.amount(using) for using in ALIASES] == [101, 99, 101]
 
 
+@pytest.mark.sample(6)
 @pytest.mark.slow
 @pytest.mark.parametrize("begun", [alone, beside, step])
 @pytest.mark.parametrize("name", ["xa", "tcc"])

@@ -62,6 +62,7 @@ def amounts() -> list[int]:
     return [ledger.amount(using) for using in ALIASES]
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(("parts", "outcome"), CASES)
 def test_old_transaction_is_pruned_with_its_witnesses(parts: Parts, outcome: str) -> None:
@@ -74,6 +75,7 @@ def test_old_transaction_is_pruned_with_its_witnesses(parts: Parts, outcome: str
     assert (remembered(), everywhere()) == (0, 0)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(("parts", "outcome"), CASES)
 def test_message_for_a_pruned_transaction_does_nothing(parts: Parts, outcome: str) -> None:

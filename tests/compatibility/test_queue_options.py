@@ -1,4 +1,4 @@
-"""Processes of each release use a queue whose options a deploy changes."""
+"""Processes of the releases before 0.4.0 use a queue whose options a deploy changes."""
 
 import os
 import secrets
@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.released import RELEASES, extract, is_in_history
+from tests.released import extract, is_in_history
 from tests.support.adoption.matrix import RELEASED_PYTHON
 from tests.support.connections.own_redis import own_redis
 from tests.support.supervisor.projects import UserProject
@@ -33,7 +33,7 @@ queue({name!r}, max_attempts={attempts}).publish({body!r})
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0"])
 def test_old_and_new_publishers_keep_working(tmp_path, tmp_path_factory, own_redis, version):
     if not is_in_history(version):
         pytest.skip("needs git's history")

@@ -1,7 +1,7 @@
 """Data stored by each release opens with the working tree, in every store.
 
-The project in `tests/released/project` runs on the release and on the working tree. `scenarios.py`,
-`security.py`, `monitoring.py` and `failures.py` there describe the data.
+The project in `tests/released/project` runs on the release and on the working tree. The modules
+that its `phases.py` lists describe the data.
 """
 
 import json
@@ -42,6 +42,7 @@ CIPHERTEXTS = (
 KINDS = (
     ("0.1.0", "Schema", ("all",)),
     ("0.2.0", "OpenIncident", ("store",)),
+    ("0.4.0", "RoutineWork", ("all",)),
     ("0.2.0", "TypedValues", ("all",)),
     ("0.2.0", "PeerRequest", ("saga",)),
     ("0.2.0", "SignedCall", ("header", "encrypted", "link")),
@@ -77,11 +78,19 @@ KINDS = (
     ("0.1.0", "Transaction", ("committed", "undecided", "decided", "dispatched", "saga")),
     ("0.2.0", "SignedBranches", ("prepare",)),
     ("0.2.0", "Ciphertext", CIPHERTEXTS),
+    ("0.4.0", "BlockInDoubt", ("committed", "aborted")),
+    ("0.4.0", "StepResult", ("reference", "compensation")),
+    ("0.4.0", "Holds", ("committed", "aborted")),
+    ("0.4.0", "QueueSpans", ("postgresql",)),
+    ("0.4.0", "CancelledTasks", ("default", "redis")),
+    ("0.4.0", "Schedule", ("by_cron", "by_interval")),
     ("0.2.0", "AuditLog", ("all",)),
     ("0.1.0", "History", ("all",)),
     ("0.3.0", "StoreMarks", ("all",)),
     ("0.2.0", "HistoryRollUps", ("locks",)),
     ("0.2.0", "EventBatches", ("lock", "counter", "queue", "optimistic")),
+    ("0.4.0", "PackedRecords", ("grants", "locks", "messages", "transactions")),
+    ("0.4.0", "PackedEvents", ("transaction",)),
     ("0.2.0", "Decryption", ("all",)),
 )
 SCENARIOS = {
@@ -210,8 +219,9 @@ def reports(upgrades, version):
 
 
 def case(version, *arguments):
-    """Return a test's parameters. `make test` upgrades from the last release only."""
-    marks = [pytest.mark.core] if version == list(RELEASES)[-1] else []
+    """Return a test's parameters. `make test` takes the last release, `test-rest` the first."""
+    first, *_, last = RELEASES
+    marks = {first: [], last: [pytest.mark.core]}.get(version, [pytest.mark.soak])
     return pytest.param(version, *arguments, marks=marks)
 
 

@@ -166,6 +166,7 @@ def options():
     lease = party | {"ttl": 5, "wait": 1, "renew": False, "max_hold": 60}
     exclusive = [*lease.items(), ("shared", True)]
     declaration = {"visibility": 30, "max_attempts": 5, "dead_letter": "dead", "max_length": 100}
+    declaration |= {"backoff": 1, "backoff_max": 600}
     message = {"headers": {"a": 1}, "priority": 1, "delay": 1, "group": "g", "dedup_id": "d"}
     message |= {"expires": 60, "eta": datetime(2000, 1, 1, tzinfo=UTC)}
     transaction = {"deadline": 5, "key": "k", "wait": False, "then": None, "register": "database"}

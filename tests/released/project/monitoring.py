@@ -1,13 +1,13 @@
 """Scenarios for the observer's data that 0.2.0 added. They follow `History`, which runs it."""
 
 import json
-import os
 from pathlib import Path
 
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import connection
 from django.db.models import Sum
-from scenarios import Scenario, eventually, expect, running
+from django.db.models.functions import Now
+from scenarios import Scenario, concord, eventually, expect
 
 from coordination.models import AlertDelivery, Event, HistoryBucket, Incident
 from coordination.observing.storage.reading import read_events
@@ -28,9 +28,11 @@ class OpenIncident(Scenario):
 
     def write(self):
         Path("mail").touch()  # The backend needs a folder of this name.
-        with running("django", "concord", "observe", env=os.environ | {"ABSENT_STORE": "1"}):
+        with concord("observe", ABSENT_STORE="1"):
             eventually(self.alerts().exclude(error="").exists, True)
         Path("mail").unlink()
+        # The observer may have died with the long lease of a further attempt.
+        self.alerts().update(due_at=Now())
         expect(self.alerts().get().state, "pending")
         return {"rows": as_json(self.incidents().values()), "alert": str(self.alerts().get().id)}
 

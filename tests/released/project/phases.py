@@ -10,12 +10,16 @@ import traceback
 from importlib import import_module
 from pathlib import Path
 
+import crashes
 import django
 
 import coordination
 
 # A module is imported only if it is needed, because a release cannot import the later ones.
-MODULES = ("scenarios", "security", "monitoring", "failures")
+MODULES = (
+    *("scenarios", "security", "monitoring", "failures"),
+    *("open_transactions", "queued_work", "packed_history"),
+)
 FENCE_TRIGGER = """
 from django.db import migrations
 
@@ -52,6 +56,7 @@ def main(version):
         module = next(it for it in map(import_module, MODULES) if hasattr(it, kind))
         instances[name] = getattr(module, kind)(variant)
     if version == "released":
+        crashes.server()
         scenarios.manage("makemigrations", "shop")
         Path("shop/migrations/0002_trigger.py").write_text(FENCE_TRIGGER)
     for alias in scenarios.settings.DATABASES:
@@ -67,9 +72,10 @@ def main(version):
     )
     quiet = ("--without-gossip", "--without-mingle", "--without-heartbeat")
     worker = ("celery", "--app=shop:app", "worker", "--pool=solo", f"--queues={queues}", *quiet)
-    with scenarios.running(*worker):
-        run("consume", instances)
-        with scenarios.running("django", "concord", "sweep"):
+    with scenarios.running(*worker, CELERY_SKIP_CHECKS="1"):
+        with scenarios.task_worker("default"), scenarios.task_worker("redis"):
+            run("consume", instances)
+        with scenarios.concord("sweep"):
             run("recover", instances)
 
 

@@ -6,21 +6,20 @@ phases receive as `saved`.
     write     released   before the migration
     read      current    after the migration, while the released process still runs
     overlap   released   on the migrated tables
-    consume   current    with a worker, but no sweeper that could replace the release's messages
-    recover   current    with a worker and a sweeper
+    consume   current    with all workers, but no sweeper that could replace the release's messages
+    recover   current    with a Celery worker and a sweeper
 """
 
 import io
 import json
 import os
-import signal
 import subprocess
 import sys
 import threading
 import time
 from contextlib import contextmanager, redirect_stdout
-from pathlib import Path
 
+import crashes
 import pytest
 from celery import signature
 from django.conf import settings
@@ -64,7 +63,8 @@ def manage(*arguments, statuses=(0,)):
 
 
 @contextmanager
-def running(*arguments, env=None):
+def running(*arguments, **variables):
+    env = os.environ | variables
     with subprocess.Popen([sys.executable, "-m", *arguments], env=env) as process:
         try:
             yield
@@ -95,6 +95,23 @@ def prepared_gids(using):
     with connections[using].cursor() as cursor:
         cursor.execute("SELECT gid FROM pg_prepared_xacts WHERE database = current_database()")
         return {gid.split(":")[1] for (gid,) in cursor.fetchall()}
+
+
+def leave_in_doubt(scenario, failpoint):
+    """Kill the caller of `scenario.run()`, and return the gid of the transaction it prepared."""
+    before = prepared_gids("shop")
+    crashes.kill_at(failpoint, scenario)
+    (gid,) = prepared_gids("shop") - before
+    return gid
+
+
+def concord(*arguments, **variables):
+    """Run a command in the background, without the system checks that `Schema` runs."""
+    return running("django", "concord", "--skip-checks", *arguments, **variables)
+
+
+def task_worker(backend):
+    return concord("perform", "--backend", backend)
 
 
 def callback(scenario, name):
@@ -414,12 +431,9 @@ class TaskResults(Scenario):
     def result(self, result_id, task=tasks.echo):
         return task.using(backend=self.variant).get_result(result_id)
 
-    def worker(self):
-        return running("django", "concord", "perform", "--backend", self.variant)
-
     def write(self):
         failed, finished = tasks.fail.using(backend=self.variant).enqueue().id, self.enqueue()
-        with self.worker():
+        with task_worker(self.variant):
             eventually(lambda: self.result(finished).status, "SUCCESSFUL")
             eventually(lambda: bool(self.result(failed, tasks.fail).errors), True)
         # A worker of the current version will run this one.
@@ -431,9 +445,8 @@ class TaskResults(Scenario):
         waiting = self.result(saved["waiting"])
         expect((waiting.status, [waiting.args, waiting.kwargs]), ("READY", self.RETURNED))
 
-    def recover(self, saved):
-        with self.worker():
-            eventually(lambda: self.result(saved["waiting"]).status, "SUCCESSFUL")
+    def consume(self, saved):
+        eventually(lambda: self.result(saved["waiting"]).status, "SUCCESSFUL")
         expect(self.result(saved["waiting"]).return_value, self.RETURNED)
 
 
@@ -468,16 +481,7 @@ class Transaction(Scenario):
     def write(self):
         if self.variant not in self.KILLED_AT:
             return self.run().gid
-        before, failpoints = prepared_gids("shop"), Path(self.variant).resolve()
-        failpoints.mkdir()
-        (failpoints / f"{self.KILLED_AT[self.variant]}.arm").write_text('{"action": "kill"}')
-        code = "import django; django.setup(); import scenarios; "
-        code += f"scenarios.Transaction({self.variant!r}).run()"
-        environment = os.environ | {"CONCORD_FAILPOINTS_DIR": str(failpoints)}
-        caller = subprocess.run([sys.executable, "-c", code], env=environment, check=False)
-        expect(caller.returncode, -signal.SIGKILL)
-        (gid,) = prepared_gids("shop") - before
-        return gid
+        return leave_in_doubt(self, self.KILLED_AT[self.variant])
 
     def read(self, saved):
         if self.variant in self.KILLED_AT:

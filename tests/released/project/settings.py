@@ -1,10 +1,14 @@
 """A project with every kind of store. The test copies it and writes `servers.json` beside it."""
 
+import gc
 import json
 import os
 from pathlib import Path
 
 import django
+
+# These processes mostly import and migrate, which frequent garbage collections slow down.
+gc.set_threshold(200_000)
 
 FOLDER = Path(__file__).parent
 SERVERS = json.loads((FOLDER / "servers.json").read_text())
@@ -40,6 +44,7 @@ COORDINATION = {
     "DEFAULT": "redis",
     "PARTICIPANTS": [("worker.*", SERVERS["node"])],
     "CONSENSUS": {"ACCEPTORS": ["redis", "postgresql", "zookeeper"], "DEADLINE": 20},
+    "TRANSACTIONS": {"DEADLINE": 900},
     "CONTINUATIONS": ["shop.*"],
     "FAILPOINTS": True,
 }
@@ -72,4 +77,8 @@ TASKS = {
     alias: {"BACKEND": "coordination.django_tasks.QueueBackend", "OPTIONS": {"USING": store}}
     for alias, store in (("default", "postgresql"), ("redis", "redis"))
 }
+HAS_TASK_CONTROL = SERVERS["version"] not in {"0.1.0", "0.2.0", "0.3.0"}
+if HAS_TASK_CONTROL:
+    for backend in TASKS.values():
+        backend["QUEUES"] = ["default", "cancelled"]
 CELERY_BROKER_URL = f"{SERVERS['redis']}/2"

@@ -1,5 +1,7 @@
 """Participants named `caller.*` run in the calling process, and `worker.*` in a Celery worker."""
 
+from decimal import Decimal
+
 from celery import signature
 
 from coordination import TCC, Saga, participant
@@ -20,6 +22,29 @@ def register(process, using):
 for process in ("caller", "worker"):
     register(process, "default")
     register(process, "shop")
+
+
+@participant("caller.quote", using="shop")
+def quote(ctx, scenario):
+    record("shop", scenario, "quote")
+    return {"price": Decimal("1.10")}
+
+
+@participant("worker.charge", using="default")
+def charge(ctx, scenario, price):
+    record("default", scenario, f"charge {price!r}")
+
+
+class Book(Saga):
+    name = "caller.book"
+    using = "shop"
+
+    def action(self, ctx, scenario):
+        record("shop", scenario, "book")
+        return {"price": Decimal("1.10")}
+
+    def compensate(self, ctx, scenario):
+        record("shop", scenario, f"refund {ctx.result['price']!r}")
 
 
 class Seat(TCC):

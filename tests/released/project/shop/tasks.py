@@ -1,5 +1,6 @@
 import django
 from celery import shared_task
+from django.conf import settings
 
 from shop.models import Step
 
@@ -27,3 +28,20 @@ def echo(*args, **kwargs):
 @task
 def fail():
     raise ValueError("out of stock")
+
+
+if settings.HAS_TASK_CONTROL:
+    from coordination.django_tasks import periodic
+
+    @task(queue_name="cancelled")
+    def remind(scenario, name):
+        Step.objects.create(scenario=scenario, name=name)
+
+    # These are so rare that no run becomes due during a test.
+    @periodic(cron="0 4 29 2 *", timezone="Europe/Berlin")
+    @task
+    def by_cron(): ...
+
+    @periodic(every=100 * 365 * 86_400)
+    @task
+    def by_interval(): ...

@@ -1,0 +1,128 @@
+"""Queues, tasks and a counter under random calls, rollbacks, old snapshots and server crashes.
+
+Exactly the committed messages arrive, none early and each group in order. Bounds and counts are
+exact. A cancelled task never runs, and any other takes effect once.
+
+`--randomly-seed` seeds the choices of each thread, but does not fix how the threads interleave.
+"""
+
+import os
+import secrets
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import ExitStack, closing, contextmanager
+
+import psycopg
+import pytest
+
+from config.servers import Servers
+from config.servers.errors import ServerError
+from tests.support.connections.plain_postgresql import PlainServer
+from tests.support.scratch_databases import migrated_template, scratch_database
+from tests.support.supervisor.projects import UserProject
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
+
+SETTINGS = """
+import django
+
+INSTALLED_APPS += ["tests.support.random_workload"]
+INSTALLED_APPS += ["django_tasks"] if django.VERSION < (6, 0) else []
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+COORDINATION["TRANSACTIONS"] = {"DEADLINE": 4}
+TASKS = {
+    "default": {
+        "BACKEND": "coordination.django_tasks.QueueBackend",
+        "OPTIONS": {"ATOMIC": True, "VISIBILITY": 3, "MAX_ATTEMPTS": 50, "BACKOFF": 0.1},
+    }
+}
+"""
+OLD_SNAPSHOT = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
+#: The work that must commit in each round, so that a slow machine tests as much as a fast one.
+ROUND = Counter(published=200, ran=20, paired=10, added=10, cancelled=3, retried=1)
+
+
+@pytest.fixture
+def bank():
+    name = f"bank_{secrets.token_hex(4)}"
+    with scratch_database(os.environ["DATABASE_URL"], name, migrated_template()) as database:
+        yield database
+
+
+@pytest.fixture
+def own_servers():
+    with ExitStack() as stack:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.delenv("DATABASE_URL")
+            servers = stack.enter_context(Servers("postgresql"))
+        yield servers
+
+
+def create_project(folder, url, bank):
+    address = psycopg.conninfo.conninfo_to_dict(url)
+    address["name"] = address.pop("dbname")
+    default = bank | {key.upper(): value for key, value in address.items()}
+    databases = {"default": default, "bank": bank}
+    project = UserProject(folder, f"{SETTINGS}DATABASES = {databases!r}")
+    for alias in databases:
+        migration = project.manage("migrate", "--run-syncdb", "--database", alias)
+        assert migration.returncode == 0, migration.stderr
+    return project
+
+
+@contextmanager
+def running(project, *arguments):
+    command = [sys.executable, "manage.py", *arguments]
+    with subprocess.Popen(command, cwd=project.folder, env=project.environment) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def crash(servers):
+    """Stop PostgreSQL without a checkpoint, and wait until it has recovered."""
+    pid = servers.pid("postgresql")
+    os.kill(pid, signal.SIGQUIT)
+    until(lambda: servers.pid("postgresql") != pid, retry_on=ServerError)
+    servers.await_ready("postgresql")
+
+
+def wait_for_round(url, processes):
+    with psycopg.connect(url, autocommit=True) as session:
+
+        def committed():
+            assert [process.args for process in processes if process.poll() is not None] == []
+            query = "SELECT kind, count(*) FROM random_workload_fact GROUP BY kind"
+            return Counter(dict(session.execute(query).fetchall()))
+
+        goal = committed() + ROUND
+        until(lambda: committed() >= goal, within_s=240)
+
+
+@pytest.mark.parametrize("max_prepared", [0, 50], ids=["holds", "prepared"])
+def test_exactly_the_committed_work_is_done(request, tmp_path, bank, own_servers, max_prepared):
+    server = PlainServer(own_servers)
+    server.set_max_prepared(max_prepared)
+    project = create_project(tmp_path, server.url, bank)
+    seed = request.config.getoption("randomly_seed", 0)
+    code = f"from tests.support.random_workload.workload import run; run({seed})"
+
+    with (
+        running(project, "concord", "run-tasks") as worker,
+        running(project, "concord", "sweep") as sweeper,
+        running(project, "shell", "--no-imports", "-c", code) as workload,
+        ExitStack() as sessions,
+    ):
+        for number, statement in enumerate((OLD_SNAPSHOT, "VACUUM FREEZE", OLD_SNAPSHOT)):
+            if number:
+                crash(own_servers)
+            session = sessions.enter_context(closing(psycopg.connect(server.url, autocommit=True)))
+            session.execute(statement)
+            wait_for_round(server.url, (worker, sweeper, workload))
+        (tmp_path / "stop").touch()
+
+        assert workload.wait(300) == 0, f"seed {seed}: the captured stderr names the differences"

@@ -1,0 +1,1 @@
+"""An app that uses queues, tasks and a counter at random. Start reading at `workload.py`."""

@@ -23,7 +23,8 @@ from config.servers.run_folder import RunFolder
 from config.servers.server_types import SERVER_TYPES, Server
 
 _POLL_S = 0.25
-_START_TIMEOUT_S = 90.0
+#: RabbitMQ needs ten seconds of processor time to start, which can take minutes on a busy machine.
+_START_TIMEOUT_S = 240.0
 _INPUT = 0
 
 

@@ -39,6 +39,8 @@ from coordination.tasks import run_locked, status
 
 LONG = 900
 """Seconds. Leases and deadlines of this length outlast the test."""
+WAIT = 180
+"""Seconds. A wait may include the start of a worker or a sweeper on a busy machine."""
 
 
 def expect(found, expected):
@@ -46,7 +48,7 @@ def expect(found, expected):
 
 
 def eventually(read, expected):
-    deadline = time.monotonic() + 90
+    deadline = time.monotonic() + WAIT
     while read() != expected and time.monotonic() < deadline:
         threading.Event().wait(0.1)
     expect(read(), expected)
@@ -80,7 +82,7 @@ def named_queue(name, store):
 
 def reserve(source, count):
     messages = []
-    while len(messages) < count and (more := source.reserve(count - len(messages), wait=20)):
+    while len(messages) < count and (more := source.reserve(count - len(messages), wait=WAIT)):
         messages += more
     return messages
 

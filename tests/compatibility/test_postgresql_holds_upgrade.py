@@ -6,11 +6,12 @@ import sys
 import pytest
 
 from tests.released import ROOT, extract, is_in_history
+from tests.support.environment import lacks
 from tests.support.scratch_databases import scratch_database
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not is_in_history("0.3.0"), reason="needs git's history"),
+    pytest.mark.skipif(not is_in_history("0.3.0"), reason=lacks("the upgrade needs git's history")),
 ]
 
 SETUP = """

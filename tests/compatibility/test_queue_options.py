@@ -9,6 +9,7 @@ import pytest
 from tests.released import extract, is_in_history
 from tests.support.adoption.matrix import RELEASED_PYTHON
 from tests.support.connections.own_redis import own_redis
+from tests.support.environment import lacks
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
 
@@ -36,7 +37,7 @@ queue({name!r}, max_attempts={attempts}).publish({body!r})
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0"])
 def test_old_and_new_publishers_keep_working(tmp_path, tmp_path_factory, own_redis, version):
     if not is_in_history(version):
-        pytest.skip("needs git's history")
+        pytest.skip(lacks("the upgrade needs git's history"))
     name = f"q{secrets.token_hex(6)}"
     stores = {"redis": {"BACKEND": "redis", "LOCATION": own_redis.url}}
     settings = {"NODE": name, "STORES": stores, "DEFAULT": "redis"}

@@ -24,7 +24,9 @@ def current() -> Settings:
     """
     try:
         return parse_settings(
-            getattr(django_settings, "COORDINATION", {}), cache_server=_cache_server
+            getattr(django_settings, "COORDINATION", {}),
+            cache_server=_cache_server,
+            databases=django_settings.DATABASES,
         )
     except SettingsError as error:
         raise ImproperlyConfigured(str(error)) from None

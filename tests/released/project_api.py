@@ -65,6 +65,8 @@ SETTINGS = {
         "PEERS": {"shop": {"a": SECRET}},
         "CONTINUATIONS": ["reports.*"],
         "DURABLE_DATABASES": ["default"],
+        "ATOMIC_DATABASES": ["default"],
+        "UNSAFE_SEQUENTIAL_COMMIT": False,
         "METRICS_TOKEN": SECRET,
         "FAILPOINTS": False,
         "REDACT": "password",

@@ -1,6 +1,6 @@
 """Parses the COORDINATION dict into ``Settings``. Each error names the path of the invalid key."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from types import MappingProxyType
 
 from coordination.kernel.settings import validators
@@ -47,7 +47,7 @@ KEYS = (
     *("CONSENSUS", "OP_ID_TTL", "PEERS", "ENVELOPE_TTL", "CONTINUATIONS", "FAILPOINTS"),
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
     *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS", "TRUSTED_PROXIES"),
-    "DURABLE_DATABASES",
+    *("DURABLE_DATABASES", "ATOMIC_DATABASES", "UNSAFE_SEQUENTIAL_COMMIT"),
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -72,8 +72,15 @@ _PRIMITIVES: Mapping[str, tuple[str, ...]] = {
 }
 
 
-def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> Settings:
+def parse_settings(
+    raw: object,
+    *,
+    cache_server: CacheServer | None = None,
+    databases: Collection[str] | None = None,
+) -> Settings:
     """Validate a COORDINATION dict and return it as frozen settings.
+
+    If `databases` is given, ATOMIC_DATABASES may list only those aliases.
 
     Raises:
         SettingsError: a key is unknown, a value is invalid, or two values contradict each other.
@@ -101,6 +108,10 @@ def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> S
         durable_databases=validators.texts(
             top.get("DURABLE_DATABASES"), f"{_ROOT}['DURABLE_DATABASES']"
         ),
+        atomic_databases=_atomic_databases(top.get("ATOMIC_DATABASES"), databases),
+        unsafe_sequential_commit=validators.flag(
+            top, "UNSAFE_SEQUENTIAL_COMMIT", default=False, where=_ROOT
+        ),
         op_id_ttl_ms=op_id_ttl_ms,
         history_ms=duration(top, "HISTORY", HISTORY_S, _ROOT),
         peers=_peers(top.get("PEERS"), node),
@@ -121,6 +132,27 @@ def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> S
     )
     check_signing(settings, _ROOT)
     return _check_retention(settings)
+
+
+def _atomic_databases(raw: object, known: Collection[str] | None) -> tuple[str, ...]:
+    where = f"{_ROOT}['ATOMIC_DATABASES']"
+    rule = f"{where} must be one flat list of aliases in DATABASES, such as ['default', 'ledger']"
+    # Only the types of containers are shown: an entry of DATABASES has a password.
+    if isinstance(raw, Mapping):
+        raise SettingsError(f"{rule}, not a dict. To name every database, write list(DATABASES).")
+    if isinstance(raw, Collection) and not isinstance(raw, str | bytes):
+        for item in raw:
+            if not isinstance(item, str):
+                found = f"a {type(item).__name__}" if isinstance(item, Collection) else repr(item)
+                raise SettingsError(f"{rule}, but it contains {found}.")
+        if not isinstance(raw, set | frozenset):  # `texts` sorts those
+            raw = list(raw)
+    elif not isinstance(raw, str | None):
+        raise SettingsError(f"{rule}, not {validators.shape(raw)}.")
+    aliases = validators.texts(raw, where)
+    if known is not None:
+        aliases = tuple(choice("database", alias, known, where) for alias in aliases)
+    return tuple(dict.fromkeys(aliases))
 
 
 def _metrics_token(top: Mapping[str, object]) -> str | None:

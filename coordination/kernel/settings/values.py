@@ -250,6 +250,10 @@ class Settings:
     consensus: ConsensusSettings
     durable_databases: tuple[str, ...]
     """The aliases in DATABASES whose storage makes commits durable without `fsync`."""
+    atomic_databases: tuple[str, ...]
+    """The aliases in DATABASES that behave as one database for `atomic()`, each listed once."""
+    unsafe_sequential_commit: bool
+    """Whether databases that cannot share a commit are committed one after the other."""
     op_id_ttl_ms: int
     history_ms: int
     """How long the history of locks, counters and queues is kept."""

@@ -39,6 +39,8 @@ VALID = {
     "HTTP_CALLERS": {"shop": {"KEYS": {"1": SECRET}, "PARTICIPANTS": ["orders.*"]}},
     "HISTORY": 3_600,
     "DURABLE_DATABASES": ["default"],
+    "ATOMIC_DATABASES": ["default", "ledger"],
+    "UNSAFE_SEQUENTIAL_COMMIT": True,
     "METRICS_TOKEN": SECRET,
     "ALERTS": {
         "WEBHOOK": {"URL": "https://e/", "SECRET": f"whsec_{SECRET}"},

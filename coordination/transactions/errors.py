@@ -1,12 +1,39 @@
-"""Internal exceptions for a branch (one participant's part of a distributed transaction).
+"""The error for an aborted transaction, and the internal exceptions of its branches.
 
-A branch raises them when it cannot yet report its vote, or the result of its commit or rollback.
+A branch raises those when it cannot yet report its vote, or the result of its commit or rollback.
 """
 
 from dataclasses import dataclass
 
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
+from coordination.exceptions import TransactionAborted
 from coordination.transactions.core.types import ActualOutcome, BranchBallot
+
+
+def aborted_error(
+    name: str,
+    reason: str,
+    *,
+    gid: str | None = None,
+    participant: str | None = None,
+    exception_class: str | None = None,
+) -> TransactionAborted:
+    """Return the error for an abort. A block that aborts before its commit has no `gid`."""
+    label = repr(name) if gid is None else f"{name!r} ({gid})"
+    return TransactionAborted(
+        f"transaction {label} was aborted: {reason}",
+        gid=gid,
+        name=name,
+        reason=reason,
+        participant=participant,
+        exception_class=exception_class,
+    )
+
+
+def violated_constraint(error: BaseException) -> str | None:
+    """Return the constraint that PostgreSQL named in a driver's error, or in one that wraps it."""
+    diagnostics = getattr(error, "diag", None) or getattr(error.__cause__, "diag", None)
+    return getattr(diagnostics, "constraint_name", None)
 
 
 class BranchBusy(Exception):

@@ -19,6 +19,7 @@ from coordination.transactions.branches.xa_attempt import (
     describe_error,
 )
 from coordination.transactions.core.types import BranchBallot, BranchWork, Vote
+from coordination.transactions.errors import violated_constraint
 from coordination.transactions.participants.registry import lookup
 
 # If the branch was aborted before this lock, its tombstone rejects the witness.
@@ -39,7 +40,7 @@ class AdoptedAttempt(XaAttempt):
         """Take over the block's `atomic()`."""
         self._member.resume()
         self._block_commit()
-        self._stack.push(self._member.exit)
+        self._stack.push(self._member.end_transaction)
         return True
 
     def enter(self) -> None:
@@ -55,7 +56,7 @@ class AdoptedAttempt(XaAttempt):
 
     def _handle_failure(self, error: Exception) -> None:
         # A tombstone shows that the transaction was aborted, for a reason of its own.
-        if "concord_witness_pkey" not in str(error):
+        if violated_constraint(error) != "concord_witness_pkey":
             self._member.refusal = cause_of(self.work, error)
         super()._handle_failure(error)
 
@@ -81,7 +82,7 @@ def commit_last_resource(work: BranchWork, member: BlockDatabase) -> BranchBallo
             rows.insert(CONFIRM, CONFIRM)  # shows the outcome if the coordinator loses its rows
             hit("branch.commit.before")
             member.may_be_durable = True
-            member.exit()
+            member.end_transaction()
     except django.db.Error as error:
         member.finish(committed=False)
         if not isinstance(error, MustRollBack) and not is_connection_error(error):

@@ -8,10 +8,11 @@ import json
 import logging
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from coordination import conf
 from coordination.connections.django_db import database
@@ -24,15 +25,21 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
+from coordination.kernel import names
+from coordination.kernel.names import Name
 from coordination.runtime import clock, deadlines
-from coordination.transactions import spans
-from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.block import adopted_branches, in_place
 from coordination.transactions.block.adopted_branches import AdoptedAttempt
 from coordination.transactions.block.databases import BlockDatabase, WriteStatus
-from coordination.transactions.client import hook_runner, submission
-from coordination.transactions.client.options import is_in_worker
+from coordination.transactions.client.driver import TransactionDriver
+from coordination.transactions.client.enlistment_rules import EnlistmentRules
+from coordination.transactions.client.options import (
+    TransactionOptions,
+    is_in_worker,
+    resolve_register,
+)
 from coordination.transactions.core import saga_progress
+from coordination.transactions.core.steps import Step
 from coordination.transactions.core.types import (
     BLOCK_PARTICIPANT,
     ROW_REGISTER,
@@ -43,7 +50,6 @@ from coordination.transactions.core.types import (
     NewTransaction,
     Outcome,
     Protocol,
-    TransactionStatus,
     Vote,
 )
 from coordination.transactions.errors import RETRYABLE
@@ -53,6 +59,7 @@ from coordination.transactions.execution.saga_runner import SagaRunner
 from coordination.transactions.participants import breakers
 from coordination.transactions.participants.branch_plan import BARRIER_VENDORS, Enlistment
 from coordination.transactions.participants.context import Context
+from coordination.transactions.participants.effect_providers import CounterLike, QueueLike
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.pending_begin import PendingBegin
 
@@ -60,15 +67,32 @@ logger = logging.getLogger(__name__)
 
 VOTE_POLL_MIN_S = 0.003
 VOTE_POLL_MAX_S = 0.1
+_SEQUENTIAL_HINT = (
+    'For development only, COORDINATION["UNSAFE_SEQUENTIAL_COMMIT"] = True commits such databases '
+    "one after the other."
+)
 
 Written = Mapping[BlockDatabase, WriteStatus]
 
 
-class BlockTransaction(DistributedTransaction):
+def can_share_commit(written: Written) -> bool:
+    """Return whether these databases' engines and settings allow one commit. Sends nothing."""
+    return _find_obstacle(written) is None
+
+
+class BlockTransaction:
     """The distributed transaction behind a block."""
 
     def __init__(self, name: str, databases: Mapping[str, BlockDatabase]) -> None:
-        super().__init__(name, deadline=conf.current().transactions.deadline_ms / 1000)
+        self.name = names.validate_name(name, what="transaction name")
+        self._options = TransactionOptions(
+            name=self.name,
+            deadline_ms=conf.current().transactions.deadline_ms,
+            register=resolve_register(None, Protocol.TWO_PHASE),
+        )
+        self._driver = TransactionDriver(_BlockRules(self._options))
+        self._draft = self._driver.draft
+        self.gid = self._driver.gid
         self._databases = databases
         self._written: Written = {}
         self._failure: Exception | None = None
@@ -77,77 +101,97 @@ class BlockTransaction(DistributedTransaction):
     @property
     def has_branches(self) -> bool:
         """Return whether any participant, queue or counter has joined."""
-        return bool(self._enlisted or self._effects)
+        return self._draft.has_branches
 
     @property
     def pending_databases(self) -> tuple[str, ...]:
         """Return the databases in which the decided commit may not be visible yet."""
-        if self._stored is None or not self._is_committed:
-            return ()
-        branches = hook_runner.unapplied(self._stored, self._hooks)
-        return tuple(sorted({branch.using for branch in branches}))
+        return self._driver.pending_databases
 
     def checkpoint(self) -> Callable[[], None]:
         """Return a function that undoes all later calls of `enlist`, `publish` and `add`."""
-        count = len(self._enlisted)
-        effects = self._effects.copy()
+        return self._draft.checkpoint()
 
-        def restore() -> None:
-            del self._enlisted[count:]
-            self._effects = effects
+    def enlist(
+        self, participant: str, args: dict[str, Any], *, after: Iterable[Step] | None, pivot: bool
+    ) -> Step:
+        """Add the branch of the participant with this name."""
+        return self._draft.enlist(participant, args, after=after, pivot=pivot)
 
-        return restore
+    def publish(
+        self, queue: Name | QueueLike, body: Any, *, using: str | None = None, **options: Any
+    ) -> str:
+        """Publish a message with the commit, and return the message's id."""
+        return self._draft.publish(queue, body, options | {"using": using})
+
+    def add(self, counter: Name | CounterLike, amount: int = 1, **options: Any) -> None:
+        """Add to a counter with the commit."""
+        self._draft.add(counter, amount, options)
 
     def run_in_place(self) -> None:
         """Change the queues and counters of the block's own databases, in its transactions.
 
         As branches, they would need a second session, and might wait for the block's row locks.
         """
-        for effect in self._effects.take(
+        for effect in self._draft.take_effects(
             lambda e: e.mode is Mode.XA and e.using in self._databases
         ):
-            context = Context(gid=self.gid, branch=self.gid, remaining_ms=self._deadline_ms)
+            context = Context(gid=self.gid, branch=self.gid, remaining_ms=self._options.deadline_ms)
             args = json.loads(effect.args_json)
             self._databases[effect.using].has_messages |= "messages" in args
             in_place.run_body(self.name, effect, context, args)
         if any(member.is_in_test_case for member in self._databases.values()):
-            returned = in_place.run_in_test_case(self.name, self.gid, self._enlistments)
-            self._waiter.local.returned.update(returned)
-            self._waiter.status = TransactionStatus(outcome=Outcome.COMMITTED)
-            self._sent = True
+            returned = in_place.run_in_test_case(self.name, self.gid, self._draft.enlistments)
+            self._driver.record_commit_in_place(returned)
 
     def commit(self, written: Written, *, due: float) -> None:
         """Return once the commit is decided. `due` is the block's monotonic deadline."""
-        database.require_postgresql(store().using)
+        if self.has_branches:  # which a sequential commit could not run either
+            database.require_postgresql(store().using)
         self._written = written
-        self._open = False
+        self._draft.close()
         self._started = clock.monotonic()
+        deadline_ms = self._options.deadline_ms
         if due < math.inf:
             left_ms = max(1, int((due - self._started) * 1000))
             # A long deadline would prolong the row locks after a crash. Only participants need it.
-            self._deadline_ms = left_ms if self._enlisted else min(left_ms, self._deadline_ms)
-        self._supervisor.start(self._deadline_ms)
-        with spans.caller_span(self.gid, self.name, self._protocol, waits=True):
-            self._supervisor.run(self._commit)
+            deadline_ms = left_ms if self._draft.has_participants else min(left_ms, deadline_ms)
+        self._driver.start(deadline_ms)
+        with self._driver.span(waits=True):
+            self._driver.supervise(self._commit)
             self._require_committed()
 
-    def run_callbacks(self, callbacks: DetachedCallbacks, *, committed: bool) -> None:
-        """Run the block's callbacks, and those of inline participants, as the outcome requires."""
-        if not self._sent:
-            callbacks.run(committed=committed)
-            return
-        self._hooks.add(0, callbacks)
-        if self._may_commit:
-            self._settle_hooks()
-            if committed and self.pending_databases:
-                logger.warning(
-                    "Transaction %s is committed, but not yet applied in %s. Its on_commit hooks "
-                    "wait for that.",
-                    self.gid,
-                    ", ".join(self.pending_databases),
-                )
-        else:
-            self._hooks.run(committed=False)
+    # After `commit` has returned or raised
+
+    def wait_until_visible(self) -> Outcome | None:
+        """Return COMMITTED once every database shows the writes, or ABORTED if one never will.
+
+        Return None if the commit is pending or unknown at the time limit. No hook runs here.
+        """
+        return self._driver.wait_until_visible() if self._may_commit else Outcome.ABORTED
+
+    def take_callbacks(self) -> DetachedCallbacks:
+        """Remove and return the callbacks of the inline participants."""
+        return self._driver.take_callbacks()
+
+    def defer(self, callbacks: DetachedCallbacks) -> None:
+        """Leave the block's callbacks, and the participants', to the background thread.
+
+        If the transaction cannot commit, end them here as after a rollback.
+        """
+        pending = self.pending_databases
+        self._driver.defer(callbacks, may_commit=self._may_commit)
+        if pending:
+            logger.warning(
+                "Transaction %s is committed, but not yet applied in %s. Its on_commit hooks "
+                "wait for that.",
+                self.gid,
+                ", ".join(pending),
+            )
+
+    def require_whole(self) -> None:
+        """Raise OutcomeUnknown if `wait_until_visible` found that a database lost its part."""
+        self._driver.require_whole()
 
     # Planning
 
@@ -159,7 +203,7 @@ class BlockTransaction(DistributedTransaction):
                 member.suspend()
             else:
                 member.finish(committed=True)
-        new = self._new(prepares_all=bool(forms))
+        new = self._driver.plan(prepares_all=bool(forms))
         branches = list(new.branches)
         for member in sorted(forms, key=lambda m: (forms[m] is not Form.PREPARE, m.has_messages)):
             form = forms[member]
@@ -181,12 +225,18 @@ class BlockTransaction(DistributedTransaction):
 
     def _forms(self) -> dict[BlockDatabase, Form]:
         """Return each written database's role in the commit. Raises NotSupportedByStore."""
-        for member in self._written:
-            _require_tables(member)
+        if obstacle := _find_obstacle(self._written):
+            alias, problem = obstacle
+            raise self._unsupported_error(alias, f"{problem} {_SEQUENTIAL_HINT}")
+        for alias in (member.alias for member in self._written):
+            if not has_table(alias, "concord_barrier"):
+                raise self._unsupported_error(
+                    alias,
+                    f"database {alias!r} lacks Concord's tables. Run `manage.py migrate "
+                    f"--database {alias}`.",
+                )
         unprepared = [member for member, status in self._written.items() if not status.can_prepare]
-        has_row_register = self._register == ROW_REGISTER
-        if len(unprepared) > (1 if has_row_register else 0):
-            raise _cannot_prepare_error(unprepared, self._register)
+        has_row_register = self._options.register == ROW_REGISTER
         forms = dict.fromkeys(self._written, Form.PREPARE)
         for member, status in self._written.items():
             can_decide = member.alias == store().using and status.is_read_committed
@@ -197,14 +247,17 @@ class BlockTransaction(DistributedTransaction):
                 forms[member] = Form.LAST
         return forms
 
+    def _unsupported_error(self, alias: str, problem: str) -> NotSupportedByStore:
+        return NotSupportedByStore(
+            f"transaction {self.name!r} committed nothing: {problem}", name=self.name, store=alias
+        )
+
     # Committing
 
     def _commit(self) -> None:
         begin: PendingBegin | None = None
         try:
-            begin = PendingBegin(self._plan())
-            self._sent = True
-            self._supervisor.new = self._stored = begin.new
+            begin = self._driver.begin(self._plan())
             self._decide(begin)
         except (*RETRYABLE, OutcomeUnknown) as error:
             self._failure = error
@@ -212,19 +265,19 @@ class BlockTransaction(DistributedTransaction):
             for member in self._written:
                 deadlines.run_cleanup(partial(member.finish, committed=False))
         if begin is None or begin.result is None:
-            self._supervisor.new = None
+            self._driver.abandon()
             return
         if self._is_committed:
-            with suppress(CoordinationError, *RETRYABLE):  # `run_callbacks` goes on trying
+            with suppress(CoordinationError, *RETRYABLE):  # `wait_until_visible` goes on trying
                 deadlines.run_cleanup(partial(self._apply, begin.new))
-        elif self._waiter.known_decision() is not None or self._failure is not None:
-            self._supervisor.abort_because(f"the block could not commit: {self._failure}")
+        elif self._driver.outcome is not None or self._failure is not None:
+            self._driver.abort(f"the block could not commit: {self._failure}")
 
     def _decide(self, begin: PendingBegin) -> None:
         new = begin.new
         works = [new.first_attempt(branch) for branch in new.branches if branch.is_of_block]
         if len(works) < len(new.branches):
-            self._waiter.status = self._hooks.collect(partial(submission.submit, begin)).status
+            self._driver.run_participants(begin)
             works = self._wait_for_participants(works)
         prepared = [self._aged(work) for work in works if work.mode is Mode.XA]
         if prepared:
@@ -233,16 +286,15 @@ class BlockTransaction(DistributedTransaction):
             adopted = {w.seq: AdoptedAttempt(w, self._databases[w.using]) for w in prepared}
             group = BranchGroup(gid=self.gid, works=prepared, begin=begin, adopted={**adopted})
             group.prepare()
-            self._waiter.status = group.status
-        if works and works[-1].form is Form.PIVOT and self._waiter.known_decision() is None:
+            self._driver.record_status(group.status)
+        if works and works[-1].form is Form.PIVOT and self._driver.outcome is None:
             last = self._aged(works[-1])
             ballot = adopted_branches.commit_last_resource(last, self._databases[last.using])
-            self._waiter.status = action_runner.record_votes(self.gid, ballot, quorum=None)
+            self._driver.record_status(action_runner.record_votes(self.gid, ballot, quorum=None))
 
     def _wait_for_participants(self, works: Sequence[BranchWork]) -> list[BranchWork]:
         """Return the block's branches once all others have voted yes, and otherwise none."""
-        due = self._supervisor.due
-        while works and self._waiter.known_decision() is None and not deadlines.is_over():
+        while works and self._driver.outcome is None and not deadlines.is_over():
             for snapshot in store().snapshots([self.gid]):
                 votes = {branch.vote for branch in snapshot.branches if not branch.is_of_block}
                 if snapshot.outcome is not None or Vote.NO in votes:
@@ -252,7 +304,7 @@ class BlockTransaction(DistributedTransaction):
                     return [replace(w, form=snapshot.branches[w.seq - 1].form) for w in works]
             waited_s = clock.monotonic() - self._started
             time.sleep(min(VOTE_POLL_MIN_S + waited_s / 10, VOTE_POLL_MAX_S))
-        self._waiter.seen = self._waiter.wait_decided(due)
+        self._driver.wait_decided()
         return []
 
     def _apply(self, new: NewTransaction) -> None:
@@ -274,7 +326,9 @@ class BlockTransaction(DistributedTransaction):
         second = [work for work in prepared if work.using in with_messages]
         for works in filter(None, (first, second)):
             results = completion.finish_and_record(works, Outcome.COMMITTED)
-            self._hooks.applied |= {result.seq for result in results if not result.actual.heuristic}
+            self._driver.record_applied(
+                result.seq for result in results if not result.actual.heuristic
+            )
             if len(results) < len(works):
                 return
         if has_participants:
@@ -287,8 +341,8 @@ class BlockTransaction(DistributedTransaction):
         for member in self._written:
             if member.refusal is not None:
                 raise member.refusal
-        if self._waiter.known_decision() is not None:
-            self._waiter.require_committed(None)
+        if self._driver.outcome is not None:
+            self._driver.require_committed()
         label = f"transaction {self.name!r} ({self.gid})"
         reason = str(self._failure or "the coordinator's database did not respond")
         if not self._may_commit:
@@ -304,23 +358,24 @@ class BlockTransaction(DistributedTransaction):
 
     @property
     def _is_committed(self) -> bool:
-        decision = self._waiter.known_decision()
-        return decision is not None and decision.outcome is Outcome.COMMITTED
+        return self._driver.outcome is Outcome.COMMITTED
 
     @property
     def _may_commit(self) -> bool:
         """Return False if a database has rolled back: no other process can redo its work."""
-        return self._sent and all(member.may_be_durable for member in self._written)
+        return self._driver.is_sent and all(member.may_be_durable for member in self._written)
 
     def _aged(self, work: BranchWork) -> BranchWork:
         return work.after_ms(int((clock.monotonic() - self._started) * 1000))
 
-    # Enlisting
 
-    def _check_outside_atomic(self, using: str, what: str) -> None:
+class _BlockRules(EnlistmentRules):
+    """The checks of the participants that join a block."""
+
+    def check_database(self, using: str, what: str) -> None:
         """Allow every database: the branches run when the block ends, on other sessions."""
 
-    def _check_not_in_worker(self, participant: str) -> None:
+    def check_remote(self, participant: str) -> None:
         if is_in_worker():
             raise InvalidArgument(
                 f"distributed_atomic() would block this Celery worker until {participant!r} has "
@@ -328,7 +383,7 @@ class BlockTransaction(DistributedTransaction):
                 name=participant,
             )
 
-    def _check_last_resource(self, enlistment: Enlistment) -> None:
+    def check_last_resource(self, enlistment: Enlistment, enlisted: list[Enlistment]) -> None:
         if not enlistment.undoable:
             raise InvalidArgument(
                 f"participant {enlistment.participant!r} can be neither prepared nor undone, so it "
@@ -338,30 +393,31 @@ class BlockTransaction(DistributedTransaction):
             )
 
 
-def _require_tables(member: BlockDatabase) -> None:
-    alias = member.alias
-    if member.connection.vendor not in BARRIER_VENDORS:
-        problem = (
-            f"is {member.connection.vendor}, and only PostgreSQL and SQLite can share a commit. "
-            "Write to it from a queue's consumer, or in a block of its own"
+def _find_obstacle(written: Written) -> tuple[str, str] | None:
+    """Return the alias that prevents a shared commit, and the problem with its fix. Else None."""
+    settings = conf.current().transactions
+    if not database.is_postgresql(settings.using):
+        return settings.using, (
+            f"a commit of several databases is recorded in database {settings.using!r}, which is "
+            "not PostgreSQL. Set COORDINATION['TRANSACTIONS']['USING'] to a database on "
+            "PostgreSQL 15 or later."
         )
-    elif not has_table(alias, "concord_barrier"):
-        problem = f"lacks Concord's tables. Run `manage.py migrate --database {alias}`"
-    else:
-        return
-    raise NotSupportedByStore(
-        f"distributed_atomic() committed nothing: database {alias!r} {problem}.", store=alias
-    )
-
-
-def _cannot_prepare_error(members: Sequence[BlockDatabase], register: str) -> NotSupportedByStore:
-    aliases = " and ".join(repr(member.alias) for member in members)
-    rule = "Only one" if register == ROW_REGISTER else f"With the register {register!r}, no"
-    return NotSupportedByStore(
-        f"distributed_atomic() committed nothing: it wrote to {aliases}, which cannot prepare a "
+    for member in written:
+        if member.connection.vendor not in BARRIER_VENDORS:
+            return member.alias, (
+                f"database {member.alias!r} is {member.connection.vendor}, and only PostgreSQL and "
+                "SQLite can share a commit. Write to it from a queue's consumer, or in a "
+                "transaction of its own."
+            )
+    unprepared = [member.alias for member, status in written.items() if not status.can_prepare]
+    has_row_register = settings.register == ROW_REGISTER
+    if len(unprepared) <= (1 if has_row_register else 0):
+        return None
+    rule = "Only one" if has_row_register else f"With the register {settings.register!r}, no"
+    return unprepared[-1], (
+        f"it wrote to {' and '.join(map(repr, unprepared))}, which cannot prepare a "
         f"transaction. {rule} such database may take part. Use PostgreSQL with "
         "max_prepared_transactions above 0, which needs a restart, or use a saga or TCC "
         "participant for a database that cannot prepare. A message or task counts as a write; "
-        "within= chooses a message's database.",
-        store=members[-1].alias,
+        "within= chooses a message's database."
     )

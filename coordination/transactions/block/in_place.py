@@ -9,12 +9,13 @@ from django.db import transaction
 
 from coordination import conf
 from coordination.connections.django_db import testcase
-from coordination.exceptions import InvalidArgument, TransactionAborted
+from coordination.exceptions import InvalidArgument
 from coordination.kernel.transaction_ids import branch_gid
 from coordination.transactions.branches.xa_attempt import describe_error
 from coordination.transactions.core import results
 from coordination.transactions.core.results import Returned
 from coordination.transactions.core.types import Mode
+from coordination.transactions.errors import aborted_error
 from coordination.transactions.messaging import dispatch
 from coordination.transactions.participants.branch_plan import Enlistment
 from coordination.transactions.participants.context import Context, VotedNo
@@ -28,11 +29,10 @@ def run_body(name: str, enlistment: Enlistment, context: Context, args: dict[str
     except Exception as error:  # noqa: BLE001 - any exception of a body is a no vote
         cause = None if isinstance(error, VotedNo) else error
         reason = f"{enlistment.participant} voted no: {describe_error(error)}"
-        raise TransactionAborted(
-            f"transaction {name!r} was aborted: {reason}",
+        raise aborted_error(
+            name,
+            reason,
             gid=context.gid,
-            name=name,
-            reason=reason,
             participant=enlistment.participant,
             exception_class=None if cause is None else type(cause).__name__,
         ) from cause

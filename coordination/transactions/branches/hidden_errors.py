@@ -3,14 +3,20 @@
 The description is stored in clear as a vote's reason or a branch's error.
 """
 
-import re
-
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.security import encryption
+from coordination.transactions.errors import violated_constraint
 
 _CLASSES_WITHOUT_VALUES = ("08", "25", "40", "53", "55", "57", "CC")
 """The SQLSTATE classes for connections, conflicts, limits, timeouts and Concord's own errors."""
-_CONSTRAINT = re.compile(r'violates [a-z -]+ constraint(?: "\w+")?')
+_CONSTRAINT_KINDS = {
+    "23001": "foreign key",
+    "23502": "not-null",
+    "23503": "foreign key",
+    "23505": "unique",
+    "23514": "check",
+    "23P01": "exclusion",
+}
 
 
 def describe_without_values(error: Exception) -> str:
@@ -28,6 +34,8 @@ def describe_without_values(error: Exception) -> str:
     if sqlstate.startswith(_CLASSES_WITHOUT_VALUES):
         return f"{name}: {summary}"
     hidden = encryption.for_logging(error)
-    if sqlstate.startswith("23") and (constraint := _CONSTRAINT.search(summary)):
-        return f"{name}: {constraint[0]}"
+    if kind := _CONSTRAINT_KINDS.get(sqlstate):
+        violation = f"{name}: violates {kind} constraint"
+        constraint = violated_constraint(error)
+        return f'{violation} "{constraint}"' if constraint else violation
     return f"{hidden}, SQLSTATE {sqlstate}" if sqlstate else str(hidden)

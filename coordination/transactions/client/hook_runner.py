@@ -39,16 +39,12 @@ class HookRunner:
     lost_database: str | None = None
     """A database whose prepared branch was rolled back against the outcome."""
 
-    def run(self, *, until: float) -> None:
-        """Run the callbacks by the monotonic time `until`, or leave them to the background."""
-        outcome = None
-        try:
-            outcome = deadlines.run(self._wait, until=until)
-        finally:
-            if outcome is None:
-                self.defer()
-        if outcome is not None:
-            self.hooks.run(committed=outcome is Outcome.COMMITTED)
+    def wait(self, *, until: float) -> Outcome | None:
+        """Repeat `poll` until the monotonic time `until`, unless the transaction is undecided."""
+        return deadlines.run(self._wait, until=until)
+
+    def require_whole(self) -> None:
+        """Raise OutcomeUnknown if a database has lost its part of the commit."""
         if self.lost_database is not None:
             raise OutcomeUnknown(
                 f"Transaction {self.new.gid} was committed, but database {self.lost_database!r} "

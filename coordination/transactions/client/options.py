@@ -1,6 +1,7 @@
 """Validate the arguments of `distributed_transaction` before any I/O."""
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Any, Literal
 
 from celery import Signature, Task, current_task
@@ -24,6 +25,19 @@ CONTINUATION_ARGUMENT: dict[str, Any] = {}
 """
 PROTOCOLS = [each for each in Protocol if each is not Protocol.LAST_RESOURCE]
 OPTION_NAMES = {"protocol", "deadline", "key", "wait", "then", "register"}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionOptions:
+    """The validated arguments of `distributed_transaction`."""
+
+    name: str
+    deadline_ms: int
+    register: str
+    protocol: Protocol = Protocol.TWO_PHASE
+    key: str | None = None
+    wait: bool = True
+    then: dict[str, Any] | None = None
 
 
 def check_option_names(options: Iterable[str]) -> None:

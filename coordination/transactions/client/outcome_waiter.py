@@ -5,7 +5,6 @@ the Paxos quorum.
 """
 
 import math
-import re
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -19,14 +18,14 @@ from coordination.exceptions import (
     InvalidArgument,
     OutcomeUnknown,
     StoreUnavailable,
-    TransactionAborted,
 )
 from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.runtime import clock, deadlines, timeouts
 from coordination.transactions.client import group_commit
 from coordination.transactions.client.aio import in_thread
 from coordination.transactions.core.results import LocalResults
-from coordination.transactions.core.types import Outcome, TransactionStatus, Vote
+from coordination.transactions.core.types import Outcome, TransactionStatus
+from coordination.transactions.errors import aborted_error
 from coordination.transactions.messaging.outcome_mailbox import Decision, process_mailbox
 from coordination.transactions.registers import quorum_recovery
 from coordination.transactions.stores.backends import store
@@ -35,11 +34,18 @@ from coordination.transactions.stores.encrypted_values import decrypt_result
 APPLIED_POLL_MS = (10, 250)
 ROWS_TIMEOUT_S = 1.0
 """How long a poll waits for the coordinator's database if the Paxos quorum can answer instead."""
-CLASS_TIMEOUT_S = 1.0
-"""How long an abort's error waits for the class of an exception in another process."""
-_NO_VOTE = re.compile(r"(?!resolved by )(.+?) voted no(?::|$)")
+NO_VOTE_TIMEOUT_S = 1.0
+"""How long an abort's error waits for the row of the no vote that caused it."""
 
 T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class _AbortCause:
+    """The participant whose no vote aborted a transaction, if any, and its exception's class."""
+
+    participant: str | None = None
+    exception_class: str | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -67,6 +73,7 @@ class OutcomeWaiter:
     local: LocalResults = field(default_factory=LocalResults)
     seen: Decision | None = None
     """The decision that `require_committed` was given."""
+    _is_read_from_quorum: bool = False
 
     def known_decision(self) -> Decision | None:
         """Return the decision if it is already known, without any I/O."""
@@ -171,6 +178,7 @@ class OutcomeWaiter:
             )
             reason = self.abort_reason or fallback if outcome is Outcome.ABORTED else ""
             self.status = TransactionStatus(outcome=outcome, reason=reason)
+            self._is_read_from_quorum = True
         return self.known_decision()
 
     def wait_applied(self, due: float) -> str:
@@ -206,17 +214,13 @@ class OutcomeWaiter:
         """Raise TransactionAborted for an abort, or OutcomeUnknown if there is no decision."""
         decision = self._require_decided(decision)
         if decision.outcome is Outcome.ABORTED:
-            voter = self._remote_voter(decision)
-            read = partial(self._read_exception_class, voter)
-            self._raise_aborted(decision, _read(read, 0, CLASS_TIMEOUT_S) if voter else None)
+            self._raise_aborted(decision, _read(self._read_cause, 0, NO_VOTE_TIMEOUT_S))
 
     async def arequire_committed(self, decision: Decision | None) -> None:
         """Async version of `require_committed`."""
         decision = self._require_decided(decision)
         if decision.outcome is Outcome.ABORTED:
-            voter = self._remote_voter(decision)
-            read = partial(self._read_exception_class, voter)
-            self._raise_aborted(decision, await _aread(read, 0, CLASS_TIMEOUT_S) if voter else None)
+            self._raise_aborted(decision, await _aread(self._read_cause, 0, NO_VOTE_TIMEOUT_S))
 
     def _require_decided(self, decision: Decision | None) -> Decision:
         self.seen = decision or self.known_decision()
@@ -224,32 +228,33 @@ class OutcomeWaiter:
             raise self.timeout_error()
         return self.seen
 
-    def _remote_voter(self, decision: Decision) -> str | None:
-        """Return the participant that caused the abort, unless it ran in this process."""
-        voter = _no_voter(decision)
-        return None if voter in self.local.refusals else voter
+    def _read_cause(self) -> _AbortCause | None:
+        """Return the abort's recorded cause, or None if the coordinator's database is down."""
+        if self._is_read_from_quorum:
+            return None
+        try:
+            with atomic_blocks.outside_transaction(store().using):
+                vote = store().deciding_no_vote(self.gid)
+        except (CoordinationError, database.StatementError):
+            return None
+        if vote is None:
+            return _AbortCause()
+        try:
+            returned = decrypt_result(self.gid, vote.seq, vote.stored) or {}
+        except CoordinationError:
+            returned = {}
+        return _AbortCause(vote.participant, returned.get("raised"))
 
-    def _read_exception_class(self, participant: str | None) -> str | None:
-        """Return the class name that was recorded with a no vote, if it can be read."""
-        with (
-            suppress(CoordinationError, database.StatementError),
-            atomic_blocks.outside_transaction(store().using),
-        ):
-            for seq, row in store().results(self.gid).items():
-                if row.participant == participant and row.vote == Vote.NO and row.stored:
-                    return (decrypt_result(self.gid, seq, row.stored) or {}).get("raised")
-        return None
-
-    def _raise_aborted(self, decision: Decision, recorded_class: str | None) -> NoReturn:
-        voter = _no_voter(decision)
-        cause = self.local.refusals.get(voter or "")
-        error = TransactionAborted(
-            f"transaction {self.name!r} ({self.gid}) was aborted: {decision.reason}",
+    def _raise_aborted(self, decision: Decision, recorded: _AbortCause | None) -> NoReturn:
+        refusals = self.local.refusals
+        known = recorded or _AbortCause(participant=next(iter(refusals), None))
+        cause = refusals.get(known.participant or "")
+        error = aborted_error(
+            self.name,
+            decision.reason,
             gid=self.gid,
-            name=self.name,
-            reason=decision.reason,
-            participant=voter,
-            exception_class=recorded_class if cause is None else type(cause).__name__,
+            participant=known.participant,
+            exception_class=known.exception_class if cause is None else type(cause).__name__,
         )
         if cause is not None:
             raise error from cause
@@ -287,12 +292,6 @@ class OutcomeWaiter:
             f"{self.gid} --explain` to see what it waits for.",
             name=self.name,
         )
-
-
-def _no_voter(decision: Decision) -> str | None:
-    """Return the participant that an abort's reason names, as `concord_vote` words it."""
-    found = _NO_VOTE.match(decision.reason)
-    return found[1] if found else None
 
 
 def _read(read: Callable[[], T], due: float, overtime_s: float = deadlines.CLEANUP_S) -> T:

@@ -165,7 +165,7 @@ def test_waiting_caller_reads_the_votes_from_the_quorum() -> None:
     tx.enlist("bank.b.deposit", account=1, cents=1)
     tx.enlist("test.a.add", cents=1)
     tx.submit()
-    electorate = tx._waiter.quorum
+    electorate = tx._driver._waiter.quorum
     assert electorate is not None
     with coordinator_closed():
         with pytest.raises(OutcomeUnknown):
@@ -249,5 +249,5 @@ def test_no_vote_is_stored_in_its_register() -> None:
     tx.enlist("test.b.add", cents=-500)
     with pytest.raises(TransactionAborted, match="insufficient funds"), tx:
         pass
-    assert tx._waiter.quorum is not None
-    assert paxos_votes.read_outcome(tx.gid, tx._waiter.quorum) is Outcome.ABORTED
+    assert tx._driver._waiter.quorum is not None
+    assert paxos_votes.read_outcome(tx.gid, tx._driver._waiter.quorum) is Outcome.ABORTED

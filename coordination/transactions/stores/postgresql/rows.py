@@ -36,6 +36,14 @@ class RecordedResult(NamedTuple):
     stored: Any
 
 
+class RecordedNoVote(NamedTuple):
+    """A branch that voted no, and its result as it is stored."""
+
+    seq: int
+    participant: str
+    stored: Any
+
+
 def status_of(rows: list[tuple[Any, ...]]) -> TransactionStatus | None:
     """Build a transaction's status from the row that a coordinator SQL function returned.
 

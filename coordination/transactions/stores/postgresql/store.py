@@ -24,6 +24,7 @@ from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.core.results import REFERENCES, sources, substitute
 from coordination.transactions.core.types import (
+    SKIPPED_REASON,
     BeginResult,
     BranchBallot,
     BranchResult,
@@ -40,6 +41,7 @@ from coordination.transactions.stores.encrypted_values import (
     then_context,
 )
 from coordination.transactions.stores.postgresql.rows import (
+    RecordedNoVote,
     RecordedResult,
     arguments_of,
     begin_result_of,
@@ -71,6 +73,13 @@ SELECT seq, participant, args FROM concord_branch WHERE transaction_id = %s AND 
 RESULTS = """
 SELECT seq, participant, mode, vote, actual IS NOT NULL, result FROM concord_branch
 WHERE transaction_id = %s ORDER BY seq"""
+# A branch that never ran may have a no vote too. The SQL functions mark it with a prefix.
+DECIDING_NO_VOTE = """
+SELECT b.seq, b.participant, b.result
+FROM concord_transaction t JOIN concord_branch b ON b.transaction_id = t.gid
+WHERE t.gid = %s AND b.vote = 'no' AND b.voted_at <= coalesce(t.decided_at, 'infinity')
+    AND NOT (b.form = 'pivot' AND starts_with(b.reason, 'never asked for: '))
+ORDER BY starts_with(b.reason, %s), b.seq LIMIT 1"""
 NESTED = """
 SELECT participant, node, "using", mode, args FROM concord_branch
 WHERE transaction_id = %s AND parent = %s ORDER BY seq"""
@@ -368,6 +377,12 @@ class CoordinatorStore:
             seq: RecordedResult(participant, mode, vote, is_finished, database.load_json(stored))
             for seq, participant, mode, vote, is_finished, stored in self._query(RESULTS, gid)
         }
+
+    def deciding_no_vote(self, gid: str) -> RecordedNoVote | None:
+        """Return the no vote that preceded an abort, or None if the abort had another cause."""
+        for seq, participant, stored in self._query(DECIDING_NO_VOTE, gid, SKIPPED_REASON):
+            return RecordedNoVote(seq, participant, database.load_json(stored))
+        return None
 
     def resolve(self, work: BranchWork) -> BranchWork:
         """Put results in place of the references in a due branch's arguments, or note why not."""

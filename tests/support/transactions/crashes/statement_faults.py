@@ -197,7 +197,7 @@ class Experiment:
 
     def _durable(self, caller):
         """Read the outcome from the row, or from the quorum that decides it."""
-        gid, electorate = caller.tx.gid, caller.tx._waiter.quorum
+        gid, electorate = caller.tx.gid, caller.tx._driver._waiter.quorum
         return self._row(gid)["outcome"] or (
             electorate and quorum_recovery.read_outcome(gid, electorate)
         )

@@ -9,7 +9,7 @@ from django.db import transaction
 
 from coordination import counter, distributed_transaction, queue
 from coordination.exceptions import InvalidArgument, InvalidName, NotSupportedByStore
-from coordination.transactions.api import BRANCHES_MAX
+from coordination.transactions.branches.nested_enlistment import BRANCHES_MAX
 from tests.support.databases import ALIASES
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)

@@ -197,7 +197,7 @@ def test_branch_keeps_its_hold_once_the_server_can_prepare(plain_server, target)
 def test_retried_parent_keeps_the_stored_mode_of_its_nested_effect(plain_server):
     tx = distributed_transaction("sale", deadline=60)
     tx.enlist("test.plain.tcc")
-    new = tx._new()
+    new = tx._driver.plan()
     PendingBegin(new).wait()
     work = new.first_attempt(new.branches[0])
     context = Context(gid=tx.gid, branch=work.branch_gid, enlisted=[Added("database").part()])

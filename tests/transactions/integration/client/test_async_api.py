@@ -173,7 +173,11 @@ async def test_repeated_call_from_another_process_learns_the_outcome_soon(
     await aio.in_thread(lambda: elsewhere.update(mailbox="of another process"))
     second_ends = asyncio.to_thread(disconnected, lambda: repeat(second))
     both = asyncio.gather(second_ends, arepeat(third), return_exceptions=True)
-    await asyncio.to_thread(until, lambda: not (second._open or third._open), "both wait")
+    await asyncio.to_thread(
+        until,
+        lambda: not (second._driver.draft.is_open or third._driver.draft.is_open),
+        "both wait",
+    )
     await aio.in_thread(first.cancel)
 
     async with asyncio.timeout(15):

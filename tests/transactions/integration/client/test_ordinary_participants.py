@@ -75,6 +75,26 @@ def test_deferred_constraint_is_djangos_error(code):
     assert isinstance(abort_of(code).__cause__, IntegrityError)
 
 
+def test_reason_that_reads_like_a_vote_names_no_participant():
+    with by_workers(participants="test.*"), distributed_transaction("checkout", wait=False) as tx:
+        step = tx.enlist(echo)
+        tx.enlist(prepared)
+    tx.cancel("the board voted no: too dear")
+    work_off()
+
+    with pytest.raises(TransactionAborted) as caught:
+        step.result()
+    assert caught.value.participant is None
+
+
+def test_abort_does_not_name_a_skipped_participant():
+    with pytest.raises(TransactionAborted) as caught, distributed_transaction("checkout") as tx:
+        tx.enlist(at_home)  # the coordinator's database runs last
+        tx.enlist(raises)
+
+    assert caught.value.participant == "test.result.raises"
+
+
 def test_abort_in_a_worker_names_the_class():
     with by_workers(participants="test.*"), distributed_transaction("checkout", wait=False) as tx:
         step = tx.enlist(raises)

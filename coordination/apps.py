@@ -23,6 +23,13 @@ class CoordinationConfig(AppConfig):
     verbose_name = gettext_lazy("Coordination")
     default_auto_field = "django.db.models.BigAutoField"
 
+    def import_models(self) -> None:
+        """Also wrap `atomic()`, so that what other apps wrap in `ready()` surrounds the block."""
+        super().import_models()
+        from coordination.transactions.block import interception
+
+        interception.install()
+
     def ready(self) -> None:
         """Set up Celery, and register the checks, signal receivers and every app's participants."""
         # The imports that look unused register checks, receivers and fork hooks.

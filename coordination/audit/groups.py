@@ -11,10 +11,11 @@ from __future__ import annotations
 from typing import Any, Final
 
 from django.apps import apps as global_apps
-from django.db import DEFAULT_DB_ALIAS, router, transaction
+from django.db import DEFAULT_DB_ALIAS, router
 
 from coordination.audit.permissions import PERMISSIONS, VIEW_DASHBOARD, NamedPermission
 from coordination.connections.django_db import tenants
+from coordination.connections.django_db.own_atomic import OwnAtomic
 
 GROUPS: Final = {
     "concord_viewer": ("view_dashboard",),
@@ -53,7 +54,7 @@ def create_permissions_and_groups(
     if any(field.name == "name" for field in content_types.model._meta.fields):
         return  # contenttypes is half migrated, so no content type can be created yet
     content_types.clear_cache()
-    with transaction.atomic(using=using):
+    with OwnAtomic(using):
         types = content_types.get_for_models(*models.values())
         type_ids = {permission: types[model].pk for permission, model in models.items()}
         keys, new_keys = _create_permissions(permission_model.objects.using(using), type_ids)

@@ -48,7 +48,7 @@ def _drop_inherited_connections() -> None:
         if (pool := patches.detach_inherited_pool(wrapper, inherited)) is not None:
             psycopg_patches.mark_pool_closed(pool)
             _inherited.append(pool)
-        if wrapper.connection is not None and wrapper.autocommit and not wrapper.in_atomic_block:
+        if not wrapper.in_atomic_block and wrapper.connection is not None and wrapper.autocommit:
             close_socket(wrapper.connection)
             patches.drop_session(wrapper)
 

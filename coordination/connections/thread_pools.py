@@ -294,7 +294,7 @@ async def orm_thread_holds_pooled_connection() -> bool:
 
 def _holds_idle_pooled_connection() -> bool:
     own = connections.all(initialized_only=True)
-    return any(map(holds_pooled, own)) and not any(each.in_atomic_block for each in own)
+    return not any(each.in_atomic_block for each in own) and any(map(holds_pooled, own))
 
 
 def require_no_event_loop(operation: str, instead: str) -> None:

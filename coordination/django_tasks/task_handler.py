@@ -271,7 +271,7 @@ class TaskHandler(Handler):
 
         try:
             if self.atomic is not None:
-                return run_once(delivery, run_and_save, using=self.atomic)
+                return run_once(delivery, run_and_save, using=self.atomic, name=task.name)
             row.value = run()
             return True
         finally:

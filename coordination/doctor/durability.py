@@ -3,9 +3,10 @@
 from collections.abc import Iterator
 
 from django.core.checks import CheckMessage, Warning  # noqa: A004
-from django.db import DatabaseError, connections, transaction
+from django.db import DatabaseError, connections
 
 from coordination import conf
+from coordination.connections.django_db.own_atomic import OwnAtomic
 
 
 def check_durability(alias: str, *, fsync: str, synchronous_commit: str) -> Iterator[CheckMessage]:
@@ -33,7 +34,7 @@ def restore_detection_note(alias: str) -> str:
     Such a server manages its storage in its own way, so a restore may keep the timeline.
     """
     try:
-        with transaction.atomic(alias), connections[alias].cursor() as cursor:
+        with OwnAtomic(alias), connections[alias].cursor() as cursor:
             cursor.execute("SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
     except DatabaseError:
         return ", no WAL functions (a snapshot restored while no observer runs may go unnoticed)"

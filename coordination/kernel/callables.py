@@ -77,6 +77,14 @@ def layers(function: Any, *, decorators: bool) -> Iterator[Any]:
             return
 
 
+def named_layer(function: Any) -> Any:
+    """Return the outermost of `layers` that has a `__qualname__`, or else the callable's class."""
+    found = (
+        layer for layer in layers(function, decorators=False) if hasattr(layer, "__qualname__")
+    )
+    return next(found, type(function))
+
+
 def signature(function: Callable[..., Any]) -> inspect.Signature:
     """Return a function's signature, even if an annotation names a TYPE_CHECKING-only import."""
     if sys.version_info >= (3, 14):

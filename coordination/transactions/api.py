@@ -29,7 +29,7 @@ from coordination.transactions.client.options import (
     validate_key,
     validate_wait,
 )
-from coordination.transactions.client.stray_writes import WriteWatch
+from coordination.transactions.client.stray_writes import WriteWatch, watch_enlisting
 from coordination.transactions.client.supervision import is_interruption
 from coordination.transactions.core.steps import Step
 from coordination.transactions.core.types import (
@@ -154,7 +154,7 @@ class DistributedTransaction(Enlisting):
         driver.check_can_begin()
         if driver.options.wait:
             driver.abort_if_interrupted()
-        self._write_watch = WriteWatch(
+        self._write_watch = watch_enlisting(
             self.name, lambda: driver.draft.is_open and not driver.is_sent
         )
         return self

@@ -48,10 +48,14 @@ PRIVATE = {
         "django.conf:LazySettings": "_wrapped",
         "django.conf:UserSettingsHolder": "self.default_settings",
         "django.core.cache.backends.db:BaseDatabaseCache": "self._table",
+        "django.core.handlers.base:BaseHandler": "make_view_atomic",
+        "django.db.backends.base.creation:BaseDatabaseCreation": "deserialize_db_from_string",
         "django.db.backends.base.base:BaseDatabaseWrapper": (
             "self.close_at self.errors_occurred self.health_check_done "
             "_close _commit self._thread_ident self.atomic_blocks self.run_on_commit "
-            "self.needs_rollback"
+            "self.needs_rollback _rollback _savepoint _savepoint_commit _savepoint_rollback "
+            "self.savepoint_ids self.savepoint_state self.run_commit_hooks_on_set_autocommit_on "
+            "run_and_clear_commit_hooks validate_no_broken_transaction"
         ),
         "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools _set_autocommit",
         "django.db.backends.utils:CursorWrapper": "_execute_with_wrappers",
@@ -59,7 +63,7 @@ PRIVATE = {
         "django.db.models:QuerySet": "_clone _update self._for_write",
         "django.db.models.sql:Query": "base_table_class high_mark standard_ordering self.alias_map",
         "django.db.models.sql.datastructures:BaseTable": "as_sql self.table_alias",
-        "django.db.transaction:Atomic": "self._from_testcase",
+        "django.db.transaction:Atomic": "self._from_testcase using= savepoint= durable=",
         "django.http:StreamingHttpResponse": "self._resource_closers",
         "django.test:SimpleTestCase": "_callSetUp",
         "django.test.runner": "_worker_id",

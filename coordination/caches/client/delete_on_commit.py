@@ -18,9 +18,10 @@ from weakref import WeakSet
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination import conf
 from coordination.caches.client.aliases import tiers_by_alias
 from coordination.caches.client.tiers import Tiers
-from coordination.connections.django_db import tenants, transaction_events
+from coordination.connections.django_db import lazy_transaction, tenants, transaction_events
 from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.testcase import is_innermost
@@ -134,7 +135,9 @@ def delete_on_commit(tiers: Tiers, names: Sequence[bytes]) -> None:
                 store=tiers.name,
             )
     connected = [
-        each for each in connections.all(initialized_only=True) if each.connection is not None
+        each
+        for each in connections.all(initialized_only=True)
+        if lazy_transaction.is_waiting(each) or each.connection is not None
     ]
     in_transaction = [
         each
@@ -154,7 +157,7 @@ def delete_on_commit(tiers: Tiers, names: Sequence[bytes]) -> None:
     for connection in in_transaction:
         deletion = PendingDeletion(tiers, names)
         events = transaction_events.of(connection)
-        # In `distributed_atomic()`, the row would make every database take part in the commit.
+        # In a block, the row would make every database take part in the commit.
         if events.group is None:
             deletion.insert_row(connection.alias)
         if not events.rejects_hooks:  # otherwise `concord sweep` deletes the keys
@@ -166,9 +169,11 @@ def _is_read_only(connection: BaseDatabaseWrapper) -> bool:
     """Return whether this is a read-only PostgreSQL connection, such as one to a replica.
 
     ATOMIC_REQUESTS may have opened a transaction on it, in which no `CacheRemoval` row can be
-    written. The default database is assumed to be writable.
+    written. The default database and ATOMIC_DATABASES are assumed to be writable.
     """
     if connection.alias == DEFAULT_DB_ALIAS or connection.vendor != "postgresql":
+        return False
+    if connection.alias in conf.current().atomic_databases:  # a query would make it join
         return False
     with translate_timeouts(connection.alias), connection.cursor() as cursor:
         cursor.execute("SHOW transaction_read_only")

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from django.db import DatabaseError, connections, models
+from django.db import DatabaseError, Error, connections, models
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 from psycopg import ClientCursor
@@ -33,7 +33,7 @@ def open_aliases() -> list[str]:
     return [
         each.alias
         for each in connections.all(initialized_only=True)
-        if each.in_atomic_block and not testcase.is_innermost(each.alias)
+        if each.in_atomic_block and not testcase.wraps_directly(each)
     ]
 
 
@@ -46,12 +46,12 @@ def keep_usable(using: str, *conflicts: type[Exception]) -> Iterator[None]:
     catch the exception and continue.
     """
     connection = connections[using]
-    was_usable = connection.in_atomic_block and not connection.needs_rollback
+    was_usable = connection.in_atomic_block and not connection.get_rollback()
     try:
         yield
     except conflicts:
         if was_usable:
-            connection.needs_rollback = False
+            connection.set_rollback(False)
         raise
 
 
@@ -157,6 +157,28 @@ def run_unobserved(connection: BaseDatabaseWrapper, sql: str, *params: object) -
         return (cursor.fetchone() or ()) if cursor.rowcount > 0 else ()
 
 
+def end_unobserved(connection: Any, *, commit: bool) -> None:
+    """End the transaction as `atomic()` does, but without calling the connection's `commit()`.
+
+    Call `patches.take_atomic_state` first. Only a failed commit raises an error.
+    """
+    is_committed = False
+    try:
+        if commit:
+            connection._commit()
+            is_committed = True
+    finally:
+        if connection.closed_in_transaction:
+            patches.drop_session(connection)
+        elif connection.connection is not None:
+            try:
+                if not is_committed:
+                    connection.rollback()
+                connection.set_autocommit(True)
+            except Error:
+                connection.close()
+
+
 def roll_back_to_depth(connection: BaseDatabaseWrapper, depth: int) -> bool:
     """Roll back and exit the `atomic()` blocks nested deeper than `depth`.
 
@@ -176,7 +198,9 @@ def can_commit(connection: BaseDatabaseWrapper) -> bool:
 
     After an error that the caller has caught, PostgreSQL answers it with a silent rollback.
     """
-    if connection.needs_rollback or close_if_streaming(connection) or not connection.connection:
+    if connection.needs_rollback or connection.closed_in_transaction:
+        return False
+    if close_if_streaming(connection) or not connection.connection:
         return False
     if connection.vendor != "postgresql":
         return True

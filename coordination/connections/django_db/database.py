@@ -18,7 +18,12 @@ from django.db import InterfaceError, OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
-from coordination.connections.django_db import patches, tenants
+from coordination.connections.django_db import (
+    lazy_transaction,
+    patches,
+    tenants,
+    transaction_events,
+)
 from coordination.connections.django_db.connecting import connect_by
 from coordination.connections.django_db.errors import (
     NOT_IN_PREREQUISITE_STATE,
@@ -33,9 +38,8 @@ from coordination.connections.django_db.pipeline import (
     Pipeline,
     StatementBatch,
     StatementResult,
-    log_unawaited_error,
-    wait,
 )
+from coordination.connections.django_db.pipeline import wait as wait_for_batches
 from coordination.connections.django_db.polling import NO_TIME_LEFT
 from coordination.connections.statements import Params, Row, Statement, first_value
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
@@ -51,7 +55,8 @@ __all__ = [
     "StatementError",
     "StatementResult",
     "close_if_in_transaction",
-    "fire_and_forget",
+    "drain",
+    "has_transaction",
     "in_transaction",
     "is_done",
     "is_postgresql",
@@ -83,7 +88,13 @@ def run(
         ConnectionLost: the connection broke or `deadline_ms` passed. The outcome is unknown.
         StoreUnavailable: there is no connection, or it leads to a standby. Nothing was applied.
     """
-    return wait_for(start(using, *statements, deadline_ms=deadline_ms)).replies()
+    try:
+        batch = start(using, *statements, deadline_ms=deadline_ms)
+        wait_for_batches(batch)
+    except BaseException:  # a signal handler may raise at any point
+        drain()
+        raise
+    return batch.replies()
 
 
 def rows(
@@ -107,7 +118,8 @@ def start(
     """Send `statements` without waiting, and return the `StatementBatch` for their results.
 
     They run after any batch that is still pending. Server errors are raised later, by the batch's
-    `replies`. Any other user of the connection, such as a Django cursor, first waits for the batch.
+    `replies`. A new Django cursor first waits for the batch, but one that is already open, as in
+    `QuerySet.iterator()`, would fail. So `wait` or `drain` before returning to the project.
 
     With `own_transaction`, the statements commit by themselves even though `atomic()` is open,
     provided that nothing has been sent inside that block yet.
@@ -124,15 +136,25 @@ def start(
     return pipeline.send(connection, statements, deadline=deadline, own_transaction=own_transaction)
 
 
-def fire_and_forget(
-    using: str, *statements: Statement, deadline_ms: int = CALL_DEADLINE_MS
-) -> None:
-    """Send `statements` whose loss is harmless, and do not wait. An error is logged, not raised."""
-    # The thread of an async call waits for the batch after the call's deadline has been lifted.
-    batch = start(using, *statements, deadline_ms=deadlines.cap_ms(deadline_ms))
-    if batch.error is not None:
-        log_unawaited_error(batch.error)
-    batch.is_unawaited = True
+def wait(*batches: StatementBatch) -> None:
+    """Wait until each batch is done or past its deadline. They may use several connections."""
+    try:
+        wait_for_batches(*batches)
+    except BaseException:  # raised by a signal handler
+        drain()
+        raise
+
+
+def drain() -> None:
+    """Take this thread's connections out of pipeline mode, after a call that ended early.
+
+    A connection whose replies do not arrive within the time for clean-up is closed.
+    """
+    until = clock.monotonic() + deadlines.CLEANUP_S
+    for connection in connections.all(initialized_only=True):
+        owner = connection.connection if holds_pooled(connection) else connection
+        if (pipeline := vars(owner).get("concord_pipeline")) is not None:
+            deadlines.run(pipeline.drain, until=until)
 
 
 def wait_for(batch: StatementBatch) -> StatementBatch:
@@ -200,7 +222,7 @@ def _open(connection: BaseDatabaseWrapper, deadline: float) -> psycopg.Connectio
             f"the connection to database {connection.alias!r} was closed inside atomic()",
             store=connection.alias,
         )
-    if connection.connection is None:
+    if lazy_transaction.is_waiting(connection) or connection.connection is None:
         try:
             # Call the class's method: a pending pipeline has replaced the instance's attribute.
             connect_by(connection, deadline, type(connection).ensure_connection)
@@ -223,7 +245,11 @@ def load_json(value: Any) -> Any:
 def in_transaction(using: str) -> bool:
     """Return whether this thread has `atomic()` open, or autocommit off, on database `using`."""
     runtime.check_fork()
-    connection = connections[using]
+    return has_transaction(connections[using])
+
+
+def has_transaction(connection: BaseDatabaseWrapper) -> bool:
+    """Like `in_transaction`, for a connection."""
     if connection.in_atomic_block or not connection.settings_dict["AUTOCOMMIT"]:
         return True
     # Not get_autocommit(), which would connect.
@@ -236,6 +262,9 @@ def close_if_in_transaction(using: str) -> None:
     An interrupted `atomic()` can leave the two in disagreement, so both are checked.
     """
     connection = connections[using]
+    if (group := transaction_events.group_of(connection)) is not None:
+        group.abandon()
+        return
     raw = connection.connection
     driver_has_one = not getattr(raw, "autocommit", True) or getattr(raw, "in_transaction", False)
     if driver_has_one or in_transaction(using):

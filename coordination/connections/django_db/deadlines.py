@@ -22,7 +22,7 @@ from psycopg.pq import TransactionStatus
 from psycopg.waiting import Ready, Wait, wait_poll
 
 from coordination.connections import psycopg_patches
-from coordination.connections.django_db import lost_sessions, patches
+from coordination.connections.django_db import lazy_transaction, lost_sessions, patches
 from coordination.connections.django_db.connecting import cancel_within, connect_by
 from coordination.connections.django_db.database import (
     close_if_in_transaction,
@@ -35,6 +35,7 @@ from coordination.connections.django_db.errors import (
     DatabaseUnavailable,
     ends_session,
 )
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.django_db.polling import (
     NO_TIME_LEFT,
     StatementTimeout,
@@ -73,7 +74,8 @@ def translate_timeouts(using: str) -> Iterator[None]:
         return
     try:
         with _closing_after_error(using), statement_deadline(using):
-            if not connection.in_atomic_block:  # inside atomic(), Django cannot reconnect
+            # Inside a transaction, Django cannot reconnect.
+            if not connection.in_atomic_block or lazy_transaction.is_waiting(connection):
                 connection.close_if_health_check_failed()
                 connection.ensure_connection()
             raw = connection.connection
@@ -114,16 +116,19 @@ def translate_connection_errors(using: str) -> Iterator[None]:
 
 
 @contextmanager
-def atomic_with_deadline(using: str, *setup: str) -> Iterator[None]:
+def atomic_with_deadline(using: str, *setup: str, is_own: bool = False) -> Iterator[None]:
     """Like `atomic()`, but limit each query to `STATEMENT_MS` and raise a Concord error on timeout.
 
     Use it for a write that takes several statements. `translate_timeouts` lists the errors.
 
     If the block begins a PostgreSQL transaction, that transaction starts with the SQL statements
     `setup`, and is ended as lost if it goes `lost_sessions.SILENCE_MS` without a statement.
+
+    With `is_own`, the block writes Concord's rows, and ATOMIC_DATABASES does not apply.
     """
     in_outer_transaction = in_transaction(using)
-    with translate_timeouts(using), transaction.atomic(using=using):
+    atomic = OwnAtomic(using) if is_own else transaction.atomic(using=using)
+    with translate_timeouts(using), atomic:
         if not in_outer_transaction:
             transaction.on_commit(partial(lift_deadline, using), using=using)
             _claim_transaction(connections[using], setup)
@@ -164,6 +169,7 @@ def claim_inner_atomic(using: str) -> Iterator[None]:
 def _claim_transaction(connection: BaseDatabaseWrapper, setup: tuple[str, ...]) -> None:
     if connection.vendor == "postgresql":
         claim = lost_sessions.claim_transaction(connection.alias, deadlines.cap_ms(STATEMENT_MS))
+        connection.ensure_connection()
         # Django's cursor might prepare the text, which fails for several statements.
         with connection.wrap_database_errors:
             connection.connection.execute(";".join((*setup, *claim)), prepare=False).close()
@@ -213,6 +219,31 @@ def custom_deadline(
     return _limited(connection, limit_s, on_slow, until)
 
 
+def set_block_limit(
+    connection: BaseDatabaseWrapper,
+    limit_s: float,
+    on_slow: Callable[[], object],
+    *,
+    until: float,
+    overrides: bool,
+) -> None:
+    """Like `custom_deadline`, until `clear_block_limit`. It need not nest with other limits.
+
+    A limit that is in effect now takes precedence, unless `overrides`.
+    """
+    if connection.vendor == "postgresql":
+        innermost = _innermost_limit(connection)
+        limit = _Limit(limit_s, on_slow, until, innermost if overrides else None)
+        vars(connection)["concord_block_limit"] = limit
+        _apply(connection, innermost)
+
+
+def clear_block_limit(connection: BaseDatabaseWrapper) -> None:
+    """Undo `set_block_limit`, if it is in effect."""
+    if vars(connection).pop("concord_block_limit", None) is not None:
+        _apply(connection, _innermost_limit(connection))
+
+
 @contextmanager
 def statement_deadlines() -> Iterator[None]:
     """Apply `statement_deadline` to every database, for one pass of a background loop."""
@@ -248,31 +279,43 @@ def _limited(
     if connection.vendor != "postgresql":
         yield
         return
-    outer = _limit_of(connection)
-    if custom_s is None and outer is not None:
-        custom_s, on_slow, until = outer.custom_s, outer.on_slow, outer.until
+    outer = _innermost_limit(connection)
+    if custom_s is None and (inherited := _limit_of(connection)) is not None:
+        custom_s = inherited.custom_s
+        on_slow = inherited.on_slow
+        until = inherited.until
         if custom_s == math.inf:  # only the project's own queries may be unlimited
             custom_s = STATEMENT_MS / 1000
     try:
         _apply(connection, _Limit(custom_s, on_slow, until, outer))
         yield
     except DjangoError:
-        if connection.connection is not None and connection.connection.closed:
+        if (raw := patches.session_of(connection)) is not None and raw.closed:
             connection.close()  # so that the next query reconnects
         raise
     finally:
         _apply(connection, outer)
 
 
-def _limit_of(connection: BaseDatabaseWrapper) -> _Limit | None:
+def _innermost_limit(connection: BaseDatabaseWrapper) -> _Limit | None:
     return vars(connection).get("concord_limit")
 
 
-def _apply(connection: BaseDatabaseWrapper, limit: _Limit | None) -> None:
-    """Apply `limit` to the connection's current session, and to those that it opens later."""
-    vars(connection)["concord_limit"] = limit
+def _limit_of(connection: BaseDatabaseWrapper) -> _Limit | None:
+    """Return the limit that is in effect."""
+    innermost = _innermost_limit(connection)
+    of_block: _Limit | None = vars(connection).get("concord_block_limit")
+    if of_block is not None and (innermost is None or innermost is of_block.outer):
+        return of_block
+    return innermost
+
+
+def _apply(connection: BaseDatabaseWrapper, innermost: _Limit | None) -> None:
+    """Apply a limit to the connection's current session, and to those that it opens later."""
+    vars(connection)["concord_limit"] = innermost
+    limit = _limit_of(connection)
     patches.intercept_connect(connection, partial(_connect, connection, limit) if limit else None)
-    if (raw := connection.connection) is None:
+    if (raw := patches.session_of(connection)) is None:
         return
     if limit is None:
         psycopg_patches.restore_wait(raw)
@@ -285,7 +328,7 @@ def _connect(connection: BaseDatabaseWrapper, limit: _Limit) -> None:
         raise StatementTimeout("the database sent no answer within the deadline")
     until = min(limit.next_deadline(), clock.monotonic() + STATEMENT_MS / 1000)
     connect_by(connection, until, type(connection).connect)
-    _apply(connection, limit)
+    _apply(connection, _innermost_limit(connection))
 
 
 def cancel_running_statement(connection: BaseDatabaseWrapper) -> None:
@@ -305,7 +348,7 @@ def close_if_streaming(connection: BaseDatabaseWrapper) -> bool:
     Return whether the connection was closed. If it stayed open, the next statement, even a
     rollback, would wait for the unfinished operation without any timeout.
     """
-    raw: psycopg.Connection[Any] | None = connection.connection
+    raw: psycopg.Connection[Any] | None = patches.session_of(connection)
     if connection.vendor != "postgresql" or raw is None:
         return False
     # psycopg 3.2.1 does not hold its lock during a COPY.
@@ -339,7 +382,7 @@ def lift_deadline(using: str) -> None:
     the project's `on_commit` callbacks.
     """
     connection = connections[using]
-    if (limit := _limit_of(connection)) is not None:
+    if (limit := _innermost_limit(connection)) is not None:
         _apply(connection, limit.outer)
 
 

@@ -1,10 +1,16 @@
 """The errors of Concord's own SQL, and their translation from psycopg's and Django's errors."""
 
 import psycopg
-from django.db import DatabaseError, InterfaceError, OperationalError
+from django.db import DatabaseError, InterfaceError, NotSupportedError, OperationalError
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.exceptions import (
+    CoordinationError,
+    NotSupportedByStore,
+    OutcomeUnknown,
+    StoreUnavailable,
+    TransactionAborted,
+)
 
 UNDEFINED_OBJECT = "42704"
 NOT_IN_PREREQUISITE_STATE = "55000"
@@ -35,7 +41,22 @@ class DatabaseOutcomeUnknown(OutcomeUnknown, OperationalError):
     """An ORM query lost its connection, and may have been applied. The cause is psycopg's error."""
 
 
-DatabaseUnavailable.code, DatabaseOutcomeUnknown.code = StoreUnavailable.code, OutcomeUnknown.code
+class DatabaseTransactionAborted(TransactionAborted, DatabaseError):
+    """The shared commit of an `atomic()` block was aborted."""
+
+
+class DatabaseNotSupported(NotSupportedByStore, NotSupportedError):
+    """The databases of an `atomic()` block cannot share a commit."""
+
+
+_DATABASE_ERRORS: dict[type[CoordinationError], type[CoordinationError]] = {
+    OutcomeUnknown: DatabaseOutcomeUnknown,
+    StoreUnavailable: DatabaseUnavailable,
+    TransactionAborted: DatabaseTransactionAborted,
+    NotSupportedByStore: DatabaseNotSupported,
+}
+for _base, _subclass in _DATABASE_ERRORS.items():
+    _subclass.code = _base.code
 
 DeadlockDetected = psycopg.errors.DeadlockDetected
 """PostgreSQL's own error, which retry decorators recognize by its SQLSTATE."""
@@ -50,6 +71,16 @@ class StatementError(Exception):
     def __init__(self, message: str, *, sqlstate: str) -> None:
         super().__init__(message)
         self.sqlstate = sqlstate
+
+
+def as_database_error(error: CoordinationError) -> CoordinationError:
+    """Return the error of a failed commit as one that is also Django's DatabaseError."""
+    for base, subclass in _DATABASE_ERRORS.items():
+        if isinstance(error, base) and not isinstance(error, DatabaseError):
+            converted = subclass(str(error))
+            vars(converted).update(vars(error))
+            return converted.with_traceback(error.__traceback__)
+    return error
 
 
 def sqlite_code(error: BaseException) -> int:

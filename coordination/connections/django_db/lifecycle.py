@@ -80,9 +80,6 @@ def release_connections() -> None:
     call.
     """
     for connection in connections.all(initialized_only=True):
-        owner = connection.connection if holds_pooled(connection) else connection
-        if (pipeline := vars(owner).get("concord_pipeline")) is not None:
-            pipeline.drain()  # Django would wait too, but then reconnect without a deadline
         if connection.connection is not None and connection.vendor != "sqlite":
             # The call has its result, and an error here means that the connection is gone anyway.
             with suppress(django.db.Error):
@@ -98,7 +95,7 @@ def return_pooled_connections() -> None:
     Connections that are not pooled, or are inside `atomic()`, stay open.
     """
     for connection in connections.all(initialized_only=True):
-        if holds_pooled(connection) and not connection.in_atomic_block:
+        if not connection.in_atomic_block and holds_pooled(connection):
             with suppress(django.db.Error):
                 connection.close_if_unusable_or_obsolete()  # with a pool, CONN_MAX_AGE is 0
 

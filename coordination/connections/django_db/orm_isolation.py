@@ -81,7 +81,9 @@ def read_committed(using: str) -> AbstractContextManager[None]:
 
     If the caller already has a transaction open, its isolation level stays as it is.
     """
-    return atomic_with_deadline(using, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+    return atomic_with_deadline(
+        using, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", is_own=True
+    )
 
 
 def retry_read_committed(write: Callable[[], T], *, using: str) -> T:

@@ -8,8 +8,10 @@ private names used here still exist.
 import sys
 import threading
 from collections.abc import Callable, Container, Mapping
-from functools import cache, wraps
-from typing import Any
+from contextlib import ContextDecorator
+from functools import cache, partial, wraps
+from pkgutil import resolve_name
+from typing import Any, NamedTuple
 
 from asgiref.local import Local
 from django.apps import apps
@@ -17,6 +19,7 @@ from django.core.management.commands import shell
 from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
+from django.db.transaction import Atomic
 
 from coordination import runtime
 from coordination.connections import psycopg_patches
@@ -110,8 +113,8 @@ def _with_hook(
 
 
 @cache
-def before_each_statement(check: Callable[[str, object], None]) -> None:
-    """Call `check(alias, sql)` before each statement of Django's cursors, permanently.
+def before_each_statement(check: Callable[[Any, object], None]) -> None:
+    """Call `check(connection, sql)` before each statement of Django's cursors, permanently.
 
     `execute_wrapper()` covers one thread's connection, but async code queries in another thread.
     """
@@ -119,10 +122,140 @@ def before_each_statement(check: Callable[[str, object], None]) -> None:
 
     @wraps(execute)
     def checked(cursor: CursorWrapper, sql: object, *args: Any, **kwargs: Any) -> Any:
-        check(cursor.db.alias, sql)
+        check(cursor.db, sql)
         return execute(cursor, sql, *args, **kwargs)
 
     CursorWrapper._execute_with_wrappers = checked  # type: ignore[attr-defined]
+
+
+# atomic() across databases
+
+
+class AtomicMethods(NamedTuple):
+    """`Atomic.__enter__` and `__exit__` as they were before `wrap_atomic`."""
+
+    enter: Callable[..., None]
+    exit: Callable[..., None]
+
+
+def wrap_atomic(enter: Callable[..., None], leave: Callable[..., None]) -> None:
+    """Replace the methods of `Atomic`, permanently. Each replacement first gets `AtomicMethods`.
+
+    Django has no hook for the start or end of a block.
+    """
+    inner = AtomicMethods(Atomic.__enter__, Atomic.__exit__)
+
+    @wraps(inner.enter)
+    def enter_atomic(self: Atomic) -> None:
+        enter(inner, self)
+
+    @wraps(inner.exit)
+    def exit_atomic(self: Atomic, exc_type: Any, exc_value: Any, traceback: Any) -> None:
+        leave(inner, self, exc_type, exc_value, traceback)
+
+    Atomic.__enter__ = enter_atomic  # type: ignore[method-assign]
+    Atomic.__exit__ = exit_atomic  # type: ignore[method-assign]
+
+
+@cache
+def wrap_make_view_atomic(hook: Callable[[Callable[[Any], Any], Any], Any]) -> None:
+    """Let `hook(original, view)` apply ATOMIC_REQUESTS to a view, permanently."""
+    handler = resolve_name("django.core.handlers.base:BaseHandler")
+    original = handler.make_view_atomic
+
+    @wraps(original)
+    def make_view_atomic(self: Any, view: Any) -> Any:
+        return hook(partial(original, self), view)
+
+    handler.make_view_atomic = make_view_atomic
+
+
+_SCHEMA_CHANGES = {
+    "django.core.management.commands.flush:Command": ["handle"],
+    "django.core.management.commands.migrate:Command": ["handle"],
+    "django.db.backends.base.creation:BaseDatabaseCreation": [
+        "create_test_db",
+        "deserialize_db_from_string",
+    ],
+    "django.db.backends.base.schema:BaseDatabaseSchemaEditor": ["__enter__"],
+    "django.db.migrations.migration:Migration": ["apply", "unapply"],
+}
+
+
+@cache
+def around_schema_changes(context: Callable[[], ContextDecorator]) -> None:
+    """Run migrations and the set-up of test databases inside `context()`, permanently.
+
+    `post_migrate` is not sent after a failure, and no signal covers a schema editor.
+    """
+    for path, names in _SCHEMA_CHANGES.items():
+        owner = resolve_name(path)
+        for name in names:
+            setattr(owner, name, context()(getattr(owner, name)))
+
+
+_own_atomic_state: dict[str, None] = {}
+
+
+def add_atomic_state(attribute: str) -> None:
+    """Let `take_atomic_state` cover one of Concord's attributes, which is None by default."""
+    _own_atomic_state[attribute] = None
+
+
+def take_atomic_state(connection: Any) -> dict[str, Any]:
+    """Make a connection forget its `atomic()` blocks. Return them for `restore_atomic_state`.
+
+    Django refuses to connect, begin or commit inside a block.
+    """
+    outside = {
+        "in_atomic_block": False,
+        "needs_rollback": False,
+        "atomic_blocks": [],
+        "savepoint_ids": [],
+        "run_on_commit": [],
+        **_own_atomic_state,
+    }
+    attributes = vars(connection)
+    state = {name: attributes.get(name) for name in outside}
+    attributes.update(outside)
+    return state
+
+
+def restore_atomic_state(connection: Any, state: Mapping[str, Any]) -> None:
+    """Undo `take_atomic_state`."""
+    vars(connection).update(state, autocommit=False)
+
+
+class _SessionOnAccess:
+    """Stands in for a missing `connection` attribute."""
+
+    def __get__(self, connection: Any, owner: type) -> Any:
+        if connection is None:
+            return None
+        restore_session_attribute(connection)
+        connection.ensure_connection()
+        return connection.connection
+
+
+def connect_on_session_access(connection: Any) -> None:
+    """Connect when `connection.connection` is read, until `restore_session_attribute`.
+
+    Inside `atomic()`, code may expect the driver's connection there without having sent a query.
+    """
+    if session_of(connection) is None:
+        if "connection" not in vars(BaseDatabaseWrapper):
+            BaseDatabaseWrapper.connection = _SessionOnAccess()
+        vars(connection).pop("connection", None)
+
+
+def restore_session_attribute(connection: Any) -> None:
+    """Undo `connect_on_session_access`, if it is in effect."""
+    vars(connection).setdefault("connection", None)
+
+
+def session_of(connection: Any) -> Any:
+    """Return the driver's connection or None, without ever connecting."""
+    return vars(connection).get("connection")
 
 
 # Connections in pipeline mode

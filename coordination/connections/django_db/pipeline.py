@@ -10,7 +10,6 @@ the session's default is. It is also guarded against the loss of its client (see
 """
 
 import itertools
-import logging
 import math
 import select
 from collections import deque
@@ -38,8 +37,6 @@ from coordination.connections.django_db.polling import poll_until
 from coordination.connections.statements import AdaptContext, Statement, bind
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, deadlines
-
-logger = logging.getLogger(__name__)
 
 PREPARED_MAX = 100
 """The most statements that are prepared on one connection."""
@@ -74,8 +71,6 @@ class StatementBatch:
     """When the batch times out, in monotonic seconds."""
     pipeline: "Pipeline | None" = None
     is_done: bool = False
-    is_unawaited: bool = False
-    """True if the caller will not read the results. An error is then logged."""
     error: Exception | None = None
     results: list[StatementResult] = field(default_factory=list)
     expected: deque[bool | None] = field(default_factory=deque)
@@ -89,13 +84,7 @@ class StatementBatch:
     def fail(self, error: Exception) -> None:
         """Mark the batch as done, with an error. An earlier error takes precedence."""
         self.error = self.error or error
-        self.finish()
-
-    def finish(self) -> None:
-        """Mark the batch as done."""
         self.is_done = True
-        if self.is_unawaited and self.error is not None:
-            log_unawaited_error(self.error)
 
     def replies(self) -> list[StatementResult]:
         """Return the result of each statement in order, or raise the batch's error if it failed.
@@ -211,9 +200,6 @@ class Pipeline:
         if (connection := self._connection) is None:
             return
         if connection.connection is not self.raw or self.raw.closed:
-            # Celery closes the connection after each task. The server still runs what was sent.
-            for batch in self._pending:
-                batch.is_unawaited = False
             self.abort(psycopg.OperationalError("the connection was closed"))
         elif self._pending:
             wait(self._pending[-1])
@@ -301,7 +287,7 @@ class Pipeline:
         batch, status = self._pending[0], result.status
         if status == ExecStatus.PIPELINE_SYNC:
             self._pending.popleft()
-            batch.finish()
+            batch.is_done = True
             if self._pending:
                 self.deadline = min(each.deadline for each in self._pending)
             else:
@@ -313,7 +299,7 @@ class Pipeline:
             expected = batch.expected.popleft()
             if expected is None:
                 isolation.remember_default(self.raw, self._read_result(result, status).rows[0][0])
-            elif expected and not batch.is_unawaited:
+            elif expected:
                 batch.results.append(self._read_result(result, status))
 
     def _handle_error(self, batch: StatementBatch, result: PGresult) -> None:
@@ -400,11 +386,6 @@ def _expire(waiting: dict[int, StatementBatch], ready: Container[int], poll: "se
             pipeline.abort(
                 psycopg.OperationalError("the database sent no answer within the deadline")
             )
-
-
-def log_unawaited_error(error: Exception) -> None:
-    """Log the error of a statement whose caller did not wait for it."""
-    logger.warning("A statement that was sent without waiting did not take effect: %s", error)
 
 
 def _begin(raw: psycopg.Connection[Any]) -> bytes:

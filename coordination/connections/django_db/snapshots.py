@@ -17,7 +17,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import load_backend
 from psycopg.pq import TransactionStatus
 
-from coordination.connections.django_db import patches, testcase
+from coordination.connections.django_db import lazy_transaction, patches, testcase
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.runtime import clock
 
@@ -41,7 +41,8 @@ def oldest_snapshot() -> float | None:
     times = [
         taken_at
         for connection in connections.all(initialized_only=True)
-        if connection.connection is not None
+        if not lazy_transaction.is_waiting(connection)
+        and connection.connection is not None
         and not connection.autocommit
         and not testcase.is_open(connection.alias)
         and (taken_at := _snapshot_of(connection)) is not None

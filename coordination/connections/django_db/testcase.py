@@ -5,23 +5,35 @@ However, statements that read or change the test's uncommitted rows must still r
 connection, because no other connection can see those rows.
 """
 
-from django.db import connections, transaction
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import ConnectionLost, StatementError
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.statements import Params, Row
 from coordination.exceptions import StoreUnavailable
 
 
 def is_open(using: str) -> bool:
     """Return whether this thread's connection is inside the transaction of a `TestCase`."""
-    blocks = connections[using].atomic_blocks
+    return wraps(connections[using])
+
+
+def wraps(connection: BaseDatabaseWrapper) -> bool:
+    """Like `is_open`, for a connection."""
+    blocks = connection.atomic_blocks
     return bool(blocks) and getattr(blocks[0], "_from_testcase", False)
 
 
 def is_innermost(using: str) -> bool:
     """Return whether a `TestCase` has a transaction open and the code under test has none."""
-    blocks = connections[using].atomic_blocks
+    return wraps_directly(connections[using])
+
+
+def wraps_directly(connection: BaseDatabaseWrapper) -> bool:
+    """Like `is_innermost`, for a connection."""
+    blocks = connection.atomic_blocks
     return bool(blocks) and getattr(blocks[-1], "_from_testcase", False)
 
 
@@ -31,7 +43,7 @@ def rows(using: str, sql: str, params: Params, *, store: str, deadline_ms: int) 
     Raises StoreUnavailable if the statement fails. The test's transaction stays usable.
     """
     try:
-        with transaction.atomic(using=using):
+        with OwnAtomic(using):
             return database.rows(using, sql, params, deadline_ms=deadline_ms)
     except (StatementError, ConnectionLost) as error:
         raise StoreUnavailable(

@@ -14,11 +14,12 @@ from typing import Any, Protocol
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.pq import TransactionStatus
 
-from coordination.connections.django_db import patches
+from coordination.connections.django_db import lazy_transaction, patches
 
 logger = logging.getLogger("django.db.backends.base")  # where Django reports a failed hook
 
 _EVENTS = "concord_transaction_events"
+patches.add_atomic_state(_EVENTS)
 
 CommitHook = tuple[set[str], Callable[[], object], bool]
 """Django's record of an `on_commit()` call: the open savepoints, the callback and `robust`."""
@@ -35,9 +36,15 @@ class WriteTracker(Protocol):
 
 
 class CommitGroup(Protocol):
-    """The databases of a `distributed_atomic()` block, which commit together."""
+    """The databases of a block, which commit together."""
 
     def database_for_messages(self, preferred: str | None) -> str: ...
+
+    def set_name(self, function_name: str) -> None: ...
+
+    def can_commit(self) -> bool: ...
+
+    def abandon(self) -> None: ...
 
 
 class EndCallback:
@@ -63,6 +70,8 @@ class TransactionEvents:
     before_commit: set[Callable[[BaseDatabaseWrapper], None]] = field(default_factory=set)
     end_callbacks: list[EndCallback] = field(default_factory=list)
     group: CommitGroup | None = None
+    is_follower: bool = False
+    """Whether only ATOMIC_DATABASES has put the connection into `group`."""
     rejects_hooks: bool = False
     """Whether another process may commit the transaction, so that no `on_commit` hook can run."""
 
@@ -87,6 +96,12 @@ def of(connection: BaseDatabaseWrapper) -> TransactionEvents:
         events = TransactionEvents()
         setattr(connection, _EVENTS, events)
     return events
+
+
+def group_of(connection: BaseDatabaseWrapper) -> CommitGroup | None:
+    """Return the block that has the connection, or None."""
+    events: TransactionEvents | None = getattr(connection, _EVENTS, None)
+    return None if events is None else events.group
 
 
 def on_transaction_end(connection: BaseDatabaseWrapper, call: Callable[[], object]) -> EndCallback:
@@ -206,7 +221,8 @@ def _close(close: Method, connection: Any, events: TransactionEvents) -> None:
         close(connection)
     finally:
         # Django does not close an in-memory SQLite database.
-        if connection.connection is None or connection.closed_in_transaction:
+        is_closed = connection.connection is None or connection.closed_in_transaction
+        if is_closed and not lazy_transaction.is_waiting(connection):
             _run(events.take_end_callbacks())
 
 

@@ -19,6 +19,7 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
+from coordination.connections.django_db import transaction_events
 from coordination.connections.django_db.transaction_events import EndCallback, on_transaction_end
 from coordination.exceptions import (
     CoordinationError,
@@ -92,9 +93,11 @@ def reenter(store: LockStore, resource: Resource, options: LockOptions) -> Grant
 
 def _has_open_block(connection: BaseDatabaseWrapper) -> bool:
     """Return whether an `atomic()` block is open, ignoring those that Django's `TestCase` opens."""
-    return not connection.closed_in_transaction and any(
+    is_open = not connection.closed_in_transaction and any(
         not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks
     )
+    # A test captures the hooks of the database that its atomic() names.
+    return is_open and not transaction_events.of(connection).is_follower
 
 
 def release_grant(grant: Grant) -> None:

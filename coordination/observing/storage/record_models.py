@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar
 
-from django.db import connections, models, router, transaction
+from django.db import connections, models, router
 
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.observing.storage.record_format import BATCHES, RecordFormat
 from coordination.observing.storage.record_moves import remove_sql
 from coordination.observing.storage.record_queries import PackedQuery, batch_condition
@@ -51,7 +52,7 @@ class PackedQuerySet(models.QuerySet[Any]):
     def _as_rows(self) -> Iterator[None]:
         """Open a transaction in which the matching records are rows."""
         self._for_write = True
-        with transaction.atomic(using=self.db):
+        with OwnAtomic(self.db):
             self._unpack()
             yield
 

@@ -11,7 +11,7 @@ from django.db import connections, transaction
 from django.db.transaction import TransactionManagementError
 
 from coordination import conf
-from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db import atomic_blocks, transaction_events
 from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.sqlite.revocable_transaction import RevocableTransaction
@@ -61,13 +61,17 @@ def key_of(delivery: Delivery) -> UUID:
     return repository.key_of(delivery.queue.name, original_of(delivery.id))
 
 
-def run_once(delivery: Delivery, work: Callable[[], object], *, using: str) -> bool:
+def run_once(delivery: Delivery, work: Callable[[], object], *, using: str, name: str = "") -> bool:
     """Commit `work`'s writes unless the message has taken effect. Return whether it now has.
 
     Otherwise the writes are rolled back, and either this raises or the message is settled: `work`
     has nacked or rejected it, or could not start, in which case the attempt does not count.
+
+    `name` labels a commit that several databases share.
     """
-    claim, is_committed = None, False
+    claim = None
+    wants_commit = False
+    is_committed = False
 
     def note_commit() -> None:
         nonlocal is_committed
@@ -78,9 +82,11 @@ def run_once(delivery: Delivery, work: Callable[[], object], *, using: str) -> b
         with atomic_with_commit_deadline(using):
             if (claim := _claim(delivery, using)) is Claim.NEW:
                 transaction.on_commit(note_commit, using=using)
-                _work(delivery, work, using)
-            else:
+                wants_commit = _work(delivery, work, using, name or delivery.queue.name)
+            if not wants_commit:
                 transaction.set_rollback(True, using=using)
+        # The hooks of a decided commit wait while one of its databases is down.
+        is_committed = wants_commit
     except Exception as error:
         if claim is None:
             delivery._postpone(f"The inbox of database {using!r} failed: {error_text(error)}")
@@ -138,8 +144,11 @@ def _claim(delivery: Delivery, using: str) -> Claim:
     return claim
 
 
-def _work(delivery: Delivery, work: Callable[[], object], using: str) -> None:
+def _work(delivery: Delivery, work: Callable[[], object], using: str, name: str) -> bool:
+    """Run the handler, and return whether its transaction may commit."""
     connection, revocable = connections[using], None
+    if (group := transaction_events.group_of(connection)) is not None:
+        group.set_name(name)
     if connection.vendor == "sqlite":
         revocable = RevocableTransaction(connection.connection)
         delivery._attempt.on_timeout(revocable.revoke)
@@ -151,5 +160,6 @@ def _work(delivery: Delivery, work: Callable[[], object], using: str) -> None:
         if revocable is not None:
             revocable.close()
     hit("queue.atomic.before")
-    if not (may_commit(delivery._attempt.state) and atomic_blocks.can_commit(connection)):
-        transaction.set_rollback(True, using=using)
+    if not may_commit(delivery._attempt.state):
+        return False
+    return atomic_blocks.can_commit(connection) if group is None else group.can_commit()

@@ -8,7 +8,7 @@ from typing import Any, Final
 from asgiref.sync import async_to_sync, iscoroutinefunction
 
 from coordination.exceptions import InvalidArgument
-from coordination.kernel.callables import layers, require_sync_function
+from coordination.kernel.callables import layers, named_layer, require_sync_function
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client import exactly_once
 from coordination.queues.client.delivery import Delivery
@@ -63,6 +63,7 @@ class FunctionHandler(Handler):
         """Raises InvalidArgument unless calling `function` runs its code."""
         self.atomic = atomic
         self._function = function
+        self._name = named_layer(function).__qualname__
         if any(map(iscoroutinefunction, layers(function, decorators=False))):
             # Django's async ORM and `apublish` then run in this thread, and so in its transaction.
             self._function = partial(_call_async, function)
@@ -81,7 +82,7 @@ class FunctionHandler(Handler):
         if self.atomic is None:
             work()
         else:
-            exactly_once.run_once(delivery, work, using=self.atomic)
+            exactly_once.run_once(delivery, work, using=self.atomic, name=self._name)
 
 
 class LoadedHandler(FunctionHandler):

@@ -16,7 +16,7 @@ from coordination.kernel.durations import Seconds
 from coordination.kernel.names import Name
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
-from coordination.transactions.block import open_block
+from coordination.transactions.block import declarations, labels, open_block
 from coordination.transactions.block.handle import AtomicTransaction
 from coordination.transactions.block.open_block import OpenBlock
 
@@ -54,7 +54,8 @@ class DistributedAtomic:
                 "function or a generator would run after the block. Move the database work into "
                 "a plain function, and call it through sync_to_async() from async code."
             )
-        block = replace(self, name=self.name or _label(name))
+        block = replace(self, name=self.name or labels.shorten(name))
+        declarations.add(function, self.aliases)
 
         @wraps(function)
         def in_block(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -69,15 +70,18 @@ class DistributedAtomic:
         for alias in self.aliases:
             if alias not in connections.settings:
                 raise InvalidArgument(unknown_message("database", alias, connections), store=alias)
-        block = open_block.current()
+        block = open_block.enclosing(self.aliases)
         if block is None:
-            block = OpenBlock(name=self.name or _caller_label(), deadline_ms=self.deadline_ms)
+            name = self.name or labels.of_caller(sys._getframe(1))
+            block = OpenBlock(name=name, deadline_ms=self.deadline_ms)
         elif self.durable:
             raise RuntimeError(
                 "A durable atomic block cannot be nested within another atomic block."
             )
+        handle: AtomicTransaction = block.handle or AtomicTransaction(block)
+        block.handle = handle
         block.enter(self.aliases, savepoint=self.savepoint)
-        return block.handle
+        return handle
 
     def __exit__(
         self,
@@ -85,7 +89,7 @@ class DistributedAtomic:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        block = open_block.current()
+        block = open_block.of(connections[self.aliases[0]])
         if block is not None:  # a child that was forked inside the block has new connections
             block.exit(error)
 
@@ -133,17 +137,3 @@ def _validate_aliases(aliases: Sequence[object]) -> tuple[str, ...]:
             f"{EXAMPLE}, but got {', '.join(map(short_repr, aliases)) or 'none'}."
         )
     return tuple(dict.fromkeys(texts))
-
-
-def _caller_label() -> str:
-    frame = sys._getframe(2)
-    while frame.f_globals.get("__name__") == "contextlib" and frame.f_back is not None:
-        frame = frame.f_back
-    if frame.f_code.co_name == "<module>":
-        return _label(frame.f_globals.get("__name__", "<module>"))
-    return _label(frame.f_code.co_qualname)
-
-
-def _label(qualified_name: str) -> str:
-    name = qualified_name.rpartition("<locals>.")[2]
-    return name.encode()[: names.NAME_BYTES_MAX].decode(errors="ignore")

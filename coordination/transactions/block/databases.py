@@ -4,14 +4,15 @@ import re
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
-from itertools import takewhile
 from typing import Any
 
 import django.db
 from django.db import connections, transaction
 
-from coordination.connections.django_db import atomic_blocks, testcase
-from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db import atomic_blocks, database, patches, testcase
+from coordination.connections.django_db.deadlines import clear_block_limit, statement_deadline
+from coordination.connections.django_db.lazy_transaction import LazyTransaction
+from coordination.connections.django_db.transaction_events import CommitHook
 from coordination.connections.shared_connections import borrowed_sessions
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
@@ -43,12 +44,20 @@ class WriteStatus:
 
 
 class BlockDatabase:
-    """A connection for the duration of a block."""
+    """A connection for the duration of a block.
 
-    def __init__(self, alias: str) -> None:
-        self.alias = alias
-        self.connection: Any = connections[alias]
-        self.is_in_test_case = testcase.is_open(alias)
+    Django's `atomic()` levels are open from the block's start to its end. The real transaction may
+    be shorter: it begins with the first use, and a shared commit ends it before they are left.
+    """
+
+    def __init__(
+        self, connection: Any, *, is_listed: bool, on_join: Callable[["BlockDatabase"], None]
+    ) -> None:
+        self.alias: str = connection.alias
+        self.connection = connection
+        self.is_listed = is_listed
+        """Whether ATOMIC_DATABASES has the database."""
+        self.is_in_test_case = testcase.wraps(connection)
         self.has_seen_write = False
         """Whether the text of a statement showed a write. PostgreSQL itself knows of more."""
         self.has_messages = False
@@ -56,34 +65,61 @@ class BlockDatabase:
         """Whether PREPARE or COMMIT may have been sent."""
         self.refusal: Exception | None = None
         """The error with which the database refused that statement."""
-        self.statement_started = clock.monotonic()
+        self.statement_started = 0.0
+        self.was_ended = False
+        """Whether the transaction has ended before Django's outermost level."""
+        self.hooks: list[CommitHook] = []
+        """The hooks of a transaction that is ending. Django forgets them if the session is lost."""
+        self.entry_hooks: list[CommitHook] = []
+        """The hooks that wrappers of `Atomic` registered when the outermost level was entered."""
         self._first_role: str | None = None
         self._first_row_changes = 0
-        self._levels: list[transaction.Atomic] = []
-        self._spare = ExitStack()
+        self._first_needs_rollback = connection.needs_rollback
+        self._exits: list[Callable[..., object]] = []
+        self._atomic_state: dict[str, Any] | None = None
+        self._spare: ExitStack | None = None
+        self._on_join: Callable[[BlockDatabase], None] | None = on_join
+        self._lazy = LazyTransaction(connection, self._note_join, is_nested=self.is_in_test_case)
+
+    @property
+    def has_joined(self) -> bool:
+        """Return whether the real transaction is open."""
+        return not self.was_ended and not self._lazy.is_waiting()
 
     @property
     def is_used(self) -> bool:
         """Return whether the transaction may have writes, without asking the server."""
+        if not self.has_joined:
+            return False
         if self.connection.vendor == "postgresql":
             return atomic_blocks.has_begun(self.connection)
         return self.has_seen_write or self._row_changes != self._first_row_changes
 
-    @property
-    def has_inner_savepoint(self) -> bool:
-        """Return whether a plain `atomic()` inside the block can roll back by itself."""
-        inner = takewhile(
-            lambda block: block not in self._levels, self.connection.atomic_blocks[::-1]
-        )
-        return any(block.savepoint for block in inner)
+    def can_commit(self) -> bool:
+        """Return whether the transaction has neither failed nor been marked for rollback."""
+        if not self.has_joined:
+            return not self.connection.needs_rollback
+        return atomic_blocks.can_commit(self.connection)
+
+    def expect_use(self) -> None:
+        """Prepare a database that a level names, and that Django would therefore connect to."""
+        if not self.is_listed or self.is_in_test_case or self.connection.vendor == "sqlite":
+            self._lazy.begin()  # SQLite's BEGIN IMMEDIATE also serves as a lock
+        elif not self.has_joined:
+            patches.connect_on_session_access(self.connection)
+
+    def _note_join(self) -> None:
+        self._first_row_changes = self._row_changes
+        if self._on_join is not None:
+            self._on_join(self)
 
     @property
     def _row_changes(self) -> int:
         """Return SQLite's count of changed rows, which includes those of Concord's stores."""
         return getattr(self.connection.connection, "total_changes", 0)
 
-    def watch_statement(self, execute: Callable[..., Any], sql: Any, *args: Any) -> Any:
-        """Note what a statement may change. This is one of Django's `execute_wrappers`."""
+    def watch_statement(self, sql: object) -> None:
+        """Note what a statement may change, before it runs."""
         self.statement_started = clock.monotonic()
         may_set_role = self._first_role is None and isinstance(sql, str) and _SETS_ROLE.match(sql)
         if may_set_role and self.connection.vendor == "postgresql":
@@ -93,7 +129,6 @@ class BlockDatabase:
                 self.has_seen_write = sql.startswith(("INSERT", "UPDATE", "DELETE"))
             else:
                 self.has_seen_write = sql_write_detection.writes(sql)
-        return execute(sql, *args)
 
     def inspect(self) -> WriteStatus:
         """Check deferred constraints, and read the transaction's status. Raises Django's errors."""
@@ -105,43 +140,113 @@ class BlockDatabase:
         )
         return WriteStatus(is_written=row[0], can_prepare=row[1], is_read_committed=row[2])
 
-    def enter(self, *, savepoint: bool) -> None:
-        """Begin the transaction, or a savepoint in it."""
-        level = transaction.atomic(using=self.alias, savepoint=savepoint)
-        level.__enter__()
-        if not self._levels:
-            self._first_row_changes = self._row_changes
-        self._levels.append(level)
+    # Django's levels
 
-    def exit(self, _kind: object = None, error: BaseException | None = None, *_: object) -> None:
-        """Leave the innermost level, if any: commit it, or roll it back because of `error`."""
+    def enter(self, savepoint: bool = True) -> None:
+        """Open a level, through every library that wraps `Atomic`."""
+        level = transaction.Atomic(self.alias, savepoint, False)
+        level.__enter__()
+        if not self._exits:
+            self.entry_hooks = self.connection.run_on_commit[:]
+        self._exits.append(level.__exit__)
+
+    def adopt(self, leave: Callable[..., object]) -> None:
+        """Add a level that is already open, and that `leave` exits."""
+        self._exits.append(leave)
+
+    def exit_through(self, leave: Callable[..., object]) -> None:
+        """Replace the function that exits the innermost level."""
+        self._exits[-1] = leave
+
+    def exit(self, error: BaseException | None) -> None:
+        """Leave the innermost level: commit it, or roll it back because of `error`."""
+        leave = self._exits.pop()
+        try:
+            leave(*exception_info(error))
+        except django.db.Error:
+            # Django reconnects after a failed rollback. That failure must not replace `error`.
+            if error is None:
+                raise
+
+    def roll_back(self, error: BaseException) -> None:
+        """Leave every level that is still open, and the connection outside any transaction."""
+        try:
+            self.resume()
+            self.reopen()
+            with statement_deadline(self.alias) if self.has_joined else nullcontext():
+                while self._exits:
+                    self.exit(error)
+        finally:
+            self.release()
+            database.close_if_in_transaction(self.alias)  # after a signal handler has raised
+
+    def release(self) -> None:
+        """Return the connection to Django, after its last level."""
+        if self.is_in_test_case and not self.has_joined:
+            self.connection.needs_rollback = self._first_needs_rollback
+        self._on_join = None
+        self._lazy.stop()
+        clear_block_limit(self.connection)
+
+    # The real transaction
+
+    def end_transaction(
+        self, _kind: object = None, error: BaseException | None = None, *_: object
+    ) -> None:
+        """Commit, or roll back because of `error`, without leaving Django's outermost level.
+
+        Until `reopen`, the connection is in autocommit mode and shows no `atomic()`.
+        """
         self.resume()
-        if not self._levels:
+        if self.was_ended:
             return
-        level = self._levels.pop()
-        if error is None:
-            level.__exit__(None, None, None)
-            return
-        # Django reconnects after a failed rollback. That failure must not replace `error`.
-        with suppress(django.db.Error):
-            level.__exit__(type(error), error, None)
+        has_joined = self.has_joined
+        self._lazy.stop()
+        self._atomic_state = patches.take_atomic_state(self.connection)
+        self.was_ended = True
+        if has_joined:
+            atomic_blocks.end_unobserved(self.connection, commit=error is None)
+        else:
+            self.connection.autocommit = True
 
     def finish(self, *, committed: bool) -> None:
         """End the transaction if it is still open. Only one without writes is committed here."""
         self.resume()
         error = None if committed else MustRollBack("the block is rolled back")
-        while self._levels:
-            is_untouched = committed and not self.is_used  # which sends nothing
-            limit = nullcontext() if is_untouched else statement_deadline(self.alias)
-            with suppress(django.db.Error), limit:
-                self.exit(error=error)
+        limit = statement_deadline(self.alias) if self.is_used else nullcontext()
+        with suppress(django.db.Error), limit:
+            self.end_transaction(error=error)
+
+    def reopen(self) -> None:
+        """Show the outermost level again after `end_transaction`. Leaving it sends nothing."""
+        if self._atomic_state is None:
+            return
+        self.release()
+        database.close_if_in_transaction(self.alias)  # after a signal handler has raised
+        connection = self.connection = connections[self.alias]
+        patches.restore_atomic_state(connection, self._atomic_state)
+        self._atomic_state = None
+        connection.run_on_commit = self.hooks
+        connection.needs_rollback = False
+        connection.closed_in_transaction = False
+        self._lazy = LazyTransaction(connection, self._note_join, is_nested=False)
 
     def suspend(self) -> None:
         """Give the alias another session, so that other work stays out of the transaction."""
+        self._spare = ExitStack()
         spare = atomic_blocks.swap_in_spare(self.connection)
         self._spare.callback(atomic_blocks.swap_back, self.connection, spare)
         self._spare.enter_context(borrowed_sessions(spare, urgent=True))
 
     def resume(self) -> None:
         """Undo `suspend`, if it is in effect."""
-        self._spare.close()
+        if self._spare is not None:
+            self._spare.close()
+            self._spare = None
+
+
+def exception_info(error: BaseException | None) -> tuple[Any, Any, Any]:
+    """Return the arguments of `__exit__` for `error`."""
+    if error is None:
+        return None, None, None
+    return type(error), error, error.__traceback__

@@ -85,7 +85,7 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
     else:
         return
     raise DeadlockDetected(
-        f"{finding}: this distributed_atomic() block waits for a lock in database "
+        f"{finding}: this atomic block waits for a lock in database "
         f"{waiting.alias!r}, and blocks a transaction in another of its databases. Retry the "
         "block, and write to the databases in the same order everywhere."
     )

@@ -1,263 +1,307 @@
-"""The state of a thread's outermost `distributed_atomic()` block, and how the block ends."""
+"""The state of a thread's outermost block, which `distributed_atomic()` or `atomic()` has begun.
+
+Each level of a block is one of Django's `Atomic` objects on each of its databases, so libraries
+that wrap `Atomic` see every database. `levels` keeps them in step, `databases` postpones each real
+transaction until its first use, and `ending` commits or rolls back.
+"""
 
 import math
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
-from functools import partial
+from collections.abc import Sequence
+from functools import cached_property, partial
+from types import FrameType
 from typing import Any
 
 import django.db
 from django.db import connections
+from django.utils.asyncio import async_unsafe
 
 from coordination import runtime
-from coordination.connections.django_db import atomic_blocks, database, patches, transaction_events
-from coordination.connections.django_db.deadlines import custom_deadline
-from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, is_connection_error
-from coordination.connections.django_db.transaction_events import DetachedCallbacks, WriteTracker
-from coordination.exceptions import InvalidArgument, TransactionAborted
+from coordination.connections.django_db import atomic_blocks, patches, transaction_events
+from coordination.connections.django_db.deadlines import set_block_limit
+from coordination.connections.django_db.errors import as_database_error, is_connection_error
+from coordination.connections.django_db.patches import AtomicMethods
+from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.runtime import clock, deadlines
-from coordination.transactions.block import deadlock_check
-from coordination.transactions.block.databases import BlockDatabase, WriteStatus
-from coordination.transactions.block.handle import AtomicTransaction
-from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX, MustRollBack
+from coordination.transactions.block import deadlock_check, labels, listed_databases
+from coordination.transactions.block.commit import BlockTransaction
+from coordination.transactions.block.databases import BlockDatabase, exception_info
+from coordination.transactions.block.ending import BlockEnding, cleanup_due
+from coordination.transactions.block.levels import Levels
+from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX
+from coordination.transactions.client.stray_writes import WriteWatch
+from coordination.transactions.errors import aborted_error
 
 # SET takes no snapshot, so the project can still choose an isolation level.
 _LIMIT_IDLE_TIME = "SET LOCAL idle_in_transaction_session_timeout = %s"
 
 
-def current() -> "OpenBlock | None":
-    """Return this thread's open block, or None."""
+def of(connection: Any) -> "OpenBlock | None":
+    """Return the open block that has the connection, or None."""
+    group = transaction_events.group_of(connection)
+    return group if isinstance(group, OpenBlock) else None
+
+
+def enclosing(aliases: Sequence[str]) -> "OpenBlock | None":
+    """Return the block in which a `distributed_atomic()` on `aliases` nests, or None.
+
+    Raises InvalidArgument inside a transaction that could end without that block.
+    """
     runtime.check_fork()
-    for connection in connections.all(initialized_only=True):
-        if connection.in_atomic_block:
-            group = transaction_events.of(connection).group
-            if isinstance(group, OpenBlock):
-                return group
-    return None
+    listed = listed_databases.aliases()
+    # A block on listed databases may begin wherever atomic() may.
+    is_listed = all(alias in listed for alias in aliases)
+    block = None
+    for alias in sorted(atomic_blocks.open_aliases(), key=lambda alias: alias not in aliases):
+        found = of(connections[alias])
+        block = block or found
+        if (found is None or found is not block) and (alias in listed or not is_listed):
+            raise _inside_atomic_error(alias)
+    return block
 
 
 class OpenBlock:
-    """The outermost block. A nested block is one more level on each of its databases."""
+    """The outermost block. It has a `name` if it is explicit, and an `origin` if it is not."""
 
-    def __init__(self, *, name: str, deadline_ms: int | None) -> None:
+    def __init__(
+        self,
+        *,
+        name: str | None = None,
+        origin: FrameType | None = None,
+        deadline_ms: int | None = None,
+    ) -> None:
         self._name = name
+        self._origin = origin
+        self._is_explicit = origin is None
         self._deadline_s = math.inf if deadline_ms is None else deadline_ms / 1000
         self._due = clock.monotonic() + self._deadline_s
-        self._databases: dict[str, BlockDatabase] = {}
-        self._depth = 0
-        self._patches = ExitStack()
-        self._registered_hooks: list[transaction_events.CommitHook] = []
-        self._callbacks = DetachedCallbacks()
-        self._trackers: list[WriteTracker] = []
-        self.handle = AtomicTransaction(name, self._databases)
+        self._levels = Levels()
+        self._joined: list[BlockDatabase] = []
+        self._write_watch: WriteWatch | None = None
+        self._watched_depth = 0
+        self.databases = self._levels.members
+        self.created_transaction: BlockTransaction | None = None
+        self.is_open = True
+        self.handle: Any = None
+        """What `as tx` gives, once a `distributed_atomic()` has been entered."""
+        patches.before_each_statement(_watch_statement)
 
-    def enter(self, aliases: Sequence[str], *, savepoint: bool) -> None:
-        """Open one level. A database that is new stays in the block until the outermost ends."""
-        for alias in atomic_blocks.open_aliases():
-            # A rollback of that atomic() would undo only one database's part of this level.
-            if alias not in self._databases or self._databases[alias].has_inner_savepoint:
-                raise _inside_atomic_error(alias)
-        deadlines.run(partial(self._enter, aliases, savepoint), until=self._cleanup_due)
+    @cached_property
+    def name(self) -> str:
+        """The label on the dashboard."""
+        return self._name or labels.of_atomic(self._origin)
 
-    def exit(self, error: BaseException | None) -> None:
-        """Leave one level, which `error` has ended, if any."""
-        self._depth -= 1
-        if self._depth:
-            self._exit_savepoints(error)
-        elif any(member.is_in_test_case for member in self._databases.values()):
-            self._exit_in_test_case(error)
-        else:
-            self._exit_outermost(error)
+    def set_name(self, function_name: str) -> None:
+        """Label the block after the function for which Concord has begun it."""
+        self._name = self._name or labels.shorten(function_name)
+
+    def transaction(self) -> BlockTransaction:
+        """Return the distributed transaction. A block that ends in a plain commit needs none."""
+        if self.created_transaction is None:
+            self.created_transaction = BlockTransaction(self.name, self.databases)
+        return self.created_transaction
+
+    def can_commit(self) -> bool:
+        """Return whether no database has failed or is marked for rollback."""
+        return all(member.can_commit() for member in self.databases.values())
 
     def database_for_messages(self, preferred: str | None) -> str:
         """Return the database whose commit publishes a message: `preferred`, if it takes part."""
-        member = self._databases.get(preferred or "") or max(
-            self._databases.values(),
-            key=lambda member: (member.has_inner_savepoint, member.has_seen_write, member.is_used),
+        member = self.databases.get(preferred or "") or max(
+            self.databases.values(), key=lambda member: (member.has_seen_write, member.is_used)
         )
         member.has_messages = True
         return member.alias
 
     # Entering
 
-    def _enter(self, aliases: Sequence[str], savepoint: bool) -> None:
-        with ExitStack() as undo:
-            if not self._depth:
-                undo.callback(self._close)
-            for alias in aliases:
-                if alias not in self._databases:
-                    self._join(alias)
-            for member in self._databases.values() if self._depth else ():
-                member.enter(savepoint=savepoint)
-                undo.push(member.exit)
-            self._depth += 1
-            undo.pop_all()
+    @async_unsafe
+    def begin_atomic(self, atomic: Any, listed: Sequence[Any], inner: AtomicMethods) -> None:
+        """Begin the block for Django's `atomic`, which names the first connection of `listed`."""
+        try:
+            self._add_listed(listed)
+            self.enter_atomic(atomic, listed[0], inner)
+        except BaseException as error:
+            self.abandon(error)
+            raise
 
-    def _join(self, alias: str) -> None:
-        member = BlockDatabase(alias)
-        connection = member.connection
-        events = transaction_events.of(connection)
-        if events.group is self:  # a test may give two aliases one connection
+    def enter_atomic(self, atomic: Any, connection: Any, inner: AtomicMethods) -> None:
+        """Open one level for Django's `atomic`, which names `connection`."""
+        levels = self._levels
+        if levels.is_repeating or atomic._from_testcase:
+            levels.alone(inner.enter, atomic)
             return
-        if database.in_transaction(alias) and not member.is_in_test_case:
-            raise _inside_atomic_error(alias)
-        check = partial(deadlock_check.check, member, self._databases.values())
-        limit_s = self._deadline_s + deadlines.CLEANUP_S
-        self._patches.enter_context(custom_deadline(connection, limit_s, check, until=self._due))
-        member.enter(savepoint=True)
-        self._databases[alias] = member
-        self._patches.callback(setattr, events, "group", None)
-        events.group = self
-        self._patches.enter_context(connection.execute_wrapper(member.watch_statement))
-        patches.intercept_on_commit(connection, partial(self._on_commit, connection))
-        self._patches.callback(patches.restore_on_commit, connection)
-        if (
-            self._due < math.inf
-            and connection.vendor == "postgresql"
-            and not member.is_in_test_case
-        ):
-            # The server then frees the rows of a caller that is frozen or gone.
-            limit_ms = min(int(limit_s * 1000), TIMEOUT_MS_MAX)
-            atomic_blocks.run_unobserved(connection, _LIMIT_IDLE_TIME, limit_ms)
-        for _ in range(1, self._depth):
-            member.enter(savepoint=True)
+        member = self.databases[connection.alias]
+        if levels.depth:
+            member.expect_use()
+        levels.alone(inner.enter, atomic)
+        # If this call fails, outer wrappers of `Atomic` expect no exit.
+        member.adopt(partial(inner.exit, atomic))
+        levels.enter(savepoint=atomic.savepoint, entered=member)
+        if levels.depth == 1:
+            member.expect_use()
+        member.exit_through(atomic.__exit__)
 
-    def _on_commit(self, connection: Any, func: Callable[[], object], robust: bool = False) -> None:
-        type(connection).on_commit(connection, func, robust)
-        self._registered_hooks += connection.run_on_commit[-1:]
+    @async_unsafe
+    def enter(self, aliases: Sequence[str], *, savepoint: bool) -> None:
+        """Open one explicit level. A new database stays in the block until the outermost ends."""
+        is_outermost = not self._levels.depth
+        try:
+            deadlines.run(partial(self._enter, aliases, savepoint), until=cleanup_due(self._due))
+        except BaseException as error:
+            if is_outermost:
+                self.abandon(error)
+            raise
+        if self._write_watch is None:
+            self._watched_depth = self._levels.depth
+            self._write_watch = WriteWatch(self._stray_write_warning)
+
+    def _enter(self, aliases: Sequence[str], savepoint: bool) -> None:
+        named = [connections[alias] for alias in aliases]
+        for connection in named:
+            if of(connection) is not self:  # a test may give two aliases one connection
+                self._add_named(connection)
+        is_outermost = not self._levels.depth
+        if is_outermost:
+            self._levels.enter(savepoint=True)
+        for connection in named:
+            self.databases[connection.alias].expect_use()
+        if not is_outermost:
+            self._levels.enter(savepoint=savepoint)
+
+    def _add_named(self, connection: Any) -> None:
+        if listed_databases.has_own_transaction(connection):
+            raise _inside_atomic_error(connection.alias)
+        if listed := listed_databases.connections_with(connection):
+            self._add_listed(listed)
+        else:
+            self._add(connection, is_listed=connection.alias in listed_databases.aliases())
+
+    def _add_listed(self, listed: Sequence[Any]) -> None:
+        for connection in listed:
+            if connection.alias not in self.databases:
+                self._add(connection, is_listed=True)
+                transaction_events.of(connection).is_follower = connection is not listed[0]
+
+    def _add(self, connection: Any, *, is_listed: bool) -> None:
+        member = BlockDatabase(connection, is_listed=is_listed, on_join=self._on_join)
+        transaction_events.of(connection).group = self
+        self._levels.add(member)
+        if self._is_explicit:
+            self._limit_statements(member)
+
+    def _on_join(self, member: BlockDatabase) -> None:
+        self._joined.append(member)
+        if not self._is_explicit and len(self._joined) > 1:
+            # The statements of an atomic() that uses one database are left alone.
+            for joined in self._joined:
+                self._limit_statements(joined)
+        has_idle_limit = member.connection.vendor == "postgresql" and not member.is_in_test_case
+        if self._due < math.inf and has_idle_limit:
+            # The server then frees the rows of a caller that is frozen or gone.
+            limit_ms = min(int((self._deadline_s + deadlines.CLEANUP_S) * 1000), TIMEOUT_MS_MAX)
+            atomic_blocks.run_unobserved(member.connection, _LIMIT_IDLE_TIME, limit_ms)
+
+    def _limit_statements(self, member: BlockDatabase) -> None:
+        set_block_limit(
+            member.connection,
+            self._deadline_s + deadlines.CLEANUP_S,
+            partial(deadlock_check.check, member, self._joined),
+            until=self._due,
+            overrides=self._is_explicit,
+        )
+
+    def _stray_write_warning(self, using: str) -> str | None:
+        if not self.is_open or using in self.databases:
+            return None
+        return (
+            f"This write to database {using!r} is not part of the distributed_atomic() block "
+            f"{self.name!r}: it remains even if the block rolls back. Add {using!r} to the block's "
+            "aliases, or move the write out of the block."
+        )
 
     # Leaving
 
-    def _exit_savepoints(self, error: BaseException | None) -> None:
-        members = self._databases.values()
-        if error is None and any(member.connection.needs_rollback for member in members):
-            error = MustRollBack("one database was marked for rollback")
-        levels = ExitStack()
-        # A failed transaction goes first: it cannot release its savepoint, so all roll back.
-        for member in sorted(members, key=lambda member: not _can_commit(member)):
-            levels.push(member.exit)
-        levels.__exit__(None if error is None else type(error), error, None)
+    def exit_atomic(
+        self, atomic: Any, connection: Any, inner: AtomicMethods, error: BaseException | None
+    ) -> None:
+        """Leave one level for Django's `atomic`, which names `connection`."""
+        if self._levels.is_repeating or atomic._from_testcase:
+            self._levels.alone(inner.exit, atomic, *exception_info(error))
+        else:
+            self.databases[connection.alias].exit_through(partial(inner.exit, atomic))
+            self.exit(error)
 
-    def _exit_in_test_case(self, error: BaseException | None) -> None:
+    def exit(self, error: BaseException | None) -> None:
+        """Leave one level, which `error` has ended, if any."""
+        if self._write_watch is not None and self._levels.depth == self._watched_depth:
+            self._write_watch.stop()
+            self._write_watch = None
+        if self._levels.depth > 1:
+            self._levels.exit(error)
+            return
+        ending = self._ending()
         try:
             if self._wants_commit(error):
-                self.handle._run_in_place()
+                self._commit(ending)
         except BaseException as failure:
             error = failure
+            is_listed = any(member.is_listed for member in self.databases.values())
+            if is_listed and isinstance(failure, CoordinationError) and not ending.is_committed:
+                raise as_database_error(failure) from failure.__cause__
             raise
         finally:
-            self.handle._close()
-            with self._patches:
-                self._exit_savepoints(error)
+            self._close(ending, error)
 
-    def _exit_outermost(self, error: BaseException | None) -> None:
-        committed = False
-        try:
-            if self._wants_commit(error):
-                self._commit()
-                committed = True
-        finally:
-            try:
-                if not committed:  # no lock may be released before every database has rolled back
-                    self._detach()
-                deadlines.run(partial(self._close, committed=committed), until=self._cleanup_due)
-                for tracker in self._trackers:
-                    tracker.finish(committed=committed)
-            finally:
-                self.handle._run_callbacks(self._callbacks, committed=committed)
+    def abandon(self, error: BaseException | None = None) -> None:
+        """Roll back every level of a block that was interrupted while it began or ended."""
+        self._close(self._ending(), error)
+
+    def _ending(self) -> BlockEnding:
+        self.is_open = False
+        return BlockEnding(self._levels, due=self._due, is_explicit=self._is_explicit)
 
     def _wants_commit(self, error: BaseException | None) -> bool:
         """Return whether the block's code asks for a commit. Raises TransactionAborted if late."""
-        wants_commit = error is None and all(map(_can_commit, self._databases.values()))
+        wants_commit = error is None and self.can_commit()
+        if clock.monotonic() < self._due:
+            return wants_commit
         may_be_timeout = isinstance(error, django.db.OperationalError) or is_connection_error(error)
-        if (wants_commit or may_be_timeout) and clock.monotonic() >= self._due:
+        if wants_commit or may_be_timeout:
             reason = f"its deadline of {self._deadline_s:g} s passed"
-            raise TransactionAborted(
-                f"transaction {self._name!r} was aborted: {reason}", name=self._name, reason=reason
-            ) from error
-        return wants_commit
+            raise aborted_error(self.name, reason) from error
+        return False
 
-    def _commit(self) -> None:
-        deadlines.run(self.handle._run_in_place, until=self._cleanup_due)
-        written = self._find_written()
-        for member in written:
-            transaction_events.announce_commit(member.connection)
-        self._detach()
-        if len(written) > 1 or self.handle._has_branches:
-            self._patches.close()
-            self.handle._transaction.commit(written, due=self._due)
-        else:
-            for member in written:
-                deadlines.run(partial(_commit_alone, member), until=self._cleanup_due)
+    def _commit(self, ending: BlockEnding) -> None:
+        created = self.created_transaction
+        if created is not None:
+            deadlines.run(created.run_in_place, until=cleanup_due(self._due))
+        ending.commit(self.transaction, has_branches=created is not None and created.has_branches)
 
-    def _find_written(self) -> dict[BlockDatabase, WriteStatus]:
-        """Return the databases that take part. The only possible one needs no inspection."""
-        used = [member for member in self._databases.values() if member.is_used]
-        used.sort(key=lambda member: member.has_seen_write)
-        written: dict[BlockDatabase, WriteStatus] = {}
-        for member in used:
-            if member is used[-1] and not written and not self.handle._has_branches:
-                return {member: WriteStatus(is_written=True)}
-            status = member.inspect()
-            if status.is_written:
-                written[member] = status
-        return written
-
-    def _detach(self) -> None:
-        """Take over what waits for the end of each database's transaction."""
-        for member in self._databases.values():
-            self._callbacks.take_from(member.connection)
-            events = transaction_events.of(member.connection)
-            events.before_commit.clear()
-            if (tracker := events.take_tracker()) is not None:
-                self._trackers.append(tracker)
-        # Django rebuilds a hook's tuple at a savepoint rollback, but keeps its set of savepoints.
-        order = {id(hook[0]): number for number, hook in enumerate(self._registered_hooks)}
-        self._callbacks.hooks.sort(key=lambda hook: order.get(id(hook[0]), 0))
-
-    def _close(self, *, committed: bool = False) -> None:
-        """End the transactions that are still open. After a commit, those have no writes."""
-        self.handle._close()
-        with self._patches, ExitStack() as stack:
-            for member in self._databases.values():
-                stack.callback(_close_database, member, committed=committed)
-
-    @property
-    def _cleanup_due(self) -> float:
-        return max(self._due, clock.monotonic()) + deadlines.CLEANUP_S / 2
+    def _close(self, ending: BlockEnding, error: BaseException | None) -> None:
+        self._origin = None
+        self.handle = None
+        ending.close(error)
 
 
-def _can_commit(member: BlockDatabase) -> bool:
-    return atomic_blocks.can_commit(member.connection)
-
-
-def _commit_alone(member: BlockDatabase) -> None:
-    try:
-        member.exit()
-    except django.db.Error as error:
-        if not is_connection_error(error):
-            raise
-        raise DatabaseOutcomeUnknown(
-            f"database {member.alias!r} did not confirm the commit: {error}", store=member.alias
-        ) from error.__cause__
-
-
-def _close_database(member: BlockDatabase, *, committed: bool) -> None:
-    try:
-        member.finish(committed=committed)
-    except BaseException:
-        committed = False
-        raise
-    finally:
-        if not committed and not member.is_in_test_case:
-            database.close_if_in_transaction(member.alias)  # after a signal handler has raised
+def _watch_statement(connection: Any, sql: object) -> None:
+    if (block := of(connection)) is not None:
+        block.databases[connection.alias].watch_statement(sql)
 
 
 def _inside_atomic_error(alias: str) -> InvalidArgument:
+    if alias in listed_databases.aliases():
+        fix = (
+            "ATOMIC_DATABASES does not apply in a migration, in a participant or with autocommit "
+            "off, so begin the block outside these."
+        )
+    else:
+        fix = (
+            f"List {alias!r} and the block's databases in COORDINATION['ATOMIC_DATABASES'], which "
+            f"makes atomic() span them, or replace the outer atomic() with "
+            f"distributed_atomic({alias!r}, ...)."
+        )
     return InvalidArgument(
         f"distributed_atomic() cannot begin inside atomic() of database {alias!r}, or with its "
-        "autocommit off, because that transaction could end by itself. Replace the outer "
-        f"atomic() with distributed_atomic({alias!r}, ...). With ATOMIC_REQUESTS, decorate the "
-        f"view with @distributed_atomic({alias!r}, ...) or @transaction.non_atomic_requests.",
+        f"autocommit off, because that transaction could end by itself. {fix}",
         store=alias,
     )

@@ -19,7 +19,7 @@ from dataclasses import replace
 from functools import partial, wraps
 from typing import Any
 
-from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db import DatabaseError, InterfaceError, connections
 
 from coordination.connections.django_db import (
     atomic_blocks,
@@ -28,6 +28,7 @@ from coordination.connections.django_db import (
     lost_sessions,
     patches,
 )
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.runtime.attempt_context import attempt_in_worker
@@ -197,7 +198,7 @@ def _transaction(
     statement_ms = decided_timeout_ms(work) if limit_ms is None else limit_ms
     lock_ms = idempotency_barrier.FINISH_LOCK_MS if limit_ms is None else limit_ms
     guard = self_deadlock.guard(work, context, statement_ms)
-    atomic = transaction.atomic(using=work.using, durable=True)
+    atomic = OwnAtomic(work.using, durable=True)
     with atomic_blocks.close_if_left_open(work.using), ExitStack() as cleanup, guard, atomic:
         cleanup.callback(patches.restore_commit, connections[work.using])
         capacity_holds.set_isolation(work)
@@ -244,7 +245,7 @@ def _block_reserve(using: str, gid: str) -> bool:
     and does nothing.
     """
     try:
-        atomic = transaction.atomic(using=using, durable=True)
+        atomic = OwnAtomic(using, durable=True)
         with atomic_blocks.close_if_left_open(using), deadlines.statement_deadline(using), atomic:
             limit_ms = idempotency_barrier.FINISH_LOCK_MS
             rows = idempotency_barrier.lock_branch(

@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
 from typing import Any
 
-from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db import DatabaseError, InterfaceError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import tracing
@@ -36,6 +36,7 @@ from coordination.connections.django_db.database import (
 )
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.runtime import deadlines
 from coordination.runtime.attempt_context import attempt_in_worker
 from coordination.security import encryption
@@ -204,7 +205,7 @@ class XaAttempt:
                     tenants.reach_public_schema(connections[using])
                 self._stack.enter_context(atomic_blocks.close_if_left_open(using))
                 self._block_commit()
-                self._stack.enter_context(transaction.atomic(using=using, durable=True))
+                self._stack.enter_context(OwnAtomic(using, durable=True))
         except (DatabaseError, *UNREACHABLE) as error:
             self._mark_in_doubt(error)
             return False

@@ -1,10 +1,11 @@
-"""Warn about a database write in the `with` block of `distributed_transaction`."""
+"""Warn about a database write that is inside a transaction's `with` block, but not part of it."""
 
 import sys
 import warnings
 from collections.abc import Callable
 from contextvars import ContextVar
 from types import FrameType
+from typing import Any
 
 from coordination.connections.django_db import patches
 from coordination.kernel import sql_write_detection
@@ -14,15 +15,15 @@ from coordination.transactions.participants import context
 _LIBRARIES = ("django.", "coordination.", "asgiref.", "contextlib")
 
 # A context variable, because the ORM runs an async caller's queries in another thread.
-_watch: "ContextVar[WriteWatch | None]" = ContextVar("concord_enlisting", default=None)
+_watch: "ContextVar[WriteWatch | None]" = ContextVar("concord_write_watch", default=None)
 
 
 class WriteWatch:
-    """Watches the statements of the current thread or task while `is_enlisting()` is true."""
+    """Watches the statements of the current thread or task."""
 
-    def __init__(self, name: str, is_enlisting: Callable[[], bool]) -> None:
-        self.name = name
-        self.is_enlisting = is_enlisting
+    def __init__(self, warning_for: Callable[[str], str | None]) -> None:
+        """`warning_for(alias)` returns the warning for a write there, or None if it is safe."""
+        self.warning_for = warning_for
         self._outer = _watch.get()
         patches.before_each_statement(_check)
         _watch.set(self)
@@ -32,21 +33,31 @@ class WriteWatch:
         _watch.set(self._outer)
 
 
-def _check(using: str, sql: object) -> None:
+def watch_enlisting(name: str, is_enlisting: Callable[[], bool]) -> WriteWatch:
+    """Warn about every write in `distributed_transaction(name)` while `is_enlisting()` is true."""
+
+    def warning_for(using: str) -> str | None:
+        if not is_enlisting():
+            return None
+        return (
+            f"This write to database {using!r} is not part of distributed_transaction({name!r}), "
+            "whose block only enlists participants: it remains even if the transaction aborts. Use "
+            "distributed_atomic(), or move the write into a participant or out of the block."
+        )
+
+    return WriteWatch(warning_for)
+
+
+def _check(connection: Any, sql: object) -> None:
     watch = _watch.get()
-    if watch is None or not watch.is_enlisting() or context.current() is not None:
+    warning = None if watch is None else watch.warning_for(connection.alias)
+    if warning is None or context.current() is not None:
         return
     if not isinstance(sql, str) or not sql_write_detection.writes(sql):
         return
     if "concord_" in sql or is_cache_query(sql):
         return
-    warnings.warn(
-        f"This write to database {using!r} is not part of distributed_transaction({watch.name!r}), "
-        "whose block only enlists participants: it remains even if the transaction aborts. Use "
-        "distributed_atomic(), or move the write into a participant or out of the block.",
-        RuntimeWarning,
-        stacklevel=_project_stack_level(),
-    )
+    warnings.warn(warning, RuntimeWarning, stacklevel=_project_stack_level())
 
 
 def _project_stack_level() -> int:

@@ -4,10 +4,11 @@ The operator's process inserts the step's barrier row under the branch's lock, a
 attempt can be running at that moment, and every later attempt finds the row and skips the step.
 """
 
-from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db import DatabaseError, InterfaceError, connections
 
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks, deadlines, lost_sessions
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.exceptions import InvalidArgument, OutcomeUnknown
 from coordination.transactions.branches import idempotency_barrier
 from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, BarrierRows
@@ -109,7 +110,7 @@ def _block_step(work: BranchWork, *, committed: bool) -> str:
         atomic_blocks.outside_transaction(work.using),
         atomic_blocks.close_if_left_open(work.using),
         deadlines.statement_deadline(work.using),
-        transaction.atomic(using=work.using, durable=True),
+        OwnAtomic(work.using, durable=True),
     ):
         rows = idempotency_barrier.lock_branch(
             work.using,

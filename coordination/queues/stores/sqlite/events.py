@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 import django.db
-from django.db import connections, transaction
+from django.db import connections
 
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.exceptions import StoreUnavailable
 from coordination.kernel.settings.values import StoreSettings
 from coordination.kernel.timestamps import from_us
@@ -46,7 +47,7 @@ class SqliteQueueEvents:
         """
         try:
             # The transaction makes both queries read the same snapshot.
-            with transaction.atomic(using=self._using), connections[self._using].cursor() as cursor:
+            with OwnAtomic(self._using), connections[self._using].cursor() as cursor:
                 cursor.execute(READ_FROM, (after[SHARD], limit + 1))
                 rows: list[_Row] = cursor.fetchall()
                 cursor.execute(READ_FIRST_ID)

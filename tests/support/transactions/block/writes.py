@@ -30,6 +30,11 @@ def four_ledgers(transactional_db, tmp_path):
         yield
 
 
+def list_databases(settings, *aliases, **options):
+    """Set ATOMIC_DATABASES through pytest-django's `settings`."""
+    settings.COORDINATION = settings.COORDINATION | {"ATOMIC_DATABASES": list(aliases)} | options
+
+
 def add(*aliases, cents=1):
     for using in aliases:
         execute(using, "UPDATE ledger SET amount = amount + %s WHERE id = 1", cents)

@@ -213,7 +213,7 @@ def test_decorated_view_replaces_atomic_requests(view, monkeypatch, rf):
 @pytest.mark.parametrize("outer", ["bank_a", "bank_b"])
 def test_block_inside_plain_atomic_is_refused(outer):
     with transaction.atomic(using=outer):
-        with pytest.raises(InvalidArgument, match="Replace the outer"), distributed_atomic(*BOTH):
+        with pytest.raises(InvalidArgument, match="ATOMIC_DATABASES"), distributed_atomic(*BOTH):
             pytest.fail("the block ran")
         add(outer)
 
@@ -276,14 +276,39 @@ def test_default_deadline_does_not_limit_the_blocks_code(settings):
     assert visible(*BOTH, "bank_b") == [101, 101, 101]
 
 
-def test_nested_block_inside_a_savepoint_of_one_database_is_refused():
+def test_atomic_on_one_database_is_a_savepoint_in_all():
     with distributed_atomic(*BOTH):
-        with transaction.atomic(), pytest.raises(InvalidArgument), distributed_atomic(*BOTH):
-            pytest.fail("the block ran")
+        with suppress(KeyError), transaction.atomic():
+            add(*BOTH, cents=10)
+            with distributed_atomic("bank_b"):
+                add("bank_b", cents=10)
+            raise KeyError
         with transaction.atomic(savepoint=False), distributed_atomic(*BOTH):
             add(*BOTH)
 
-    assert visible(*BOTH) == [101, 101]
+    assert visible(*BOTH, "bank_b") == [101, 101, 100]
+
+
+def test_other_databases_can_be_read_after_set_rollback():
+    with distributed_atomic(*BOTH):
+        add(*BOTH)
+        transaction.set_rollback(True)
+        assert amount("bank_a") == 101
+
+    assert visible(*BOTH) == [100, 100]
+
+
+def test_write_to_another_database_warns():
+    @distributed_atomic(*BOTH)
+    def write():
+        amount("bank_b")
+        add(*BOTH, "bank_b")
+        transaction.on_commit(partial(add, "bank_b"))
+
+    with pytest.warns(RuntimeWarning, match="'bank_b' is not part") as caught:
+        write()
+
+    assert len(caught) == 1
 
 
 def test_sqlite_write_that_bypasses_djangos_cursor_takes_part():

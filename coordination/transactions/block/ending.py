@@ -1,0 +1,280 @@
+"""Commits or rolls back an outermost block, and then leaves Django as `atomic()` does.
+
+Libraries take the end of `Atomic.__exit__` for the commit, and expect the hooks to run inside it.
+The exits of the databases are therefore nested: where Django would run one's hooks, the next one is
+left, and the last runs all hooks. A shared commit happens before that, unseen by `Atomic`.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+import django.db
+
+from coordination import conf
+from coordination.connections.django_db import patches, transaction_events
+from coordination.connections.django_db.deadlines import clear_block_limit
+from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, is_connection_error
+from coordination.connections.django_db.transaction_events import (
+    CommitHook,
+    DetachedCallbacks,
+    WriteTracker,
+)
+from coordination.exceptions import OutcomeUnknown
+from coordination.kernel import callables
+from coordination.runtime import clock, deadlines
+from coordination.transactions.block.commit import BlockTransaction, can_share_commit
+from coordination.transactions.block.databases import BlockDatabase, WriteStatus
+from coordination.transactions.block.levels import Levels
+from coordination.transactions.branches.xa_attempt import MustRollBack
+from coordination.transactions.core.types import Outcome
+
+_AFTER_COMMIT = "concord_after_commit"
+_ASSUMED_WRITTEN = WriteStatus(is_written=True)
+
+
+def cleanup_due(due: float) -> float:
+    """Return the time by which a step of a block with the deadline `due` must end."""
+    return max(due, clock.monotonic()) + deadlines.CLEANUP_S / 2
+
+
+class BlockEnding:
+    """The end of one block: `commit` if its code asks for that, and then always `close`."""
+
+    def __init__(self, levels: Levels, *, due: float, is_explicit: bool) -> None:
+        self._levels = levels
+        self._members = list(levels.members.values())
+        self._due = due
+        self._is_explicit = is_explicit
+        self._is_in_test_case = any(member.is_in_test_case for member in self._members)
+        self._is_detached = False
+        self._has_left = False
+        self._hooks: list[CommitHook] = []
+        self._callbacks = DetachedCallbacks()
+        self._trackers: list[WriteTracker] = []
+        self.is_committed = False
+
+    def commit(self, transaction: Callable[[], BlockTransaction], *, has_branches: bool) -> None:
+        """Commit and run the hooks. `transaction` is called only for a shared commit."""
+        if self._is_in_test_case:
+            return  # `close` releases the savepoints
+        written = self._find_written(has_branches=has_branches)
+        for member in written:
+            transaction_events.announce_commit(member.connection)
+        self._detach()
+        if len(written) <= 1 and not has_branches:
+            self._commit_alone(next(iter(written), self._members[0]))
+        elif not has_branches and _commits_in_sequence(written):
+            _commit_in_sequence(list(written))
+            self.is_committed = True
+            self._leave(self._members)
+        else:
+            self._commit_shared(transaction(), written)
+
+    def close(self, error: BaseException | None) -> None:
+        """Roll back what is still open, and release the locks."""
+        self._detach()
+        try:
+            if self._is_in_test_case:
+                self._leave_test_case(error)
+            elif not self._has_left:
+                deadlines.run(partial(self._roll_back, error), until=cleanup_due(self._due))
+        finally:
+            self._finish_trackers()
+            # No lock may be released before every database has rolled back.
+            self._callbacks.run(committed=False)
+
+    def _find_written(self, *, has_branches: bool) -> dict[BlockDatabase, WriteStatus]:
+        """Return the databases that take part. The only possible one needs no inspection."""
+        used = [member for member in self._members if member.is_used]
+        used.sort(key=lambda member: member.has_seen_write)
+        written: dict[BlockDatabase, WriteStatus] = {}
+        for member in used:
+            if member is used[-1] and not written and not has_branches:
+                return {member: _ASSUMED_WRITTEN}
+            status = member.inspect()
+            if status.is_written:
+                written[member] = status
+        return written
+
+    def _detach(self) -> None:
+        """Separate the connections, and take over what waits for the end of their transactions."""
+        if self._is_detached:
+            return
+        self._levels.detach()
+        for member in self._members:
+            events = transaction_events.of(member.connection)
+            events.group = None
+            events.is_follower = False
+            if self._is_in_test_case:
+                continue
+            member.hooks = member.connection.run_on_commit
+            self._callbacks.end_callbacks += events.take_end_callbacks()
+            events.before_commit.clear()
+            if (tracker := events.take_tracker()) is not None:
+                self._trackers.append(tracker)
+        self._is_detached = True
+
+    # Committing
+
+    def _commit_alone(self, written: BlockDatabase) -> None:
+        members = [written, *(member for member in self._members if member is not written)]
+        try:
+            deadlines.run(partial(self._leave, members), until=cleanup_due(self._due))
+        except django.db.Error as error:
+            if self.is_committed or not (self._is_explicit and is_connection_error(error)):
+                raise
+            raise DatabaseOutcomeUnknown(
+                f"database {written.alias!r} did not confirm the commit: {error}",
+                store=written.alias,
+            ) from error.__cause__
+
+    def _commit_shared(
+        self, transaction: BlockTransaction, written: dict[BlockDatabase, WriteStatus]
+    ) -> None:
+        self._clear_limits()
+        try:
+            transaction.commit(written, due=self._due)
+            self.is_committed = True
+        except BaseException as error:
+            outcome = self._settle(transaction)
+            if outcome is not Outcome.ABORTED:  # an ORM cache must assume that the rows changed
+                self._leave(self._members)
+            if outcome is not Outcome.COMMITTED or not isinstance(error, OutcomeUnknown):
+                raise
+        else:
+            self._settle(transaction)
+            self._leave(self._members)
+
+    def _settle(self, transaction: BlockTransaction) -> Outcome | None:
+        """Wait until every database shows the outcome, or leave the hooks to the background."""
+        outcome = None
+        try:
+            deadlines.run(self._finish_transactions, until=cleanup_due(self._due))
+            outcome = transaction.wait_until_visible()
+        finally:
+            if outcome is None:
+                transaction.defer(self._take_callbacks())
+            else:
+                self.is_committed = outcome is Outcome.COMMITTED
+                of_participants = transaction.take_callbacks()
+                self._hooks += of_participants.hooks
+                self._callbacks.end_callbacks += of_participants.end_callbacks
+            self._finish_trackers()
+        transaction.require_whole()
+        return outcome
+
+    def _finish_transactions(self) -> None:
+        with ExitStack() as stack:
+            for member in self._members:
+                stack.callback(member.finish, committed=self.is_committed)
+
+    def _take_callbacks(self) -> DetachedCallbacks:
+        """Remove the callbacks that must wait for a commit which is not visible yet.
+
+        A wrapper of `Atomic` may register a hook at each entry, to end its own per-thread state.
+        Such a hook cannot run in another thread, or during a later transaction.
+        """
+        of_wrappers = [_code_of(hook) for member in self._members for hook in member.entry_hooks]
+        waiting = []
+        for member in self._members:
+            waiting += [hook for hook in member.hooks if _code_of(hook) not in of_wrappers]
+            staying = [hook for hook in member.hooks if _code_of(hook) in of_wrappers]
+            member.hooks = staying if self.is_committed else []
+        taken = self._callbacks
+        self._callbacks = DetachedCallbacks()
+        taken.hooks = self._levels.in_order(waiting)
+        return taken
+
+    # Leaving Django's blocks
+
+    def _leave(self, members: Sequence[BlockDatabase]) -> None:
+        """Leave the first database's `atomic()` with a commit, and the others' inside that."""
+        member, *others = members
+        member.reopen()
+        connection = member.connection
+        patches.hook_backend_methods(type(connection), _HOOKS, attribute=_AFTER_COMMIT)
+        try:
+            setattr(connection, _AFTER_COMMIT, partial(self._after_commit, member, others))
+            member.exit(None)
+        finally:
+            setattr(connection, _AFTER_COMMIT, None)
+
+    def _after_commit(
+        self, member: BlockDatabase, others: Sequence[BlockDatabase], run_hooks: Callable[[], None]
+    ) -> None:
+        self.is_committed |= not member.was_ended
+        member.release()
+        connection = member.connection
+        self._hooks += connection.run_on_commit
+        connection.run_on_commit = []
+        if others:
+            if others[0].is_used:  # it has no writes, so its errors must not stop the hooks
+                others[0].finish(committed=True)
+            self._leave(others)
+            return
+        self._has_left = True
+        self._finish_trackers()
+        if self._hooks:
+            connection.run_on_commit = self._levels.in_order(self._hooks)
+        deadlines.run_unlimited(run_hooks)
+
+    def _roll_back(self, error: BaseException | None) -> None:
+        if error is None:
+            error = MustRollBack("the block is rolled back")
+        with ExitStack() as stack:
+            for member in self._members:
+                stack.callback(member.roll_back, error)
+
+    def _leave_test_case(self, error: BaseException | None) -> None:
+        with ExitStack() as stack:
+            for member in self._members:
+                stack.callback(member.release)
+            while self._levels.depth:
+                self._levels.exit(error)
+
+    def _clear_limits(self) -> None:
+        for member in self._members:
+            clear_block_limit(member.connection)
+
+    def _finish_trackers(self) -> None:
+        while self._trackers:
+            self._trackers.pop().finish(committed=self.is_committed)
+
+
+def _commits_in_sequence(written: dict[BlockDatabase, WriteStatus]) -> bool:
+    return conf.current().unsafe_sequential_commit and not can_share_commit(written)
+
+
+def _commit_in_sequence(written: list[BlockDatabase]) -> None:
+    """Commit one database after the other, for UNSAFE_SEQUENTIAL_COMMIT."""
+    first, *others = sorted(written, key=lambda member: member.has_messages)
+    for member in others:
+        if member.connection.vendor == "sqlite":  # which would check foreign keys at its commit
+            member.connection.check_constraints()
+    first.end_transaction()
+    for member in others:
+        try:
+            member.end_transaction()
+        except django.db.Error as error:
+            raise DatabaseOutcomeUnknown(
+                f"Database {first.alias!r} has committed, but {member.alias!r} then failed: "
+                f"{error}. UNSAFE_SEQUENTIAL_COMMIT cannot undo this, so repair the data.",
+                store=member.alias,
+            ) from error
+
+
+def _code_of(hook: CommitHook) -> object:
+    function = callables.named_layer(hook[1])
+    return getattr(function, "__code__", function)
+
+
+def _run_hooks(
+    method: Callable[[Any], None], connection: Any, after_commit: Callable[..., None]
+) -> None:
+    setattr(connection, _AFTER_COMMIT, None)
+    after_commit(partial(method, connection))
+
+
+_HOOKS = {"run_and_clear_commit_hooks": _run_hooks}

@@ -1,0 +1,85 @@
+"""Names a block for the dashboard. Nothing else is decided from stack frames."""
+
+import sys
+import sysconfig
+from functools import cache
+from types import FrameType
+from typing import Any
+
+from django.core.management import BaseCommand
+from django.db.transaction import Atomic
+from django.http import HttpRequest
+
+from coordination.kernel import callables, names
+
+_FRAMEWORKS = {"asgiref", "celery", "coordination", "django", *sys.stdlib_module_names}
+
+
+def shorten(qualified_name: str) -> str:
+    """Return a function's name as a valid name of a transaction."""
+    name = qualified_name.rpartition("<locals>.")[2]
+    return name.encode()[: names.NAME_BYTES_MAX].decode(errors="ignore")
+
+
+def of_caller(frame: FrameType) -> str:
+    """Return the name of the function that entered `distributed_atomic()`."""
+    while frame.f_globals.get("__name__") == "contextlib" and frame.f_back is not None:
+        frame = frame.f_back
+    return _of_frame(frame)
+
+
+def of_atomic(frame: FrameType | None) -> str:
+    """Return the nearest view, command or function of the project around an `atomic()`.
+
+    If there is none, as in a project that is installed as a package, a library's function counts.
+    """
+    in_library = None
+    while frame is not None:
+        name, module = _code_of(frame)
+        if module.partition(".")[0] not in _FRAMEWORKS:
+            if not _is_installed(module):
+                return (in_library or name) if frame.f_code.co_name == "<module>" else name
+            in_library = in_library or name
+        # `isinstance` would evaluate a lazy object.
+        request = frame.f_locals.get("request")
+        if issubclass(type(request), HttpRequest) and (view := _of_request(request)):
+            return view
+        owner = type(frame.f_locals.get("self"))
+        if issubclass(owner, BaseCommand):
+            return in_library or shorten(owner.__module__.rpartition(".")[2])
+        frame = frame.f_back
+    return in_library or "atomic"
+
+
+def _code_of(frame: FrameType) -> tuple[str, str]:
+    """Return the name and module of a frame's function, or of the one that `@atomic` decorates."""
+    if not issubclass(type(frame.f_locals.get("self")), Atomic):
+        return _of_frame(frame), frame.f_globals.get("__name__", "")
+    # Any other method of `Atomic` is a library's wrapper.
+    return _of_function(frame.f_locals.get("func", Atomic))
+
+
+def _of_function(function: Any) -> tuple[str, str]:
+    named = getattr(function, "view_class", None) or getattr(function, "cls", None)
+    named = named or callables.named_layer(function)
+    return shorten(named.__qualname__), getattr(named, "__module__", None) or ""
+
+
+def _of_request(request: Any) -> str | None:
+    match = request.resolver_match
+    if match is None:
+        return None
+    name, module = _of_function(match.func)
+    return shorten(match.view_name) if module.startswith("django.") else name
+
+
+def _of_frame(frame: FrameType) -> str:
+    if frame.f_code.co_name == "<module>":
+        return shorten(frame.f_globals.get("__name__", "<module>"))
+    return shorten(frame.f_code.co_qualname)
+
+
+@cache
+def _is_installed(module: str) -> bool:
+    path = getattr(sys.modules.get(module), "__file__", None) or ""
+    return path.startswith((sysconfig.get_path("purelib"), sysconfig.get_path("platlib")))

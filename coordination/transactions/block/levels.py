@@ -1,0 +1,167 @@
+"""Keeps the savepoints, rollback flags and hooks of a block's databases in step."""
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, TypeVar
+
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from coordination.connections.django_db import patches
+from coordination.connections.django_db.transaction_events import CommitHook
+from coordination.transactions.block.databases import BlockDatabase
+from coordination.transactions.branches.xa_attempt import MustRollBack
+
+T = TypeVar("T")
+Method = Callable[..., Any]
+
+_LEVELS = "concord_levels"
+patches.add_atomic_state(_LEVELS)
+
+
+class Levels:
+    """The nested `atomic()` blocks that are open. Each is open on every database of the block."""
+
+    def __init__(self) -> None:
+        self.members: dict[str, BlockDatabase] = {}
+        self.depth = 0
+        self.is_repeating = False
+        """Whether a call is being repeated on each database, where it must not spread again."""
+        self.registered_hooks: list[CommitHook] = []
+
+    def add(self, member: BlockDatabase) -> None:
+        """Add a database, and open the current levels on it."""
+        self.members[member.alias] = member
+        patches.hook_backend_methods(type(member.connection), _HOOKS, attribute=_LEVELS)
+        setattr(member.connection, _LEVELS, self)
+        for _ in range(self.depth):
+            self.alone(member.enter)
+
+    def detach(self) -> None:
+        """Let each connection act by itself again."""
+        for member in self.members.values():
+            setattr(member.connection, _LEVELS, None)
+
+    def alone(self, call: Callable[..., T], *args: Any) -> T:
+        """Run `call`, whose savepoints stay on the connection that it names."""
+        was_repeating = self.is_repeating
+        try:
+            self.is_repeating = True
+            return call(*args)
+        finally:
+            self.is_repeating = was_repeating
+
+    def enter(self, *, savepoint: bool, entered: BlockDatabase | None = None) -> None:
+        """Open a level on each database but `entered`, which has it. An error undoes all."""
+        done = [] if entered is None else [entered]
+        try:
+            for member in self.members.values():
+                if member is not entered:
+                    self.alone(member.enter, savepoint)
+                    done.append(member)
+        except BaseException as error:
+            self.alone(_exit_all, done, error)
+            raise
+        self.depth += 1
+
+    def exit(self, error: BaseException | None) -> None:
+        """Release the innermost savepoint in every database, or roll back to it in every one."""
+        self.depth -= 1
+        members = self.members.values()
+        if error is None and any(member.connection.needs_rollback for member in members):
+            error = MustRollBack("one database was marked for rollback")
+        # A failed transaction goes first: it cannot release its savepoint, so all roll back.
+        ordered = sorted(members, key=lambda m: (m.can_commit(), not m.has_joined))
+        self.alone(_exit_all, ordered, error)
+
+    def in_order(self, hooks: Iterable[CommitHook]) -> list[CommitHook]:
+        """Sort the hooks of several databases by the time of their registration."""
+        # Django rebuilds a hook's tuple at a savepoint rollback, but keeps its set of savepoints.
+        order = {id(hook[0]): number for number, hook in enumerate(self.registered_hooks)}
+        return sorted(hooks, key=lambda hook: order.get(id(hook[0]), len(order)))
+
+    def listed_with(self, connection: Any) -> list[Any]:
+        """Return the other connections that behave as one database with `connection`."""
+        if self.is_repeating or not self.members[connection.alias].is_listed:
+            return []
+        listed = (member.connection for member in self.members.values() if member.is_listed)
+        return [other for other in listed if other is not connection]
+
+
+def _exit_all(members: Sequence[BlockDatabase], error: BaseException | None) -> None:
+    for number, member in enumerate(members):
+        try:
+            member.exit(error)
+        except BaseException as failure:
+            with ExitStack() as stack:
+                for later in members[number + 1 :]:
+                    stack.callback(later.exit, failure)
+                if number or error is not None:  # the databases no longer agree about this level
+                    member.connection.needs_rollback = True
+            raise
+
+
+def _on_commit(method: Method, connection: Any, levels: Levels, *args: Any, **kwargs: Any) -> None:
+    method(connection, *args, **kwargs)
+    levels.registered_hooks += connection.run_on_commit[-1:]
+
+
+def _get_rollback(method: Method, connection: Any, levels: Levels) -> bool:
+    others = levels.listed_with(connection)
+    return method(connection) or any(other.needs_rollback for other in others)
+
+
+def _set_rollback(method: Method, connection: Any, levels: Levels, rollback: bool) -> None:
+    others = levels.listed_with(connection)
+    if connection.needs_rollback and not rollback:  # a failed level marks every database
+        others = [member.connection for member in levels.members.values()]
+    method(connection, rollback)
+    for other in others:
+        other.needs_rollback = rollback
+
+
+def _validate(method: Method, connection: Any, levels: Levels) -> None:
+    for other in levels.listed_with(connection):
+        BaseDatabaseWrapper.validate_no_broken_transaction(other)
+    method(connection)
+
+
+def _savepoint(method: Method, connection: Any, levels: Levels) -> Any:
+    others = levels.listed_with(connection)
+    if not others:
+        return method(connection)
+    # Equal counters give the savepoint one id, which is then valid with any alias.
+    count = max(listed.savepoint_state for listed in (connection, *others))
+    for listed in (connection, *others):
+        listed.savepoint_state = count
+    return _repeat("savepoint", method, connection, levels)
+
+
+def _repeat(name: str, method: Method, connection: Any, levels: Levels, *args: Any) -> Any:
+    others = levels.listed_with(connection)
+    if not others:
+        return method(connection, *args)
+    _validate(BaseDatabaseWrapper.validate_no_broken_transaction, connection, levels)
+    result = levels.alone(method, connection, *args)
+    try:
+        for other in others:
+            levels.alone(getattr(other, name), *args)
+    except BaseException:
+        connection.needs_rollback = True
+        raise
+    return result
+
+
+def _end_savepoint(name: str, method: Method, connection: Any, levels: Levels, sid: str) -> None:
+    _repeat(name, method, connection, levels, sid)
+
+
+_HOOKS: dict[str, Method] = {
+    "on_commit": _on_commit,
+    "get_rollback": _get_rollback,
+    "set_rollback": _set_rollback,
+    "validate_no_broken_transaction": _validate,
+    "savepoint": _savepoint,
+    "savepoint_commit": partial(_end_savepoint, "savepoint_commit"),
+    "savepoint_rollback": partial(_end_savepoint, "savepoint_rollback"),
+}

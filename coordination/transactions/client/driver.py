@@ -19,7 +19,7 @@ from functools import partial
 from typing import TypeVar
 
 from coordination import conf
-from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.django_db.transaction_events import DetachedCallbacks
 from coordination.connections.thread_pools import require_no_event_loop
@@ -280,7 +280,11 @@ class TransactionDriver:
         if not self.is_sent:
             return None
         until = clock.monotonic() + self._deadline_ms / 1000 + deadlines.CLEANUP_S
-        status = deadlines.run(partial(action_runner.cancel, self.gid, reason=reason), until=until)
+        cancel = partial(action_runner.cancel, self.gid, reason=reason)
+        try:
+            status = deadlines.run(cancel, until=until)
+        finally:
+            database.drain()
         return status.outcome if status is not None else None
 
     def result(self, until: str, wait: Seconds) -> str:

@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from celery.exceptions import SoftTimeLimitExceeded
 
-from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db import atomic_blocks, database
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, deadlines
 from coordination.transactions.branches import one_phase
@@ -77,6 +77,8 @@ class Supervisor:
         except BaseException as error:
             self.abort(error)
             raise
+        finally:
+            database.drain()  # an error may come between a request and the wait for its reply
         return result
 
     async def run_in_thread(self, call: Callable[[], object]) -> None:

@@ -53,9 +53,8 @@ RETRY_BASE_MS, RETRY_CAP_MS = 500, 30_000
 def finish_and_record(works: Sequence[BranchWork], outcome: Outcome) -> list[BranchResult]:
     """Commit or roll back branches according to `outcome`, and return their results.
 
-    The branches may belong to several transactions. The results are sent to the coordinator's
-    database without waiting for the reply. A branch that could not be finished has no result, and
-    is retried later.
+    The branches may belong to several transactions. The results are recorded in the coordinator's
+    database. A branch that could not be finished has no result, and is retried later.
     """
     finished = [*_finish_all(works, outcome)]
     results: dict[str, list[BranchResult]] = {}
@@ -65,8 +64,7 @@ def finish_and_record(works: Sequence[BranchWork], outcome: Outcome) -> list[Bra
         results.setdefault(work.gid, []).append(result)
     if results:
         hit("branch.ack.before")
-        # Do not wait for the reply: if it is lost, the branches are just finished again.
-        store().post_finish(results, by=identity())
+        store().finish_many(results, by=identity())
         hit("branch.ack.after")
     return [result for _, result in finished]
 

@@ -189,14 +189,14 @@ def test_error_does_not_affect_other_batches() -> None:
 
 
 def test_django_cursor_waits_for_pending_batches() -> None:
-    database.fire_and_forget("bank_a", Statement("SELECT pg_sleep(0.1)"))
-    database.fire_and_forget("bank_a", Statement("UPDATE ledger SET amount = 7"))
+    database.start("bank_a", Statement("SELECT pg_sleep(0.1)"))
+    database.start("bank_a", Statement("UPDATE ledger SET amount = 7"))
 
     assert ledger.amount("bank_a") == 7
 
 
 def test_atomic_can_start_after_an_unawaited_batch() -> None:
-    database.fire_and_forget("bank_a", Statement("UPDATE ledger SET amount = 7"))
+    database.start("bank_a", Statement("UPDATE ledger SET amount = 7"))
     with pytest.raises(KeyError), transaction.atomic(using="bank_a"):
         database.run("bank_a", Statement("UPDATE ledger SET amount = 8"))
         raise KeyError
@@ -211,13 +211,6 @@ def test_own_transaction_survives_the_rollback_of_atomic() -> None:
         raise KeyError
 
     assert ledger.amount("bank_a") == 7
-
-
-def test_unawaited_error_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    database.fire_and_forget("bank_a", Statement("SELECT 1 / 0"))
-    assert database.run("bank_a", ONE)[0].rows == [(1,)]
-
-    assert "division by zero" in caplog.text
 
 
 def test_closing_the_connection_fails_pending_batches() -> None:
@@ -249,6 +242,8 @@ def test_a_signal_at_any_moment_leaves_a_usable_connection() -> None:
     for number in itertools.count(1):
         if not is_interrupted(call, pipeline, number):
             break
+        raw = connections["bank_a"].connection
+        assert raw is None or not raw.pgconn.pipeline_status
         assert database.run("bank_a", ONE)[0].rows == [(1,)]
         assert ledger.amount("bank_a") == 100
 

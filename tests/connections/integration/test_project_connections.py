@@ -190,21 +190,13 @@ def test_connection_is_idle_when_it_returns_to_a_third_party_pool():
 
     def post_and_close():
         connections["default"] = Pooled(connection.settings_dict)
-        database.fire_and_forget("default", database.Statement("SELECT 1"))
+        database.start("default", database.Statement("SELECT 1"))
         connection.close()
 
     with other_thread() as thread:
         thread.submit(post_and_close).result()
 
     assert statuses == [psycopg.pq.PipelineStatus.OFF]
-
-
-def test_closing_before_an_unawaited_reply_is_not_reported_as_a_failure(caplog):
-    database.fire_and_forget("default", database.Statement("SELECT 1"))
-    connection.close()  # as Celery does after each task
-
-    assert execute("default", "SELECT 2") == [(2,)]
-    assert "did not take effect" not in caplog.text
 
 
 # Isolation levels

@@ -45,6 +45,18 @@ def interrupt_everywhere(world, row, way):
     assert struck or way.strike is ways.denied_command, "The call sent no request."
 
 
+def pipelined_aliases():
+    """Return the aliases of this thread's connections on which an open cursor would fail."""
+    sessions = {
+        db.alias: db.connection for db in connections.all(True) if db.vendor == "postgresql"
+    }
+    return [
+        alias
+        for alias, raw in sessions.items()
+        if raw and not raw.closed and raw.pgconn.pipeline_status
+    ]
+
+
 class Trial:
     """One call in a new scene, with at most one fault."""
 
@@ -111,6 +123,7 @@ class Trial:
             self.requests = world.network.disarm()
         scene.result = self.caller.result
         self.is_in_transaction = any(each.in_atomic_block for each in connections.all(True))
+        self.pipelined = pipelined_aliases()
 
     def _limits(self):
         if self.way is None or self.way.deadline_s == limits.GENEROUS_S:
@@ -163,6 +176,7 @@ class Trial:
         self.world.heal()
         assert not self.is_late, f"The call did not end in time. It waited in:\n{caller.stack}"
         assert not self.is_in_transaction, "The call left atomic() open."
+        assert not self.pipelined, f"The call left {self.pipelined} in pipeline mode."
         assert not (is_interrupted and self._second(scene.is_undecided)), "It can still commit."
         allowed = self._allowed_states(is_interrupted)
         if is_interrupted and on_return is not ANY:

@@ -53,6 +53,8 @@ from coordination.transactions.stores.postgresql.rows import (
 logger = logging.getLogger(__name__)
 
 REASON_LENGTH_MAX, ACTOR_LENGTH_MAX = 2_000, 100
+FINISH_DEADLINE_MS = 3_000
+"""The limit of `finish_many`. It is short, so that a caller has time left for its other steps."""
 
 BEGIN = "SELECT * FROM concord_begin(%s,%s,%s,%s,%s,%s,%s,%s,%s,%s::jsonb,%s::jsonb,%s,%s,%s)"
 VOTE = "SELECT * FROM concord_vote(%s,%s::jsonb,%s,%s,%s)"
@@ -311,8 +313,8 @@ class CoordinatorStore:
         """
         return status_of(self._query(FINISH, gid, _results_json(gid, results), by))
 
-    def post_finish(self, results: Mapping[str, Sequence[BranchResult]], *, by: str) -> None:
-        """Record the branch results of several transactions without waiting for the reply.
+    def finish_many(self, results: Mapping[str, Sequence[BranchResult]], *, by: str) -> None:
+        """Record the branch results of several transactions. An error is logged, not raised.
 
         If this write is lost, the branches stay pending, and their commit or rollback is retried.
         """
@@ -320,7 +322,14 @@ class CoordinatorStore:
             Statement(FINISH, (gid, _results_json(gid, results[gid]), by))
             for gid in sorted(results)
         ]
-        database.fire_and_forget(self.using, *statements)
+        try:
+            database.run(self.using, *statements, deadline_ms=FINISH_DEADLINE_MS)
+        except (StatementError, *database.UNREACHABLE) as error:
+            logger.warning(
+                "Could not record the finished branches of %s; the sweeper will: %s",
+                ", ".join(results),
+                error,
+            )
 
     def mark_continued(self, gid: str, *, by: str) -> TransactionStatus | None:
         """Record that the transaction's `then` task was handed to the broker."""

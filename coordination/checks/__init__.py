@@ -1,8 +1,9 @@
 """Django system checks for Concord. Importing this package registers them.
 
 Most checks only read settings. Those that contact the servers run only when a database is named
-(``manage.py check --database default``) and in ``manage.py concord doctor``. The ids are stable,
-and docs/reference/checks.md lists them.
+(``manage.py check --database default``) and in ``manage.py concord doctor``. ``check --deploy``
+also queries the databases that must commit together. The ids are stable, and
+docs/reference/checks.md lists them.
 """
 
 from coordination.checks.alerting import check_alert_mail_backend, check_alerts
@@ -37,6 +38,7 @@ from coordination.checks.libraries import (
 from coordination.checks.login import check_login_throttle
 from coordination.checks.registration import TAG, Check
 from coordination.checks.servers import check_servers
+from coordination.checks.shared_commits import check_atomic_databases, check_shared_commits
 from coordination.checks.signing import check_envelope_ttl, check_signing_on_deploy
 from coordination.checks.stores import (
     check_acceptors,
@@ -56,6 +58,7 @@ __all__ = [
     "check_alert_mail_backend",
     "check_alerts",
     "check_ambiguous_values",
+    "check_atomic_databases",
     "check_beat_versions",
     "check_broker_client",
     "check_caches",
@@ -82,6 +85,7 @@ __all__ = [
     "check_server_settings",
     "check_servers",
     "check_settings",
+    "check_shared_commits",
     "check_signing_on_deploy",
     "check_store_clients",
     "check_store_files",

@@ -19,6 +19,7 @@ CAPABILITY_IDS: Final = frozenset(
         "concord.E140",  # a majority of the acceptors
         "concord.E160",  # a durable Redis for a write-back cache
         "concord.E190",  # PostgreSQL for alerts
+        "concord.E292",  # a coordinator and prepared transactions for ATOMIC_DATABASES
     }
 )
 """Add an id only if its feature stops working. It must not go on with a weaker guarantee."""

@@ -51,7 +51,7 @@ def check_schedule_backends(settings: Settings) -> Iterator[CheckMessage]:
 @with_settings
 def check_sqlite_transaction_mode(settings: Settings) -> Iterator[CheckMessage]:
     """Warn (W162) if workers write to a SQLite database whose transactions cannot wait for them."""
-    aliases = {DEFAULT_DB_ALIAS}
+    aliases = {DEFAULT_DB_ALIAS, *settings.atomic_databases}
     aliases |= {store.using for store in settings.stores.values() if store.backend == DATABASE}
     deferred = [alias for alias in connections if alias in aliases and _defers_write_lock(alias)]
     if not deferred or not _has_workers():

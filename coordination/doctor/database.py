@@ -1,6 +1,6 @@
 """Check a database: connectivity, version, prepared transactions, durability and migrations."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -27,6 +27,7 @@ PREPARED_MIN = 64
 PREPARED_SHARE_MAX = 0.8
 _TABLES: Mapping[str, tuple[str, ...]] = {
     "coordinator": ("concord_transaction", "concord_branch", "concord_event"),
+    "block": ("concord_barrier", "concord_witness"),
     "xa": ("concord_witness",),
     "tcc": ("concord_barrier",),
     "saga": ("concord_barrier",),
@@ -69,12 +70,15 @@ class PostgresServerStatus:
 def roles_of(alias: str) -> frozenset[str]:
     """Return the roles that the database `alias` has in Concord.
 
-    The roles are ``coordinator`` (it stores the distributed transactions), ``locks``, and the mode
-    (``xa``, ``tcc`` or ``saga``) of each transaction participant that uses the database.
+    The roles are ``coordinator`` (it stores the distributed transactions), ``locks``, ``block`` (it
+    is in ATOMIC_DATABASES), and the mode (``xa``, ``tcc`` or ``saga``) of each transaction
+    participant that uses the database.
     """
     roles = {str(one.mode) for one in participants_by_alias().get(alias, ())}
     if alias == conf.current().transactions.using and vendor_supports(alias, "transaction"):
         roles.add("coordinator")
+    if alias in conf.current().atomic_databases and vendor_supports(alias, "barrier"):
+        roles.add("block")
     if has_locks(alias):
         roles.add("locks")
     return frozenset(roles)
@@ -193,7 +197,15 @@ def check_server(
             "or sagas of Saga classes.",
             id=f"concord.{check_id}",
         )
-    if "xa" in roles and status.prepared > PREPARED_SHARE_MAX * status.prepared_max > 0:
+    elif "block" in roles and 0 < status.prepared_max < PREPARED_MIN:  # E292 decides about 0
+        yield Warning(
+            f"max_prepared_transactions is only {status.prepared_max} in the database {alias!r}, "
+            "which is in ATOMIC_DATABASES. Concurrent commits beyond that number fail.",
+            hint=f"Run `ALTER SYSTEM SET max_prepared_transactions = {PREPARED_MIN};` as a "
+            "superuser, and restart PostgreSQL.",
+            id="concord.W122",
+        )
+    if roles & {"xa", "block"} and status.prepared > PREPARED_SHARE_MAX * status.prepared_max > 0:
         yield Warning(
             f"The server of the database {alias!r} has {status.prepared} of {status.prepared_max} "
             "prepared transactions in use. At the limit, every new branch on this server votes "
@@ -218,9 +230,13 @@ def _pooler_error(alias: str) -> CheckMessage:
     )
 
 
+def required_tables(roles: Iterable[str]) -> list[str]:
+    """Return the tables that a database with these roles needs; see `roles_of`."""
+    return sorted({table for role in roles for table in _TABLES[role]})
+
+
 def _missing_tables(roles: frozenset[str], present: list[str]) -> list[str]:
-    required = sorted({table for role in roles for table in _TABLES[role]})
-    return [table for table in required if table not in present]
+    return [table for table in required_tables(roles) if table not in present]
 
 
 def unapplied_migrations(connection: BaseDatabaseWrapper) -> list[str]:
@@ -231,6 +247,15 @@ def unapplied_migrations(connection: BaseDatabaseWrapper) -> list[str]:
 
 
 def _missing_schema_warning(alias: str, missing: list[str]) -> CheckMessage:
+    return Warning(
+        f"The database {alias!r} is missing {', '.join(missing)}.",
+        hint=missing_schema_hint(alias, missing),
+        id=MISSING_SCHEMA_ID,
+    )
+
+
+def missing_schema_hint(alias: str, missing: list[str]) -> str:
+    """Return the commands that create the `missing` tables or functions."""
     migrate = f"manage.py migrate --database={alias}"
     hint = f"Run {migrate}."
     if not router.allow_migrate(alias, "coordination", model_name="witness"):
@@ -249,6 +274,4 @@ def _missing_schema_warning(alias: str, missing: list[str]) -> CheckMessage:
             " If there is nothing to apply, the store was configured after the migrations ran. "
             f"In that case, first run {migrate} --fake coordination 0002."
         )
-    return Warning(
-        f"The database {alias!r} is missing {', '.join(missing)}.", hint=hint, id=MISSING_SCHEMA_ID
-    )
+    return hint

@@ -74,6 +74,7 @@ def _database_checks(settings: Settings) -> Iterator[ServerCheck]:
     acceptors = {store.using for store in stores if store.alias in settings.consensus.acceptors}
     essential = {coordinator, *(store.using for store in stores if _is_essential(store, settings))}
     essential |= {each.using for each in registered().values() if each.route is None}
+    essential.update(settings.atomic_databases)
     for alias, entry in sorted(connections.settings.items()):
         if alias not in essential | acceptors:
             with suppress(ImproperlyConfigured):  # its driver is missing, so nothing uses it

@@ -10,7 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import translation
 
 from coordination import conf
-from coordination.checks import TAG
+from coordination.checks import TAG, shared_commits
 from coordination.checks.capabilities import with_capability_errors
 from coordination.doctor import Probe, health_messages, processes, report
 from coordination.doctor.runner import probe_all
@@ -45,6 +45,10 @@ def handle(options: Mapping[str, Any]) -> None:
     probes = _run_probes()
     messages += [message for probe in probes for message in probe.messages]
     health = _read_health() if probes else None
+    if probes:
+        failures = {probe.name: probe.detail for probe in probes if not probe.answered}
+        found = shared_commits.doctor_messages(failures)
+        messages += [message for message in found if message not in messages]
     with translation.override(None):  # the rest of the report is English too
         if health is not None:
             probes += processes.probes(health)

@@ -23,6 +23,7 @@ from config.servers import ServerError
 
 PARTS = {
     "transactions": transactions.measure,
+    "blocks": transactions.measure_blocks,
     "locks": locks.measure,
     "counters": counters.measure,
     "queues": queues.measure,

@@ -1,5 +1,5 @@
 """Benchmarks of one distributed transaction, beside other implementations."""
 
-from bench.transactions.runner import measure
+from bench.transactions.runner import measure, measure_blocks
 
-__all__ = ["measure"]
+__all__ = ["measure", "measure_blocks"]

@@ -10,7 +10,7 @@ from bench.harness.chunks import Case, CaseFailed, interleave
 from bench.harness.report import Report, Table
 from bench.harness.server_costs import Cost, cost
 from bench.servers import bench_servers, start_workers
-from bench.transactions.case_names import CHORDS, NESTED_ONE, RAW
+from bench.transactions.case_names import CHORDS, NESTED_ONE, RAW, WITHOUT_SETTING
 
 SHORT_CHUNK_S, LONG_CHUNK_S = 0.05, 0.2
 AGENTS = ("through_celery", "naive", "dbos_workflow")
@@ -29,10 +29,15 @@ observer nor sweeper runs. Concord's own statements never go through Django's cu
 participants' do. CPU is the calling process's; commits, fsyncs and messages are per transaction,
 servers' own counts (RabbitMQ's messages are not counted).
 """
+BLOCK_NOTES = """
+A block on two databases of one PostgreSQL (fsync on) that updates a row in only one of them.
+The ratio is the median over the cycles of a case's rate over that of its table's first case;
+cases take turns in random order.
+"""
 
 
 def measure(*, seconds: float, broker: str) -> Report:
-    """Start the servers, workers and agents, and measure three tables.
+    """Start the servers, workers and agents, and measure two tables.
 
     Args:
         seconds: the time for each table, not counting startup and the counting of costs.
@@ -42,7 +47,6 @@ def measure(*, seconds: float, broker: str) -> Report:
         load = os.getloadavg()[0]
         failures: list[str] = []
         inline_table = _measure_inline(seconds, broker, failures)
-        block_table = _measure_one_written(seconds, failures)
         start_workers(servers)
         others = _others(stack, failures)
         title = f"workers and workflows (broker: {broker})"
@@ -51,7 +55,30 @@ def measure(*, seconds: float, broker: str) -> Report:
         worker_table.costs |= inline_table.costs | _costs(known, broker)
         return Report(
             notes=" ".join(NOTES.split()),
-            tables=(inline_table, block_table, worker_table),
+            tables=(inline_table, worker_table),
+            failures=failures,
+            load=(load, os.getloadavg()[0]),
+        )
+
+
+def measure_blocks(*, seconds: float, broker: str) -> Report:
+    """Measure blocks that write to one database, for a quarter of `seconds` in each table."""
+    with bench_servers(broker):
+        # Django must be set up before this import.
+        from bench.transactions import blocks
+
+        load = os.getloadavg()[0]
+        failures: list[str] = []
+        plain = blocks.setting_cases(chunk_s=SHORT_CHUNK_S)
+        explicit = blocks.one_written_cases(chunk_s=SHORT_CHUNK_S)
+        table_s = seconds / 4
+        tables = (
+            _table("atomic() with one ORM write", plain, table_s, failures, base=WITHOUT_SETTING),
+            _table("one of two databases written", explicit, table_s, failures, base=NESTED_ONE),
+        )
+        return Report(
+            notes=" ".join(BLOCK_NOTES.split()),
+            tables=tables,
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )
@@ -67,14 +94,6 @@ def _measure_inline(seconds: float, broker: str, failures: list[str]) -> Table:
         inline_table = _table("inline", cases, seconds, failures)
         inline_table.costs |= _costs(cases, broker)
         return inline_table
-
-
-def _measure_one_written(seconds: float, failures: list[str]) -> Table:
-    # Django must be set up before this import.
-    from bench.transactions import blocks
-
-    cases = blocks.one_written_cases(chunk_s=SHORT_CHUNK_S)
-    return _table("one of two databases written", cases, seconds / 4, failures, base=NESTED_ONE)
 
 
 def _inline(chunk_s: float) -> list[Case]:

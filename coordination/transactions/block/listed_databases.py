@@ -11,6 +11,7 @@ from django.db import connections
 
 from coordination import conf, runtime
 from coordination.connections.django_db import database, patches, testcase
+from coordination.kernel.settings import validators
 from coordination.transactions.participants import context
 
 _is_changing_schema = ContextVar("concord_changing_schema", default=False)
@@ -54,8 +55,10 @@ def patch_django_if_needed() -> None:
 
 
 def _is_set() -> bool:
-    options = getattr(settings, "COORDINATION", None)
-    return isinstance(options, Mapping) and bool(options.get("ATOMIC_DATABASES"))
+    options = validators.single(getattr(settings, "COORDINATION", None))
+    return isinstance(options, Mapping) and any(
+        validators.match(key, ["ATOMIC_DATABASES"]) for key in options
+    )
 
 
 @contextmanager

@@ -113,11 +113,12 @@ def all_prepared() -> list[PreparedBranch]:
 
 
 def _declared_aliases() -> list[str]:
-    """Return the databases of participants and stores. A block may also use any other."""
+    """Return the databases of participants, stores and settings. A block may use any other."""
     used = {entry.using for entry in registered().values() if entry.mode is Mode.XA}
     # Database stores host the queue and counter branches of transactions.
     stores = conf.current().stores.values()
     used |= {store.using for store in stores if store.backend == DATABASE}
+    used.update(conf.current().atomic_databases)
     return sorted(
         using
         for using in used

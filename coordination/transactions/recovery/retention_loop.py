@@ -61,6 +61,7 @@ def databases() -> list[str]:
     used = {entry.using for entry in registered().values()} | {settings.transactions.using}
     # Database stores host the queue and counter branches of transactions.
     used |= {each.using for each in settings.stores.values() if each.backend == DATABASE}
+    used.update(settings.atomic_databases)
     return sorted(used & set(connections.databases))
 
 

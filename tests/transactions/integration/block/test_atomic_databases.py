@@ -182,6 +182,15 @@ def test_lock_outlasts_the_first_connection_of_a_database():
     assert elsewhere(is_free)
 
 
+def test_setting_applies_in_every_spelling_that_the_checks_accept(settings):
+    options = dict(settings.COORDINATION)
+    options["atomic_databases"] = options.pop("ATOMIC_DATABASES")
+    settings.COORDINATION = (options,)
+
+    with atomic():
+        assert connections["bank_a"].in_atomic_block
+
+
 def test_hook_can_begin_another_block():
     with atomic():
         add(*BOTH)

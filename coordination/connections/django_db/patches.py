@@ -207,7 +207,7 @@ def take_atomic_state(connection: Any) -> dict[str, Any]:
 
     Django refuses to connect, begin or commit inside a block.
     """
-    outside = {
+    outside: dict[str, Any] = {
         "in_atomic_block": False,
         "needs_rollback": False,
         "atomic_blocks": [],

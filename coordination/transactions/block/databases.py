@@ -223,7 +223,8 @@ class BlockDatabase:
             return
         self.release()
         database.close_if_in_transaction(self.alias)  # after a signal handler has raised
-        connection = self.connection = connections[self.alias]
+        connection: Any = connections[self.alias]
+        self.connection = connection
         patches.restore_atomic_state(connection, self._atomic_state)
         self._atomic_state = None
         connection.run_on_commit = self.hooks

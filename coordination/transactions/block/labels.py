@@ -13,6 +13,7 @@ from django.http import HttpRequest
 from coordination.kernel import callables, names
 
 _FRAMEWORKS = {"asgiref", "celery", "coordination", "django", *sys.stdlib_module_names}
+_ANY_COMMAND = "Command.handle"
 
 
 def shorten(qualified_name: str) -> str:
@@ -36,7 +37,7 @@ def of_atomic(frame: FrameType | None) -> str:
     in_library = None
     while frame is not None:
         name, module = _code_of(frame)
-        if module.partition(".")[0] not in _FRAMEWORKS:
+        if module.partition(".")[0] not in _FRAMEWORKS and name != _ANY_COMMAND:
             if not _is_installed(module):
                 return (in_library or name) if frame.f_code.co_name == "<module>" else name
             in_library = in_library or name

@@ -9,12 +9,14 @@ import pytest
 from django.db import DatabaseError, IntegrityError, connections, models, transaction
 from django.test import TestCase
 
-from coordination import distributed_atomic
 from coordination.exceptions import ConflictError
 from coordination.transactions.core.types import Mode, Outcome, Vote
 from tests.support.guarded.models import Document, Letter
 from tests.support.runtime.forked_child import fork, succeeded
+from tests.support.transactions.block.writes import block_on
 from tests.support.transactions.branch_modes import XA, execute
+
+__all__ = ["block_on"]
 
 on_postgresql_alone = pytest.mark.parametrize("using", ["default"], indirect=True)
 
@@ -306,11 +308,11 @@ def test_version_loaded_with_fetch_peers_hides_no_change(using):
 @pytest.mark.django_db(transaction=True, databases="__all__")
 @pytest.mark.usefixtures("ledgers")
 @pytest.mark.parametrize("commits", [True, False])
-def test_version_follows_the_outcome_of_a_block(using, commits):
+def test_version_follows_the_outcome_of_a_block(using, commits, block_on):
     document = Document.objects.using(using).create()
     first_version = document.version
 
-    with suppress(DatabaseError), distributed_atomic(using, "bank_a"):
+    with suppress(DatabaseError), block_on(using, "bank_a"):
         document.save()
         execute("bank_a", "UPDATE ledger SET amount = 1")
         if not commits:
@@ -318,3 +320,23 @@ def test_version_follows_the_outcome_of_a_block(using, commits):
     document.save()
 
     assert Document.objects.using(using).get().version == first_version + 1 + commits
+
+
+@pytest.mark.django_db(transaction=True, databases="__all__")
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_version_is_restored_in_a_database_that_joins_late(using, is_connected, block_on):
+    block = block_on("bank_a", using)
+    for model in (Document, Letter):
+        row = create(using, model)
+        if not is_connected:
+            connections[using].close()
+
+        with block:
+            with rolled_back("bank_a"):
+                row.save()
+            assert row.version == 1
+            row.save()
+            transaction.set_rollback(True, using="bank_a")
+
+        assert (row.version, read(row).version) == (1, 1)
+        assert_refused_after_another_commit(row)

@@ -3,9 +3,9 @@
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from django.db import connections
+from django.db import connections, transaction
 
-from coordination import conf
+from coordination import conf, distributed_atomic
 from coordination.observing.records import Verdict, Violation
 from coordination.transactions.observe.auditor import AtomicityAuditor
 from coordination.transactions.stores.tables import Transaction
@@ -33,6 +33,17 @@ def four_ledgers(transactional_db, tmp_path):
 def list_databases(settings, *aliases, **options):
     """Set ATOMIC_DATABASES through pytest-django's `settings`."""
     settings.COORDINATION = settings.COORDINATION | {"ATOMIC_DATABASES": list(aliases)} | options
+
+
+@pytest.fixture(params=["explicit", "setting"])
+def block_on(request, settings):
+    """Return a function that makes a reusable block on some aliases, for each way into a block."""
+
+    def listed_atomic(*aliases):
+        list_databases(settings, *aliases)
+        return transaction.atomic(using=aliases[0])
+
+    return distributed_atomic if request.param == "explicit" else listed_atomic
 
 
 def add(*aliases, cents=1):

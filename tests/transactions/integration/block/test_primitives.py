@@ -1,11 +1,11 @@
-"""Locks, messages, counters and caches in a block, and in an inline participant."""
+"""Locks, messages, tasks, counters and caches in a block, and in an inline participant."""
 
 import secrets
 from contextlib import suppress
 
 import pytest
 from django.core.cache import caches
-from django.db import transaction
+from django.db import NotSupportedError, transaction
 
 from coordination import (
     TransactionAborted,
@@ -17,16 +17,26 @@ from coordination import (
     queue,
 )
 from coordination.caches.stores.tables import CacheRemoval
+from coordination.django_tasks.tables import TaskRow
 from coordination.transactions.branches import xa
 from coordination.transactions.stores.tables import Transaction
 from tests.support.caches.backends import entry
+from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.task_queues import backend
 from tests.support.queues.stores import postgresql_queues, redis_queues
-from tests.support.transactions.block.writes import add, elsewhere, four_ledgers, visible
+from tests.support.transactions.block.writes import (
+    add,
+    block_on,
+    elsewhere,
+    four_ledgers,
+    list_databases,
+    visible,
+)
 from tests.support.transactions.ledger import execute
 from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ended, work_off
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers", "postgresql_queues", "redis_queues"]
+__all__ = ["backend", "block_on", "four_ledgers", "postgresql_queues", "redis_queues"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")
@@ -45,6 +55,14 @@ def in_block(code, *, commits=True):
             tx.enlist("test.b.add", cents=-101)
 
 
+def in_listed_atomic(code, *, commits=True):
+    with suppress(NotSupportedError), transaction.atomic():
+        code()  # before any database has joined
+        add(*BOTH)
+        if not commits:
+            execute("bank_a", "NOTIFY cannot_be_prepared")
+
+
 def register(code):
     @participant("test.ordinary", using="bank_a")
     def ordinary(ctx):
@@ -59,7 +77,14 @@ def in_participant(code, *, commits=True):
         tx.enlist("test.home.add", cents=1 if commits else -101)
 
 
-in_each_place = pytest.mark.parametrize("run", [in_block, in_participant])
+@pytest.fixture(params=[in_block, in_listed_atomic, in_participant])
+def run(request, settings):
+    if request.param is in_listed_atomic:
+        list_databases(settings, *BOTH)
+    return request.param
+
+
+in_each_block = pytest.mark.parametrize("run", [in_block, in_listed_atomic], indirect=True)
 with_each_outcome = pytest.mark.parametrize("commits", [True, False])
 
 
@@ -76,7 +101,6 @@ def before_each_finish(monkeypatch, read):
     return seen
 
 
-@in_each_place
 @with_each_outcome
 def test_hooks_follow_the_outcome(run, commits):
     seen = []
@@ -90,7 +114,6 @@ def test_hooks_follow_the_outcome(run, commits):
     assert seen == [[101, 101]] * 2 * commits
 
 
-@in_each_place
 @with_each_outcome
 def test_lock_is_held_until_the_writes_are_visible(run, commits, name, monkeypatch):
     held = before_each_finish(monkeypatch, lambda: bool(lock(name).info().holders))
@@ -106,7 +129,6 @@ def test_lock_is_held_until_the_writes_are_visible(run, commits, name, monkeypat
     assert not lock(name).info().holders
 
 
-@in_each_place
 @with_each_outcome
 @pytest.mark.parametrize("kind", ["postgresql", "redis"])
 def test_message_follows_the_outcome(run, commits, kind, name, request, monkeypatch):
@@ -117,6 +139,35 @@ def test_message_follows_the_outcome(run, commits, kind, name, request, monkeypa
 
     assert not any(early)
     assert [message.body for message in emails.peek()] == ["hello"] * commits
+
+
+@in_each_block
+@with_each_outcome
+@pytest.mark.parametrize("store", ["database", "redis"])
+def test_task_follows_the_outcome(run, commits, store, name, backend, monkeypatch):
+    tasks = backend(store).queue(name)
+    early = before_each_finish(monkeypatch, lambda: tasks.stats().ready)
+
+    run(task_bodies.add.using(queue_name=name).enqueue, commits=commits)
+
+    assert not any(early)
+    assert tasks.stats().ready == TaskRow.objects.count() == commits
+
+
+@in_each_block
+@with_each_outcome
+def test_counter_follows_savepoints_and_the_outcome(run, commits, name, postgresql_queues):
+    sold = counter(name, using=postgresql_queues)
+
+    def code():
+        with suppress(KeyError), transaction.atomic("bank_a"):
+            sold.add(10)
+            raise KeyError
+        sold.add(1)
+
+    run(code, commits=commits)
+
+    assert sold.get() == commits
 
 
 @with_each_outcome
@@ -138,7 +189,6 @@ def cache(settings, name):
     return caches["default"]
 
 
-@in_each_place
 @with_each_outcome
 def test_cached_value_is_deleted_with_the_commit(run, commits, cache):
     run(lambda: cache.delete_on_commit("balance"), commits=commits)
@@ -147,10 +197,10 @@ def test_cached_value_is_deleted_with_the_commit(run, commits, cache):
     assert not any(CacheRemoval.objects.using(using).exists() for using in BOTH)
 
 
-def test_bookkeeping_makes_no_second_database_take_part(cache, name, redis_queues):
+def test_bookkeeping_makes_no_second_database_take_part(cache, name, redis_queues, block_on):
     emails = queue(name, using=redis_queues)
 
-    with distributed_atomic(*BOTH):
+    with block_on(*BOTH):
         cache.delete_on_commit("balance")
         add("bank_a")
         emails.publish("hello")

@@ -34,6 +34,9 @@ class LazyTransaction:
         self._is_waiting = False
         self.is_nested = is_nested
         self.unsent_savepoints: list[str] = []
+        if patches.session_of(connection) is None:
+            # Only `connect()` clears this flag, with which `atomic()` ends without running hooks.
+            connection.closed_in_transaction = False
         patches.hook_backend_methods(type(connection), _SAVEPOINT_HOOKS, attribute=_SAVEPOINTS)
         patches.hook_backend_methods(type(connection), _WAITING_HOOKS, attribute=_WAITING)
         setattr(connection, _SAVEPOINTS, self)
@@ -68,11 +71,12 @@ class LazyTransaction:
         if self._is_bypassed():
             # The unsent savepoints now stand for the start of the transaction.
             self._guarded_session = None
-        else:
-            with self.paused():
-                self._send()
+            self._set_waiting(is_waiting=False)
+            self._on_begin()
+            return
+        with self.paused():
+            self._send()
         self._set_waiting(is_waiting=False)
-        self._on_begin()
 
     def stop(self) -> None:
         """Stop postponing, and discard what was postponed."""
@@ -101,6 +105,7 @@ class LazyTransaction:
         if not self.is_nested:
             connection.set_autocommit(False, force_begin_transaction_with_broken_autocommit=True)
         try:
+            self._on_begin()  # before the savepoints, so that no rollback undoes its statements
             for sid in self.unsent_savepoints:
                 connection._savepoint(sid)
         except BaseException:

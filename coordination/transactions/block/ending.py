@@ -195,6 +195,9 @@ class BlockEnding:
         member.reopen()
         connection = member.connection
         patches.hook_backend_methods(type(connection), _HOOKS, attribute=_AFTER_COMMIT)
+        # Django leaves this set while a hook runs, and after one has raised. A failed COMMIT would
+        # then reach `_after_commit` too.
+        connection.run_commit_hooks_on_set_autocommit_on = False
         try:
             setattr(connection, _AFTER_COMMIT, partial(self._after_commit, member, others))
             member.exit(None)

@@ -7,7 +7,7 @@ from functools import partial, update_wrapper
 from typing import Any
 
 from django.conf import settings
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination import conf, runtime
 from coordination.connections.django_db import database, patches, testcase
@@ -76,6 +76,8 @@ def _make_view_atomic(make_atomic: Callable[[Any], Any], view: Any) -> Any:
     exempt = set(getattr(view, "_non_atomic_requests", ()))
     skipped = [alias for alias in aliases() if connections.settings[alias]["ATOMIC_REQUESTS"]]
     if exempt.isdisjoint(aliases()):
+        # A TestCase may name only "default", which atomic() on another alias would not cover.
+        skipped.sort(key=lambda alias: alias != DEFAULT_DB_ALIAS)
         del skipped[:1]
     if exempt.issuperset(skipped):
         return make_atomic(view)

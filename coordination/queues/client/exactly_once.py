@@ -2,12 +2,15 @@
 
 import logging
 from collections.abc import Callable
+from contextlib import ExitStack
 from contextvars import ContextVar
+from functools import partial
 from typing import Final
 from uuid import UUID
 
 from django.db import Error as DjangoError
 from django.db import connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 
 from coordination import conf
@@ -146,19 +149,23 @@ def _claim(delivery: Delivery, using: str) -> Claim:
 
 def _work(delivery: Delivery, work: Callable[[], object], using: str, name: str) -> bool:
     """Run the handler, and return whether its transaction may commit."""
-    connection, revocable = connections[using], None
+    connection = connections[using]
+    cleanup = ExitStack()
+
+    def revoke_on_timeout(joined: BaseDatabaseWrapper) -> None:
+        if joined.vendor == "sqlite":
+            revocable = RevocableTransaction(joined.connection)
+            cleanup.callback(revocable.close)
+            delivery._attempt.on_timeout(revocable.revoke)
+
     if (group := transaction_events.group_of(connection)) is not None:
         group.set_name(name)
-    if connection.vendor == "sqlite":
-        revocable = RevocableTransaction(connection.connection)
-        delivery._attempt.on_timeout(revocable.revoke)
-    token = handler_database.set(using)
-    try:
+        group.call_on_join(revoke_on_timeout)
+        group.call_on_join(partial(repository.mark_attempt, key_of(delivery)))
+    with cleanup:
+        revoke_on_timeout(connection)
+        cleanup.callback(handler_database.reset, handler_database.set(using))
         work()
-    finally:
-        handler_database.reset(token)
-        if revocable is not None:
-            revocable.close()
     hit("queue.atomic.before")
     if not may_commit(delivery._attempt.state):
         return False

@@ -6,6 +6,7 @@ may come back at any time, so the record is kept for `UNACKED_DAYS`. The ack sho
 `OP_ID_TTL`, for which the stores themselves recognize a repeated publish.
 """
 
+import logging
 from collections.abc import Sequence
 from datetime import timedelta
 from enum import StrEnum, auto
@@ -14,20 +15,25 @@ from typing import Final
 from uuid import UUID
 
 from django.db import IntegrityError, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models import Q
 from django.db.models.functions import Now
 
 from coordination import conf
-from coordination.connections.django_db import database
+from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.postgresql.pool import DEADLINE_MS, PostgreSQLPool
+from coordination.exceptions import CoordinationError
 from coordination.queues.inbox.tables import InboxRecord
+
+logger = logging.getLogger(__name__)
 
 UNACKED_DAYS: Final = 400
 """Longer than the longest delay of a retry."""
 BATCH_SIZE: Final = 1_000
 
 _CLAIM: Final = f"SELECT concord_inbox_claim(%s, %s, %s, %s, {UNACKED_DAYS})"
+_MARK_ATTEMPT: Final = "SELECT pg_try_advisory_xact_lock_shared(%s)"
 # Sessions belong to the login role, which a role that was assumed may neither see nor end.
 _END_ATTEMPT: Final = """
 SELECT CASE WHEN set_config('role', 'none', true) IS NULL THEN false
@@ -80,15 +86,35 @@ def claim(key: UUID, *, published_us: int, replaces_us: int, using: str) -> Clai
     return Claim.NEW
 
 
+def mark_attempt(key: UUID, connection: BaseDatabaseWrapper) -> None:
+    """Let `end_attempt` find an attempt's transaction in another database than the inbox's."""
+    if connection.vendor == "postgresql":
+        atomic_blocks.run_unobserved(connection, _MARK_ATTEMPT, _lock_id(key))
+
+
 def end_attempt(key: UUID, *, older_than_ms: int, using: str) -> bool:
-    """End the session in which an attempt has had its transaction open for that long.
+    """End the sessions in which an attempt has had its transaction open for that long.
 
     Return whether any attempt had its transaction open. Only PostgreSQL can tell.
     """
+    ended = _end_sessions(key, older_than_ms, using)
+    listed = conf.current().atomic_databases
+    others = [alias for alias in listed if alias != using] if using in listed else []
+    for other in others:
+        try:
+            # A database that joined later has a younger transaction.
+            _end_sessions(key, 0 if any(ended) else older_than_ms, other)
+        except CoordinationError as error:
+            logger.warning("Could not end an attempt's transaction in %r: %s", other, error)
+    return bool(ended)
+
+
+def _end_sessions(key: UUID, older_than_ms: int, using: str) -> list[bool]:
+    """Return, for each of the attempt's transactions in one database, whether it was ended."""
     if not database.is_postgresql(using):
-        return False
+        return []
     params = {"lock": _lock_id(key), "age_ms": older_than_ms}
-    return bool(_pool(using).rows(_END_ATTEMPT, params, deadline_ms=DEADLINE_MS))
+    return [row[0] for row in _pool(using).rows(_END_ATTEMPT, params, deadline_ms=DEADLINE_MS)]
 
 
 def shorten(keys: Sequence[UUID], *, using: str) -> None:

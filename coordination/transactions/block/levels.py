@@ -6,8 +6,9 @@ from functools import partial
 from typing import Any, TypeVar
 
 from django.db.backends.base.base import BaseDatabaseWrapper
+from psycopg.pq import TransactionStatus
 
-from coordination.connections.django_db import patches
+from coordination.connections.django_db import atomic_blocks, patches
 from coordination.connections.django_db.transaction_events import CommitHook
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.branches.xa_attempt import MustRollBack
@@ -34,8 +35,14 @@ class Levels:
         self.members[member.alias] = member
         patches.hook_backend_methods(type(member.connection), _HOOKS, attribute=_LEVELS)
         setattr(member.connection, _LEVELS, self)
-        for _ in range(self.depth):
-            self.alone(member.enter)
+        earlier = self.registered_hooks
+        self.registered_hooks = []
+        try:
+            for _ in range(self.depth):
+                self.alone(member.enter)
+        finally:
+            # A wrapper of `Atomic` expects its hook to run before the project's, which may raise.
+            self.registered_hooks += earlier
 
     def detach(self) -> None:
         """Let each connection act by itself again."""
@@ -50,6 +57,16 @@ class Levels:
             return call(*args)
         finally:
             self.is_repeating = was_repeating
+
+    def share_rollback_flag(self) -> None:
+        """Mark every listed database if one is marked, so that none makes the next savepoint.
+
+        The ORM marks a connection directly, without `set_rollback()`.
+        """
+        listed = [member.connection for member in self.members.values() if member.is_listed]
+        if any(connection.needs_rollback for connection in listed):
+            for connection in listed:
+                connection.needs_rollback = True
 
     def enter(self, *, savepoint: bool, entered: BlockDatabase | None = None) -> None:
         """Open a level on each database but `entered`, which has it. An error undoes all."""
@@ -121,9 +138,23 @@ def _set_rollback(method: Method, connection: Any, levels: Levels, rollback: boo
 
 
 def _validate(method: Method, connection: Any, levels: Levels) -> None:
-    for other in levels.listed_with(connection):
-        BaseDatabaseWrapper.validate_no_broken_transaction(other)
+    if others := levels.listed_with(connection):
+        _require_unmarked(connection, *others)
+        _require_no_failed_statement(others)
     method(connection)
+
+
+def _require_unmarked(*listed: Any) -> None:
+    for connection in listed:
+        BaseDatabaseWrapper.validate_no_broken_transaction(connection)
+
+
+def _require_no_failed_statement(listed: Sequence[Any]) -> None:
+    """Raise PostgreSQL's error for a failed transaction, which would else roll back silently."""
+    for connection in listed:
+        session = patches.session_of(connection) if connection.vendor == "postgresql" else None
+        if session is not None and session.pgconn.transaction_status == TransactionStatus.INERROR:
+            atomic_blocks.run_unobserved(connection, "SELECT 1")
 
 
 def _savepoint(method: Method, connection: Any, levels: Levels) -> Any:
@@ -141,7 +172,9 @@ def _repeat(name: str, method: Method, connection: Any, levels: Levels, *args: A
     others = levels.listed_with(connection)
     if not others:
         return method(connection, *args)
-    _validate(BaseDatabaseWrapper.validate_no_broken_transaction, connection, levels)
+    _require_unmarked(connection, *others)
+    if name != "savepoint_rollback":
+        _require_no_failed_statement(others)
     result = levels.alone(method, connection, *args)
     try:
         for other in others:

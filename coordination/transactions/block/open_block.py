@@ -6,7 +6,7 @@ transaction until its first use, and `ending` commits or rolls back.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from types import FrameType
 from typing import Any
@@ -76,6 +76,7 @@ class OpenBlock:
         self._due = clock.monotonic() + self._deadline_s
         self._levels = Levels()
         self._joined: list[BlockDatabase] = []
+        self._join_callbacks: list[Callable[[Any], None]] = []
         self._write_watch: WriteWatch | None = None
         self._watched_depth = 0
         self.databases = self._levels.members
@@ -93,6 +94,10 @@ class OpenBlock:
     def set_name(self, function_name: str) -> None:
         """Label the block after the function for which Concord has begun it."""
         self._name = self._name or labels.shorten(function_name)
+
+    def call_on_join(self, callback: Callable[[Any], None]) -> None:
+        """Call `callback(connection)` at the start of each transaction that the block's code begins."""
+        self._join_callbacks.append(callback)
 
     def transaction(self) -> BlockTransaction:
         """Return the distributed transaction. A block that ends in a plain commit needs none."""
@@ -133,6 +138,7 @@ class OpenBlock:
         member = self.databases[connection.alias]
         if levels.depth:
             member.expect_use()
+            levels.share_rollback_flag()
         levels.alone(inner.enter, atomic)
         # If this call fails, outer wrappers of `Atomic` expect no exit.
         member.adopt(partial(inner.exit, atomic))
@@ -166,6 +172,7 @@ class OpenBlock:
         for connection in named:
             self.databases[connection.alias].expect_use()
         if not is_outermost:
+            self._levels.share_rollback_flag()
             self._levels.enter(savepoint=savepoint)
 
     def _add_named(self, connection: Any) -> None:
@@ -190,7 +197,8 @@ class OpenBlock:
             self._limit_statements(member)
 
     def _on_join(self, member: BlockDatabase) -> None:
-        self._joined.append(member)
+        if member not in self._joined:  # an earlier try may have failed
+            self._joined.append(member)
         if not self._is_explicit and len(self._joined) > 1:
             # The statements of an atomic() that uses one database are left alone.
             for joined in self._joined:
@@ -200,12 +208,14 @@ class OpenBlock:
             # The server then frees the rows of a caller that is frozen or gone.
             limit_ms = min(int((self._deadline_s + deadlines.CLEANUP_S) * 1000), TIMEOUT_MS_MAX)
             atomic_blocks.run_unobserved(member.connection, _LIMIT_IDLE_TIME, limit_ms)
+        for callback in self._join_callbacks:
+            callback(member.connection)
 
     def _limit_statements(self, member: BlockDatabase) -> None:
         set_block_limit(
             member.connection,
             self._deadline_s + deadlines.CLEANUP_S,
-            partial(deadlock_check.check, member, self._joined),
+            partial(deadlock_check.check, member, self.databases.values()),
             until=self._due,
             overrides=self._is_explicit,
         )
@@ -258,6 +268,7 @@ class OpenBlock:
 
     def _ending(self) -> BlockEnding:
         self.is_open = False
+        self._join_callbacks.clear()
         return BlockEnding(self._levels, due=self._due, is_explicit=self._is_explicit)
 
     def _wants_commit(self, error: BaseException | None) -> bool:

@@ -27,9 +27,11 @@ from coordination import (
     distributed_transaction,
     lock,
     participant,
+    queue,
 )
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.queues.client import exactly_once
 from coordination.transactions.stores.tables import Transaction
 from tests.support.transactions.block.writes import (
     add,
@@ -41,6 +43,7 @@ from tests.support.transactions.block.writes import (
     visible,
 )
 from tests.support.transactions.ledger import amount, execute
+from tests.support.waiting import until
 
 __all__ = ["four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
@@ -198,6 +201,53 @@ def test_hook_can_begin_another_block():
 
     assert visible(*BOTH) == [102, 102]
     assert_audited()
+
+
+def test_stuck_atomic_handler_loses_its_row_locks_in_every_database():
+    orders = queue("stuck", using="database")
+    orders.publish("x")
+    (message,) = orders.reserve()
+    lock_row = partial(execute, "bank_a", "SELECT id FROM ledger FOR UPDATE SKIP LOCKED")
+
+    def handle():
+        with suppress(KeyError), atomic():
+            add("bank_a")
+            raise KeyError
+        add("bank_a")
+        assert not elsewhere(lock_row)
+        assert elsewhere(partial(exactly_once.end_attempt, message, using="default"))
+        until(lambda: elsewhere(lock_row))
+
+    with pytest.raises(OperationalError):
+        exactly_once.run_once(message, handle, using="default")
+
+    assert visible(*BOTH) == [100, 100]
+
+
+def test_hook_does_not_run_after_a_failed_commit_inside_another_hook():
+    column = "parent int REFERENCES ledger (id) DEFERRABLE INITIALLY DEFERRED"
+    execute("bank_a", f"ALTER TABLE ledger ADD COLUMN {column}")
+
+    @atomic
+    def fail_at_commit():
+        transaction.on_commit(pytest.fail)
+        execute("bank_a", "UPDATE ledger SET parent = 7")
+
+    with pytest.raises(IntegrityError), atomic():
+        add("bank_a")
+        transaction.on_commit(fail_at_commit)
+
+
+def test_hook_runs_although_an_earlier_block_lost_an_unused_database():
+    seen = []
+    with atomic():
+        add("bank_a")
+        connections["bank_a"].close()
+    with atomic():
+        add("default")
+        transaction.on_commit(partial(seen.append, "hook"))
+
+    assert seen == ["hook"]
 
 
 def test_async_code_is_refused_as_by_django():

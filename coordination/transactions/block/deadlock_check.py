@@ -64,7 +64,8 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
     if not waiting.connection.in_atomic_block:
         return  # a COMMIT must not be cancelled
     others = [member for member in members if member is not waiting]
-    idle = [member for member in others if atomic_blocks.is_idle_in_transaction(member.connection)]
+    joined = [member for member in others if member.has_joined]
+    idle = [member for member in joined if atomic_blocks.is_idle_in_transaction(member.connection)]
     blocked_s = max((_query(member, _BLOCKED_FOR) or 0 for member in idle), default=0)
     if not blocked_s:
         return
@@ -76,7 +77,7 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
         return
     for member in idle:
         _query(member, _SET_LINK, _LINK + own)
-    for member in others:
+    for member in others:  # the cycle may pass through a database that this block has not used
         graph.read(member.alias)
     if is_victim(own, graph.blockers, graph.links):
         finding = "deadlock detected"

@@ -10,11 +10,11 @@ from django.db import OperationalError, transaction
 
 from coordination import distributed_atomic
 from coordination.transactions.block import deadlock_check
-from tests.support.transactions.block.writes import add, closing, four_ledgers, visible
+from tests.support.transactions.block.writes import add, block_on, closing, four_ledgers, visible
 from tests.support.transactions.ledger import ALIASES
 from tests.support.waiting import pass_time
 
-__all__ = ["four_ledgers"]
+__all__ = ["block_on", "four_ledgers"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
 
 
@@ -40,9 +40,9 @@ def race(*callers):
 
 
 @pytest.mark.parametrize("count", [pytest.param(2, marks=pytest.mark.core), 3])
-def test_one_block_of_a_cycle_gets_postgresqls_deadlock_error(count):
+def test_one_block_of_a_cycle_gets_postgresqls_deadlock_error(count, block_on):
     aliases = ALIASES[:count]
-    block = distributed_atomic(*aliases)
+    block = block_on(*aliases)
 
     (error,) = race(*[(block, aliases[n - 1], aliases[n]) for n in range(count)])
 
@@ -52,8 +52,8 @@ def test_one_block_of_a_cycle_gets_postgresqls_deadlock_error(count):
     assert sum(visible(*aliases)) == 100 * count + 2 * (count - 1)
 
 
-def test_chain_of_waits_is_no_deadlock():
-    block = distributed_atomic(*ALIASES)
+def test_chain_of_waits_is_no_deadlock(block_on):
+    block = block_on(*ALIASES)
     chain = [("default", None), ("bank_a", "default"), ("bank_b", "bank_a")]
 
     assert race(*[(block, *writes) for writes in chain]) == []

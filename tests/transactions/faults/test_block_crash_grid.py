@@ -1,8 +1,7 @@
-"""The crash grid's rows for `distributed_atomic()`: each failpoint of each form."""
+"""The crash grid's rows for a block: each failpoint of each form, for both ways in."""
 
 import os
 import signal
-from functools import partial
 
 import pytest
 
@@ -14,6 +13,7 @@ from tests.support.transactions.block.writes import (
     PAIRS,
     add,
     assert_audited,
+    block_on,
     four_ledgers,
     visible,
 )
@@ -28,22 +28,29 @@ from tests.support.transactions.ledger import ALIASES, execute
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers"]
+__all__ = ["block_on", "four_ledgers"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 FORMS = [*PAIRS, "with_participant"]
 
 
-def commit(form):
+@pytest.fixture
+def commit(form, block_on):
     pair = PAIRS.get(form, PAIRS["last_agent"])
-    with distributed_atomic(*pair) as tx:
-        add(*pair)
-        if form == "with_participant":
-            tx.enlist("test.b.add", cents=1)
+    block = block_on(*pair)
+
+    def write():
+        with block:
+            add(*pair)
+            if form == "with_participant":
+                with distributed_atomic(*pair, savepoint=False) as tx:
+                    tx.enlist("test.b.add", cents=1)
+
+    return write
 
 
-def failpoints(form, folder):
-    _, status = os.waitpid(_start(partial(commit, form), folder), 0)
+def failpoints(commit, folder):
+    _, status = os.waitpid(_start(commit, folder), 0)
     assert status == 0
     steps = sorted(path.stem for path in folder.glob("*.hit"))
     assert {"tx.begin.after", "branch.prepare.after", "branch.finish.before"} <= set(steps)
@@ -63,9 +70,9 @@ def recover(form):
 
 
 @pytest.mark.parametrize("form", [pytest.param(FORMS[0], marks=pytest.mark.core), *FORMS[1:]])
-def test_caller_killed_before_the_decision_aborts(form, tmp_path):
-    for step in failpoints(form, tmp_path):
-        _come_to(step, signal.SIGKILL, partial(commit, form), tmp_path)
+def test_caller_killed_before_the_decision_aborts(form, commit, tmp_path):
+    for step in failpoints(commit, tmp_path):
+        _come_to(step, signal.SIGKILL, commit, tmp_path)
         decided = visible(LITE)[0] - 100 if form == "last_resource" else commits()
 
         recover(form)
@@ -74,11 +81,12 @@ def test_caller_killed_before_the_decision_aborts(form, tmp_path):
     assert_audited()
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("form", FORMS)
-def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, tmp_path):
-    for step in failpoints(form, tmp_path):
+def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, commit, tmp_path):
+    for step in failpoints(commit, tmp_path):
         before = commits()
-        pid = _come_to(step, signal.SIGSTOP, partial(commit, form), tmp_path)
+        pid = _come_to(step, signal.SIGSTOP, commit, tmp_path)
         try:
             execute("default", EXPIRED)
             execute(LITE, "PRAGMA busy_timeout = 10")  # the frozen caller has the write lock
@@ -95,10 +103,10 @@ def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, tmp_path
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("form", FORMS)
-def test_caller_reports_the_real_outcome_after_a_server_crash(form, tmp_path, servers):
-    for step in failpoints(form, tmp_path):
+def test_caller_reports_the_real_outcome_after_a_server_crash(form, commit, tmp_path, servers):
+    for step in failpoints(commit, tmp_path):
         before = commits()
-        pid = _come_to(step, signal.SIGSTOP, partial(commit, form), tmp_path)
+        pid = _come_to(step, signal.SIGSTOP, commit, tmp_path)
         crash_postgresql(servers)
         os.kill(pid, signal.SIGCONT)
         _, status = os.waitpid(pid, 0)
@@ -110,9 +118,9 @@ def test_caller_reports_the_real_outcome_after_a_server_crash(form, tmp_path, se
 
 
 @pytest.mark.parametrize("form", ["both_prepared", "last_resource"])
-def test_lost_transaction_is_found_in_databases_without_participants(form, tmp_path):
+def test_lost_transaction_is_found_in_databases_without_participants(form, commit, tmp_path):
     registry._registry.clear()
-    _come_to("branch.finish.before", signal.SIGKILL, partial(commit, form), tmp_path)
+    _come_to("branch.finish.before", signal.SIGKILL, commit, tmp_path)
     Transaction.objects.all().delete()
     orphan, *others = orphans.all_prepared()
     for other in others:

@@ -63,7 +63,10 @@ def _code_of(frame: FrameType) -> tuple[str, str]:
 def _of_function(function: Any) -> tuple[str, str]:
     named = getattr(function, "view_class", None) or getattr(function, "cls", None)
     named = named or callables.named_layer(function)
-    return shorten(named.__qualname__), getattr(named, "__module__", None) or ""
+    name = named.__qualname__
+    if isinstance(named, type) and not name.endswith(named.__name__):
+        name = named.__name__  # REST framework's @api_view renames its class after the function
+    return shorten(name), getattr(named, "__module__", None) or ""
 
 
 def _of_request(request: Any) -> str | None:
@@ -71,7 +74,8 @@ def _of_request(request: Any) -> str | None:
     if match is None:
         return None
     name, module = _of_function(match.func)
-    return shorten(match.view_name) if module.startswith("django.") else name
+    is_generic = module.startswith("django.") or match.app_name == "admin"
+    return shorten(match.view_name) if is_generic else name
 
 
 def _of_frame(frame: FrameType) -> str:

@@ -65,6 +65,8 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
         return  # a COMMIT must not be cancelled
     others = [member for member in members if member is not waiting]
     joined = [member for member in others if member.has_joined]
+    if any(member.connection.vendor == "sqlite" for member in joined):
+        _check_recovery(waiting)
     idle = [member for member in joined if atomic_blocks.is_idle_in_transaction(member.connection)]
     blocked_s = max((_query(member, _BLOCKED_FOR) or 0 for member in idle), default=0)
     if not blocked_s:
@@ -90,6 +92,23 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
         f"{waiting.alias!r}, and blocks a transaction in another of its databases. Retry the "
         "block, and write to the databases in the same order everywhere."
     )
+
+
+def _check_recovery(waiting: BlockDatabase) -> None:
+    """Give up a long wait for a prepared branch, whose recovery may need the SQLite lock."""
+    if clock.monotonic() - waiting.statement_started < SUSPECT_AFTER_S:
+        return
+    graph = _SessionGraph()
+    server = graph.read(waiting.alias)
+    own = f"{server}:{waiting.connection.connection.info.backend_pid}"
+    may_be_blocked = own in graph.blockers or own not in graph.waited_s  # as behind a pooler
+    prepared = f"{server}:0"  # a prepared transaction has no process
+    if may_be_blocked and any(prepared in blockers for blockers in graph.blockers.values()):
+        raise DeadlockDetected(
+            f"deadlock suspected after {SUSPECT_AFTER_S:g} s: this atomic block waits for a "
+            f"prepared transaction in database {waiting.alias!r}, and locks a SQLite database that "
+            "its recovery may need. Check that `concord run` is running, and retry the block."
+        )
 
 
 def _query(member: BlockDatabase, sql: str, *params: object) -> Any:

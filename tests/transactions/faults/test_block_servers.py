@@ -17,15 +17,25 @@ from coordination.connections.shared_connections import close_idle
 from coordination.transactions.execution import completion
 from coordination.transactions.stores.tables import Branch
 from tests.support.connections.postgresql_pair import pair
+from tests.support.django_tasks.task_queues import backend
+from tests.support.queues.consumption import one
 from tests.support.runtime.forked_child import fork
-from tests.support.transactions.block.writes import add, assert_audited, four_ledgers, visible
+from tests.support.transactions.block.atomic_jobs import attempt, job_on
+from tests.support.transactions.block.writes import (
+    add,
+    assert_audited,
+    block_on,
+    four_ledgers,
+    list_databases,
+    visible,
+)
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.crashes.grid_runner import all_ended, crash_postgresql
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import pass_time, until
 
-__all__ = ["four_ledgers"]
+__all__ = ["backend", "block_on", "four_ledgers", "job_on"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 FAR = "far"
@@ -101,6 +111,29 @@ def test_commit_that_a_database_cannot_apply_returns_and_delays_hooks_and_locks(
     assert_audited()
 
 
+def test_atomic_job_succeeds_once_while_its_commit_is_pending(far, job_on, settings, monkeypatch):
+    options = settings.COORDINATION.get("TRANSACTIONS", {}) | {"DEADLINE": 4}
+    list_databases(settings, *BOTH, TRANSACTIONS=options)
+    job = job_on("default")
+    job.send(BOTH)
+    monkeypatch.setattr(completion, "hit", lambda _: far.kill())
+    try:
+        first = one(job.queue)
+        assert attempt(job, first)
+        first.nack(delay=0)  # as if the ack were lost
+        second = one(job.queue)
+        assert attempt(job, second)
+        second.ack()
+    finally:
+        monkeypatch.undo()
+        far.start()
+    until(all_ended)
+
+    assert job.has_succeeded()
+    assert visible(*BOTH) == [101, 101]
+    assert_audited()
+
+
 @contextmanager
 def nested_atomic():
     with transaction.atomic(), transaction.atomic(using=FAR):
@@ -168,9 +201,12 @@ def run_bank(block, far, servers):
     return entries("default") ^ entries(FAR)
 
 
-def test_bank_keeps_its_total_while_callers_the_sweeper_and_each_server_are_killed(far, servers):
+def test_bank_keeps_its_total_while_callers_the_sweeper_and_each_server_are_killed(
+    far, servers, block_on
+):
+    block = block_on(*BOTH)
     for _ in range(2):
-        assert not run_bank(partial(distributed_atomic, *BOTH), far, servers)
+        assert not run_bank(lambda: block, far, servers)
 
     assert sum(execute(using, "SELECT sum(amount) FROM ledger")[0][0] for using in BOTH) == 200
     assert_audited()

@@ -7,12 +7,14 @@ transaction and creates the savepoints that are open by then.
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from django.db.transaction import TransactionManagementError
 from psycopg.pq import TransactionStatus
 
 from coordination.connections.django_db import patches
+from coordination.runtime import deadlines
 
 _WAITING = "concord_waiting_transaction"
 _SAVEPOINTS = "concord_unsent_savepoints"
@@ -44,7 +46,7 @@ class LazyTransaction:
 
     def is_waiting(self) -> bool:
         """Return whether the connection is still unused."""
-        if self._is_bypassed():
+        if self._is_waiting and self._is_bypassed():
             self.begin()
         return self._is_waiting
 
@@ -57,7 +59,7 @@ class LazyTransaction:
         is_postgresql = session is not None and self._connection.vendor == "postgresql"
         if is_postgresql and session.pgconn.transaction_status == TransactionStatus.IDLE:
             self._guarded_session = session
-            session.autocommit = False
+            _switch_autocommit(session, is_on=False)
 
     def begin(self) -> None:
         """Send what was postponed. After an error, the next use tries again."""
@@ -68,8 +70,8 @@ class LazyTransaction:
                 f"This process was forked inside atomic(), so its work in database "
                 f"{self._connection.alias!r} could never commit. Fork outside atomic()."
             )
-        if self._is_bypassed():
-            # The unsent savepoints now stand for the start of the transaction.
+        if self._is_bypassed() or self._needs_only_the_guard():
+            # Any unsent savepoints now stand for the start of the transaction.
             self._guarded_session = None
             self._set_waiting(is_waiting=False)
             self._on_begin()
@@ -123,9 +125,16 @@ class LazyTransaction:
         session = self._guarded_session
         return session is not None and session.pgconn.transaction_status != TransactionStatus.IDLE
 
+    def _needs_only_the_guard(self) -> bool:
+        """Return whether `guard_session` has done all that `set_autocommit(False)` would do."""
+        connection = self._connection
+        if self._guarded_session is None or self.unsent_savepoints or connection.queries_logged:
+            return False
+        return bool(connection.health_check_done or not connection.health_check_enabled)
+
     def _release_session(self) -> None:
         if self._guarded_session is not None and not self._is_bypassed():
-            self._guarded_session.autocommit = True
+            _switch_autocommit(self._guarded_session, is_on=True)
         self._guarded_session = None
 
 
@@ -133,6 +142,11 @@ def is_waiting(connection: Any) -> bool:
     """Return whether the connection is inside a block that has not used it yet."""
     lazy: LazyTransaction | None = getattr(connection, _WAITING, None)
     return lazy is not None and lazy.is_waiting()
+
+
+def _switch_autocommit(session: Any, *, is_on: bool) -> None:
+    # This sends nothing, but goes through psycopg's `wait`, which a passed deadline would fail.
+    deadlines.run_unlimited(partial(session.set_autocommit, is_on))
 
 
 def _begin_first(method: Method, connection: Any, lazy: LazyTransaction) -> None:

@@ -51,7 +51,12 @@ class BlockDatabase:
     """
 
     def __init__(
-        self, connection: Any, *, is_listed: bool, on_join: Callable[["BlockDatabase"], None]
+        self,
+        connection: Any,
+        *,
+        is_listed: bool,
+        is_lazy: bool,
+        on_join: Callable[["BlockDatabase"], None],
     ) -> None:
         self.alias: str = connection.alias
         self.connection = connection
@@ -79,12 +84,14 @@ class BlockDatabase:
         self._atomic_state: dict[str, Any] | None = None
         self._spare: ExitStack | None = None
         self._on_join: Callable[[BlockDatabase], None] | None = on_join
-        self._lazy = LazyTransaction(connection, self._note_join, is_nested=self.is_in_test_case)
+        self._lazy: LazyTransaction | None = None
+        if is_lazy:
+            self._postpone()
 
     @property
     def has_joined(self) -> bool:
         """Return whether the real transaction is open."""
-        return not self.was_ended and not self._lazy.is_waiting()
+        return not self.was_ended and (self._lazy is None or not self._lazy.is_waiting())
 
     @property
     def is_used(self) -> bool:
@@ -103,10 +110,22 @@ class BlockDatabase:
 
     def expect_use(self) -> None:
         """Prepare a database that a level names, and that Django would therefore connect to."""
+        if self._lazy is None:
+            return
         if not self.is_listed or self.is_in_test_case or self.connection.vendor == "sqlite":
             self._lazy.begin()  # SQLite's BEGIN IMMEDIATE also serves as a lock
         elif not self.has_joined:
             patches.connect_on_session_access(self.connection)
+
+    def _postpone(self) -> None:
+        self._lazy = LazyTransaction(
+            self.connection, self._note_join, is_nested=self.is_in_test_case
+        )
+
+    def _stop_postponing(self) -> None:
+        if self._lazy is not None:
+            self._lazy.stop()
+            self._lazy = None
 
     def _note_join(self) -> None:
         self._first_row_changes = self._row_changes
@@ -146,9 +165,11 @@ class BlockDatabase:
         """Open a level, through every library that wraps `Atomic`."""
         level = transaction.Atomic(self.alias, savepoint, False)
         level.__enter__()
-        if not self._exits:
-            self.entry_hooks = self.connection.run_on_commit[:]
         self._exits.append(level.__exit__)
+        if len(self._exits) == 1:
+            self.entry_hooks = self.connection.run_on_commit[:]
+            if self._lazy is None:
+                self._note_join()
 
     def adopt(self, leave: Callable[..., object]) -> None:
         """Add a level that is already open, and that `leave` exits."""
@@ -185,7 +206,7 @@ class BlockDatabase:
         if self.is_in_test_case and not self.has_joined:
             self.connection.needs_rollback = self._first_needs_rollback
         self._on_join = None
-        self._lazy.stop()
+        self._stop_postponing()
         clear_block_limit(self.connection)
 
     # The real transaction
@@ -201,7 +222,7 @@ class BlockDatabase:
         if self.was_ended:
             return
         has_joined = self.has_joined
-        self._lazy.stop()
+        self._stop_postponing()
         self._atomic_state = patches.take_atomic_state(self.connection)
         self.was_ended = True
         if has_joined:
@@ -230,7 +251,7 @@ class BlockDatabase:
         connection.run_on_commit = self.hooks
         connection.needs_rollback = False
         connection.closed_in_transaction = False
-        self._lazy = LazyTransaction(connection, self._note_join, is_nested=False)
+        self._postpone()
 
     def suspend(self) -> None:
         """Give the alias another session, so that other work stays out of the transaction."""

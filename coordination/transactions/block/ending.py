@@ -215,6 +215,7 @@ class BlockEnding:
         if others:
             if others[0].is_used:  # it has no writes, so its errors must not stop the hooks
                 others[0].finish(committed=True)
+            clear_block_limit(others[0].connection)
             self._leave(others)
             return
         self._has_left = True

@@ -25,6 +25,7 @@ class Levels:
 
     def __init__(self) -> None:
         self.members: dict[str, BlockDatabase] = {}
+        self._listed: list[Any] = []
         self.depth = 0
         self.is_repeating = False
         """Whether a call is being repeated on each database, where it must not spread again."""
@@ -33,6 +34,8 @@ class Levels:
     def add(self, member: BlockDatabase) -> None:
         """Add a database, and open the current levels on it."""
         self.members[member.alias] = member
+        if member.is_listed:
+            self._listed.append(member.connection)
         patches.hook_backend_methods(type(member.connection), _HOOKS, attribute=_LEVELS)
         setattr(member.connection, _LEVELS, self)
         earlier = self.registered_hooks
@@ -63,9 +66,8 @@ class Levels:
 
         The ORM marks a connection directly, without `set_rollback()`.
         """
-        listed = [member.connection for member in self.members.values() if member.is_listed]
-        if any(connection.needs_rollback for connection in listed):
-            for connection in listed:
+        if any(connection.needs_rollback for connection in self._listed):
+            for connection in self._listed:
                 connection.needs_rollback = True
 
     def enter(self, *, savepoint: bool, entered: BlockDatabase | None = None) -> None:
@@ -99,10 +101,9 @@ class Levels:
 
     def listed_with(self, connection: Any) -> list[Any]:
         """Return the other connections that behave as one database with `connection`."""
-        if self.is_repeating or not self.members[connection.alias].is_listed:
+        if self.is_repeating or connection not in self._listed:
             return []
-        listed = (member.connection for member in self.members.values() if member.is_listed)
-        return [other for other in listed if other is not connection]
+        return [other for other in self._listed if other is not connection]
 
 
 def _exit_all(members: Sequence[BlockDatabase], error: BaseException | None) -> None:

@@ -96,7 +96,7 @@ class OpenBlock:
         self._name = self._name or labels.shorten(function_name)
 
     def call_on_join(self, callback: Callable[[Any], None]) -> None:
-        """Call `callback(connection)` at the start of each transaction that the block's code begins."""
+        """Call `callback(connection)` whenever the code of the block makes a database join."""
         self._join_callbacks.append(callback)
 
     def transaction(self) -> BlockTransaction:
@@ -190,7 +190,11 @@ class OpenBlock:
                 transaction_events.of(connection).is_follower = connection is not listed[0]
 
     def _add(self, connection: Any, *, is_listed: bool) -> None:
-        member = BlockDatabase(connection, is_listed=is_listed, on_join=self._on_join)
+        # A nested block may catch a failure to connect, so a late database gets its levels first.
+        is_lazy = is_listed or self._levels.depth > 0
+        member = BlockDatabase(
+            connection, is_listed=is_listed, is_lazy=is_lazy, on_join=self._on_join
+        )
         transaction_events.of(connection).group = self
         self._levels.add(member)
         if self._is_explicit:
@@ -291,6 +295,7 @@ class OpenBlock:
     def _close(self, ending: BlockEnding, error: BaseException | None) -> None:
         self._origin = None
         self.handle = None
+        self._joined.clear()
         ending.close(error)
 
 

@@ -171,7 +171,7 @@ def _commit(commit: Method, connection: Any, events: TransactionEvents) -> None:
     committed = False
     try:
         announce_commit(connection)
-        will_roll_back = events.tracker is not None and _has_failed(connection)
+        will_roll_back = events.tracker is not None and has_failed(connection)
         commit(connection)
         committed = not will_roll_back
     finally:
@@ -181,9 +181,9 @@ def _commit(commit: Method, connection: Any, events: TransactionEvents) -> None:
     _end_if_manual(connection, events)
 
 
-def _has_failed(connection: Any) -> bool:
+def has_failed(connection: Any) -> bool:
     """Return whether PostgreSQL will answer COMMIT with a rollback, which it does silently."""
-    raw = connection.connection
+    raw = patches.session_of(connection)
     if connection.vendor != "postgresql" or raw is None:
         return False
     return bool(raw.pgconn.transaction_status == TransactionStatus.INERROR)

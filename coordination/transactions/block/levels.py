@@ -6,10 +6,9 @@ from functools import partial
 from typing import Any, TypeVar
 
 from django.db.backends.base.base import BaseDatabaseWrapper
-from psycopg.pq import TransactionStatus
 
 from coordination.connections.django_db import atomic_blocks, patches
-from coordination.connections.django_db.transaction_events import CommitHook
+from coordination.connections.django_db.transaction_events import CommitHook, has_failed
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.branches.xa_attempt import MustRollBack
 
@@ -151,10 +150,9 @@ def _require_unmarked(*listed: Any) -> None:
 
 
 def _require_no_failed_statement(listed: Sequence[Any]) -> None:
-    """Raise PostgreSQL's error for a failed transaction, which would else roll back silently."""
+    """Raise the error of a failed transaction, which would otherwise roll back silently."""
     for connection in listed:
-        session = patches.session_of(connection) if connection.vendor == "postgresql" else None
-        if session is not None and session.pgconn.transaction_status == TransactionStatus.INERROR:
+        if has_failed(connection):
             atomic_blocks.run_unobserved(connection, "SELECT 1")
 
 

@@ -78,8 +78,7 @@ class DistributedAtomic:
             raise RuntimeError(
                 "A durable atomic block cannot be nested within another atomic block."
             )
-        handle: AtomicTransaction = block.handle or AtomicTransaction(block)
-        block.handle = handle
+        handle = block.handle
         block.enter(self.aliases, savepoint=self.savepoint)
         return handle
 

@@ -26,6 +26,7 @@ from coordination.transactions.block import deadlock_check, labels, listed_datab
 from coordination.transactions.block.commit import BlockTransaction
 from coordination.transactions.block.databases import BlockDatabase, exception_info
 from coordination.transactions.block.ending import BlockEnding, cleanup_due
+from coordination.transactions.block.handle import AtomicTransaction, enlistments_of
 from coordination.transactions.block.levels import Levels
 from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX
 from coordination.transactions.client.stray_writes import WriteWatch
@@ -80,10 +81,8 @@ class OpenBlock:
         self._write_watch: WriteWatch | None = None
         self._watched_depth = 0
         self.databases = self._levels.members
-        self.created_transaction: BlockTransaction | None = None
-        self.is_open = True
-        self.handle: Any = None
-        """What `as tx` gives, once a `distributed_atomic()` has been entered."""
+        self._handle: AtomicTransaction | None = None
+        self._is_open = True
         patches.before_each_statement(_watch_statement)
 
     @cached_property
@@ -99,11 +98,12 @@ class OpenBlock:
         """Call `callback(connection)` whenever the code of the block makes a database join."""
         self._join_callbacks.append(callback)
 
-    def transaction(self) -> BlockTransaction:
-        """Return the distributed transaction. A block that ends in a plain commit needs none."""
-        if self.created_transaction is None:
-            self.created_transaction = BlockTransaction(self.name, self.databases)
-        return self.created_transaction
+    @property
+    def handle(self) -> AtomicTransaction:
+        """What `as tx` gives. It needs the name, which a plain commit of `atomic()` does not."""
+        if self._handle is None:
+            self._handle = AtomicTransaction(self.name, self.databases)
+        return self._handle
 
     def can_commit(self) -> bool:
         """Return whether no database has failed or is marked for rollback."""
@@ -225,7 +225,7 @@ class OpenBlock:
         )
 
     def _stray_write_warning(self, using: str) -> str | None:
-        if not self.is_open or using in self.databases:
+        if not self._is_open or using in self.databases:
             return None
         return (
             f"This write to database {using!r} is not part of the distributed_atomic() block "
@@ -271,7 +271,9 @@ class OpenBlock:
         self._close(self._ending(), error)
 
     def _ending(self) -> BlockEnding:
-        self.is_open = False
+        self._is_open = False
+        if self._handle is not None:
+            enlistments_of(self._handle).is_open = False
         self._join_callbacks.clear()
         return BlockEnding(self._levels, due=self._due, is_explicit=self._is_explicit)
 
@@ -287,14 +289,16 @@ class OpenBlock:
         return False
 
     def _commit(self, ending: BlockEnding) -> None:
-        created = self.created_transaction
+        created = None if self._handle is None else enlistments_of(self._handle).created
         if created is not None:
             deadlines.run(created.run_in_place, until=cleanup_due(self._due))
-        ending.commit(self.transaction, has_branches=created is not None and created.has_branches)
+        ending.commit(self._transaction, has_branches=created is not None and created.has_branches)
+
+    def _transaction(self) -> BlockTransaction:
+        return enlistments_of(self.handle).transaction()
 
     def _close(self, ending: BlockEnding, error: BaseException | None) -> None:
         self._origin = None
-        self.handle = None
         self._joined.clear()
         ending.close(error)
 

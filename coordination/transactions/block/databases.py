@@ -27,11 +27,16 @@ SET CONSTRAINTS ALL IMMEDIATE;
 SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('max_prepared_transactions') <> '0',
     current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
+    EXISTS (SELECT FROM pg_foreign_table),
     CASE WHEN to_regclass('concord_witness') IS NULL THEN set_config('search_path', NULL, true) END,
     CASE WHEN %s OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
         THEN set_config('role', %s, true) END,
     CASE WHEN current_setting('synchronous_commit') = 'off'
         THEN set_config('synchronous_commit', NULL, true) END"""
+# A write to a foreign table assigns no transaction id, without which its branch is read-only.
+_MARK_FOREIGN_WRITE = """
+SELECT pg_current_xact_id() FROM pg_locks l JOIN pg_foreign_table f ON f.ftrelid = l.relation
+WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock' LIMIT 1"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -157,16 +162,26 @@ class BlockDatabase:
         row = atomic_blocks.run_unobserved(
             self.connection, _INSPECT, self._first_role is not None, role
         )
-        return WriteStatus(is_written=row[0], can_prepare=row[1], is_read_committed=row[2])
+        is_written, can_prepare, is_read_committed, has_foreign_tables, *_ = row
+        if has_foreign_tables and not is_written:
+            is_written = bool(atomic_blocks.run_unobserved(self.connection, _MARK_FOREIGN_WRITE))
+        return WriteStatus(
+            is_written=is_written, can_prepare=can_prepare, is_read_committed=is_read_committed
+        )
 
     # Django's levels
+
+    @property
+    def depth(self) -> int:
+        """Return the number of levels that are open."""
+        return len(self._exits)
 
     def enter(self, savepoint: bool = True) -> None:
         """Open a level, through every library that wraps `Atomic`."""
         level = transaction.Atomic(self.alias, savepoint, False)
         level.__enter__()
         self._exits.append(level.__exit__)
-        if len(self._exits) == 1:
+        if self.depth == 1:
             self.entry_hooks = self.connection.run_on_commit[:]
             if self._lazy is None:
                 self._note_join()

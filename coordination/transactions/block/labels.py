@@ -10,16 +10,21 @@ from django.core.management import BaseCommand
 from django.db.transaction import Atomic
 from django.http import HttpRequest
 
+from coordination.exceptions import InvalidName
 from coordination.kernel import callables, names
 
 _FRAMEWORKS = {"asgiref", "celery", "coordination", "django", *sys.stdlib_module_names}
+_UNNAMED = "atomic"
 _ANY_COMMAND = "Command.handle"
 
 
 def shorten(qualified_name: str) -> str:
     """Return a function's name as a valid name of a transaction."""
     name = qualified_name.rpartition("<locals>.")[2]
-    return name.encode()[: names.NAME_BYTES_MAX].decode(errors="ignore")
+    try:
+        return names.validate_name(name.encode()[: names.NAME_BYTES_MAX].decode(errors="ignore"))
+    except InvalidName:  # a label must not fail the commit
+        return _UNNAMED
 
 
 def of_caller(frame: FrameType) -> str:
@@ -49,7 +54,7 @@ def of_atomic(frame: FrameType | None) -> str:
         if issubclass(owner, BaseCommand):
             return in_library or shorten(owner.__module__.rpartition(".")[2])
         frame = frame.f_back
-    return in_library or "atomic"
+    return in_library or _UNNAMED
 
 
 def _code_of(frame: FrameType) -> tuple[str, str]:
@@ -62,7 +67,7 @@ def _code_of(frame: FrameType) -> tuple[str, str]:
 
 def _of_function(function: Any) -> tuple[str, str]:
     named = getattr(function, "view_class", None) or getattr(function, "cls", None)
-    named = named or callables.named_layer(function)
+    named = callables.named_layer(named or function)
     name = named.__qualname__
     if isinstance(named, type) and not name.endswith(named.__name__):
         name = named.__name__  # REST framework's @api_view renames its class after the function
@@ -70,7 +75,7 @@ def _of_function(function: Any) -> tuple[str, str]:
 
 
 def _of_request(request: Any) -> str | None:
-    match = request.resolver_match
+    match = getattr(request, "resolver_match", None)
     if match is None:
         return None
     name, module = _of_function(match.func)

@@ -64,3 +64,13 @@ def test_projects_command_is_labelled_after_its_name(decorate):
     call_command(Command())
 
     assert label() == "import_groups"
+
+
+def test_name_that_a_transaction_cannot_have_does_not_fail_the_commit():
+    def sign_up():
+        Group.objects.create(name="buyers")
+
+    sign_up.__qualname__ = "sign_up{*}"
+    transaction.atomic(sign_up)()
+
+    assert label() == "atomic"

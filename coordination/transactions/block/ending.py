@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 import django.db
+from django.db.transaction import TransactionManagementError
 
 from coordination import conf
 from coordination.connections.django_db import patches, transaction_events
@@ -59,6 +60,11 @@ class BlockEnding:
         """Commit and run the hooks. `transaction` is called only for a shared commit."""
         if self._is_in_test_case:
             return  # `close` releases the savepoints
+        if any(member.depth != 1 for member in self._members):
+            raise TransactionManagementError(
+                "The block was rolled back, because an inner atomic() was interrupted while it "
+                "began or ended. Do not catch a signal handler's exception inside the block."
+            )
         written = self._find_written(has_branches=has_branches)
         for member in written:
             transaction_events.announce_commit(member.connection)

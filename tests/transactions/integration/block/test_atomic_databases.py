@@ -32,6 +32,7 @@ from coordination import (
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.queues.client import exactly_once
+from coordination.transactions.block import levels
 from coordination.transactions.stores.tables import Transaction
 from tests.support.transactions.block.writes import (
     add,
@@ -248,6 +249,19 @@ def test_hook_runs_although_an_earlier_block_lost_an_unused_database():
         transaction.on_commit(partial(seen.append, "hook"))
 
     assert seen == ["hook"]
+
+
+def test_block_whose_inner_level_was_interrupted_does_not_commit(monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    with pytest.raises(TransactionManagementError), atomic():
+        add(*BOTH)
+        with monkeypatch.context() as patch, suppress(KeyboardInterrupt), atomic():
+            patch.setattr(levels, "_exit_all", interrupt)
+    add(*BOTH, cents=10)
+
+    assert visible(*BOTH) == [110, 110]
 
 
 def test_async_code_is_refused_as_by_django():

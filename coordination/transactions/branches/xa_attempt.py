@@ -14,6 +14,7 @@ import secrets
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections
@@ -37,7 +38,7 @@ from coordination.connections.django_db.database import (
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
 from coordination.connections.django_db.own_atomic import OwnAtomic
-from coordination.runtime import deadlines
+from coordination.runtime import clock, deadlines
 from coordination.runtime.attempt_context import attempt_in_worker
 from coordination.security import encryption
 from coordination.transactions import spans
@@ -375,6 +376,10 @@ class XaAttempt:
 
     def roll_back(self) -> None:
         """Roll back this attempt's database transaction if it is open. Safe to call at any time."""
+        if self._enter_request is not None and not self._enter_request.is_done:
+            # Django would close a busy session, which frees the branch's lock only a moment later.
+            until = clock.monotonic() + deadlines.CLEANUP_S / 2
+            deadlines.run(partial(database.wait, self._enter_request), until=until)
         error = MustRollBack("the branch was abandoned")
         using = self.work.using
         limit = statement_deadline(using) if connections[using].in_atomic_block else nullcontext()

@@ -87,6 +87,7 @@ def test_a_transaction_that_cannot_begin_leaves_nothing_and_may_be_submitted_aga
     tx = distributed_transaction("twice")
     tx.enlist("test.a.add", cents=-1)
     tx.enlist("test.b.add", cents=1)
+    sessions = [connections[using].connection for using in ("bank_a", "bank_b")]
     connection.settings_dict["PORT"] = 1
     try:
         with pytest.raises(StoreUnavailable):
@@ -94,6 +95,8 @@ def test_a_transaction_that_cannot_begin_leaves_nothing_and_may_be_submitted_aga
     finally:
         connection.settings_dict["PORT"] = port
 
+    # A session that was closed instead of rolled back keeps its branch's lock for a moment.
+    assert [session.closed for session in sessions] == [False, False]
     assert (amounts(), Witness.objects.using("bank_a").count()) == ((100, 100), 0)
     assert outcome(tx.submit()) == "committed"
 

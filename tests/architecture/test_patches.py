@@ -36,6 +36,7 @@ NOT_PATCHES = {
     "channel.on_closed",
     "channel.on_delivery",
     "context._read_result",
+    "copy._non_atomic_requests",
     "in_block._non_atomic_requests",
     "vars(column)",
 }

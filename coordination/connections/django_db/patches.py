@@ -157,6 +157,28 @@ def wrap_atomic(enter: Callable[..., None], leave: Callable[..., None]) -> None:
     Atomic.__exit__ = exit_atomic  # type: ignore[method-assign]
 
 
+def intercept_commit_hooks(connection: Any, after_commit: Callable[..., None]) -> None:
+    """Call `after_commit(run_hooks)` once, where Django would run the next commit's hooks."""
+    hooks = {"run_and_clear_commit_hooks": _call_after_commit}
+    hook_backend_methods(type(connection), hooks, attribute="concord_after_commit")
+    # Django leaves this set while a hook runs, and after one has raised. A failed COMMIT would then
+    # reach `after_commit` too.
+    connection.run_commit_hooks_on_set_autocommit_on = False
+    connection.concord_after_commit = after_commit
+
+
+def restore_commit_hooks(connection: Any) -> None:
+    """Undo `intercept_commit_hooks`, if it is in effect."""
+    connection.concord_after_commit = None
+
+
+def _call_after_commit(
+    method: Callable[[Any], None], connection: Any, after_commit: Callable[..., None]
+) -> None:
+    restore_commit_hooks(connection)
+    after_commit(partial(method, connection))
+
+
 @cache
 def wrap_make_view_atomic(hook: Callable[[Callable[[Any], Any], Any], Any]) -> None:
     """Let `hook(original, view)` apply ATOMIC_REQUESTS to a view, permanently."""

@@ -8,7 +8,6 @@ left, and the last runs all hooks. A shared commit happens before that, unseen b
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
-from typing import Any
 
 import django.db
 from django.db.transaction import TransactionManagementError
@@ -31,7 +30,6 @@ from coordination.transactions.block.levels import Levels
 from coordination.transactions.branches.xa_attempt import MustRollBack
 from coordination.transactions.core.types import Outcome
 
-_AFTER_COMMIT = "concord_after_commit"
 _ASSUMED_WRITTEN = WriteStatus(is_written=True)
 
 
@@ -200,15 +198,11 @@ class BlockEnding:
         member, *others = members
         member.reopen()
         connection = member.connection
-        patches.hook_backend_methods(type(connection), _HOOKS, attribute=_AFTER_COMMIT)
-        # Django leaves this set while a hook runs, and after one has raised. A failed COMMIT would
-        # then reach `_after_commit` too.
-        connection.run_commit_hooks_on_set_autocommit_on = False
         try:
-            setattr(connection, _AFTER_COMMIT, partial(self._after_commit, member, others))
+            patches.intercept_commit_hooks(connection, partial(self._after_commit, member, others))
             member.exit(None)
         finally:
-            setattr(connection, _AFTER_COMMIT, None)
+            patches.restore_commit_hooks(connection)
 
     def _after_commit(
         self, member: BlockDatabase, others: Sequence[BlockDatabase], run_hooks: Callable[[], None]
@@ -278,13 +272,3 @@ def _commit_in_sequence(written: list[BlockDatabase]) -> None:
 def _code_of(hook: CommitHook) -> object:
     function = callables.named_layer(hook[1])
     return getattr(function, "__code__", function)
-
-
-def _run_hooks(
-    method: Callable[[Any], None], connection: Any, after_commit: Callable[..., None]
-) -> None:
-    setattr(connection, _AFTER_COMMIT, None)
-    after_commit(partial(method, connection))
-
-
-_HOOKS = {"run_and_clear_commit_hooks": _run_hooks}

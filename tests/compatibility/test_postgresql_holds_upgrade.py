@@ -56,14 +56,14 @@ connection.cursor().execute("GRANT SELECT ON concord_counter TO pg_monitor")
 assert outcome("old") == "aborted"
 """
 UPGRADE = """
-assert [branch.mode for branch in sale("early")._new().branches] == ["xa", "xa"]
+assert [branch.mode for branch in sale("early")._driver.plan().branches] == ["xa", "xa"]
 connection.close()
 call_command("migrate", verbosity=0)
 granted = "SELECT has_table_privilege('pg_monitor', 'concord_counter_hold', 'SELECT')"
 assert connection.cursor().execute(granted).fetchone() == (True,)
 assert outcome("old") == "aborted"
 assert outcome("new") == "committed"
-PendingBegin(sale("open")._new()).wait()
+PendingBegin(sale("open")._driver.plan()).wait()
 """
 OLD_WORKER_PREPARES = """
 assert outcome("new") == "committed"

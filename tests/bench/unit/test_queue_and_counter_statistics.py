@@ -111,4 +111,4 @@ def test_unknown_part_is_rejected_with_the_valid_names(parts: str) -> None:
         timeout=60,
     )
     assert ran.returncode == 2
-    assert "unknown part 'nothing'; choose from transactions, locks, counters, queues" in ran.stderr
+    assert "unknown part 'nothing'; choose from transactions, blocks, locks, counters" in ran.stderr

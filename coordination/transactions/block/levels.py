@@ -29,6 +29,8 @@ class Levels:
         self.is_repeating = False
         """Whether a call is being repeated on each database, where it must not spread again."""
         self.registered_hooks: list[CommitHook] = []
+        self.marked_by_level: set[Any] = set()
+        """The connections that only a failed level without a savepoint has marked for rollback."""
 
     def add(self, member: BlockDatabase) -> None:
         """Add a database, and open the current levels on it."""
@@ -86,11 +88,19 @@ class Levels:
         """Release the innermost savepoint in every database, or roll back to it in every one."""
         self.depth -= 1
         members = self.members.values()
-        if error is None and any(member.connection.needs_rollback for member in members):
+        marked = self._marked()
+        if error is None and marked:
             error = MustRollBack("one database was marked for rollback")
         # A failed transaction goes first: it cannot release its savepoint, so all roll back.
         ordered = sorted(members, key=lambda m: (m.can_commit(), not m.has_joined))
+        own_marks = marked - self.marked_by_level
+        self.marked_by_level = set()
         self.alone(_exit_all, ordered, error)
+        self.marked_by_level = self._marked() - own_marks
+
+    def _marked(self) -> set[Any]:
+        connections = (member.connection for member in self.members.values())
+        return {connection for connection in connections if connection.needs_rollback}
 
     def in_order(self, hooks: Iterable[CommitHook]) -> list[CommitHook]:
         """Sort the hooks of several databases by the time of their registration."""
@@ -130,8 +140,9 @@ def _get_rollback(method: Method, connection: Any, levels: Levels) -> bool:
 
 def _set_rollback(method: Method, connection: Any, levels: Levels, rollback: bool) -> None:
     others = levels.listed_with(connection)
-    if connection.needs_rollback and not rollback:  # a failed level marks every database
-        others = [member.connection for member in levels.members.values()]
+    if connection.needs_rollback and not rollback:
+        others += levels.marked_by_level
+    levels.marked_by_level -= {connection, *others}
     method(connection, rollback)
     for other in others:
         other.needs_rollback = rollback

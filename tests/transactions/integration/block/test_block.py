@@ -298,6 +298,18 @@ def test_other_databases_can_be_read_after_set_rollback():
     assert visible(*BOTH) == [100, 100]
 
 
+@pytest.mark.parametrize(("is_marked", "balance"), [(False, 101), (True, 100)])
+def test_clearing_a_failed_level_keeps_another_databases_own_mark(is_marked, balance):
+    with distributed_atomic(*BOTH):
+        add(*BOTH)
+        transaction.set_rollback(is_marked, using="bank_a")
+        with suppress(KeyError), transaction.atomic(savepoint=False):
+            raise KeyError
+        transaction.set_rollback(False)
+
+    assert visible(*BOTH) == [balance, balance]
+
+
 def test_write_to_another_database_warns():
     @distributed_atomic(*BOTH)
     def write():

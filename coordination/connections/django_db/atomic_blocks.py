@@ -18,6 +18,7 @@ from coordination.connections.django_db.deadlines import (
     translate_timeouts,
 )
 from coordination.connections.django_db.lifecycle import settings_without_pool, without_pool
+from coordination.connections.django_db.transaction_events import has_failed
 
 _SPARE: Final = "concord_spare"
 """The attribute of a Django connection that caches a second, not yet opened connection to the same
@@ -202,9 +203,7 @@ def can_commit(connection: BaseDatabaseWrapper) -> bool:
         return False
     if close_if_streaming(connection) or not connection.connection:
         return False
-    if connection.vendor != "postgresql":
-        return True
-    return connection.connection.pgconn.transaction_status != TransactionStatus.INERROR  # type: ignore[no-any-return]
+    return not has_failed(connection)
 
 
 def drop_uncommitted(connection: BaseDatabaseWrapper) -> bool:

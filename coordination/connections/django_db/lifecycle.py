@@ -102,7 +102,7 @@ def return_pooled_connections() -> None:
 
 def holds_pooled(connection: BaseDatabaseWrapper) -> bool:
     """Return whether this connection object has taken a connection from Django's pool."""
-    return getattr(connection.connection, "_pool", None) is not None
+    return getattr(patches.session_of(connection), "_pool", None) is not None
 
 
 def is_pooled(connection: BaseDatabaseWrapper) -> bool:

@@ -17,11 +17,15 @@ __all__ = ["_django_db_helper", "app", "on_postgresql", "store", "using"]
 
 
 @pytest.fixture
-def _django_db_helper(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -> Iterator[None]:
+def _django_db_helper(
+    request: pytest.FixtureRequest, django_db_setup: None, django_db_blocker: DjangoDbBlocker
+) -> Iterator[None]:
     """Override pytest-django's fixture, which truncates all tables and forbids new aliases."""
     with django_db_blocker.unblock():
         yield
         empty("default")
+        if "ledgers" in request.fixturenames:  # a block leaves its witness rows there
+            empty("bank_a")
         with connections["default"].cursor() as cursor:
             cursor.execute("DELETE FROM django_session")
 

@@ -76,5 +76,6 @@ def assert_audited():
     auditor = AtomicityAuditor("default", node=conf.current().node)
     while auditor.step():
         pass
-    assert list(Violation.objects.values_list("sentence")) == []
+    violations = list(Violation.objects.values_list("sentence"))
+    assert violations == [], violations
     assert Verdict.objects.get(name="atomicity").checked == Transaction.objects.count()

@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from django.db import DatabaseError, InterfaceError, connections
+from django.db import DatabaseError, InterfaceError, NotSupportedError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import tracing
@@ -89,6 +89,7 @@ COMMITTED_ITSELF = "SELECT current_setting('concord.committed', true) = %s"
 
 PREPARED_TAG = "PREPARE TRANSACTION"
 WROTE_NOTHING = "CC004"
+WROTE_FOREIGN_TABLE = "CC005"
 PREPARED, BUSY = "P", "B"
 TIMEOUT_MS_MAX = 2**31 - 1
 """The largest timeout that PostgreSQL accepts: 24 days."""
@@ -545,6 +546,8 @@ def _replies(request: StatementBatch) -> list[database.StatementResult]:
 def cause_of(work: BranchWork, error: Exception) -> Exception | None:
     """Return the exception that the caller sees behind a no vote, or None if it is Concord's."""
     if isinstance(error, StatementError):  # such as a deferred constraint
+        if error.sqlstate == WROTE_FOREIGN_TABLE:
+            return NotSupportedError(str(error))
         return None if error.sqlstate.startswith("CC") else as_django_error(work.using, error)
     return None if isinstance(error, VotedNo | MustRollBack) else error
 

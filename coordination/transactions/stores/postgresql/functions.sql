@@ -10,6 +10,9 @@
 -- Every change inserts its events in the same commit. `version` numbers one transaction's events
 -- without gaps.
 --
+-- A function whose commit the protocol relies on calls concord_make_durable, which is among the
+-- participants' functions.
+--
 -- The operations' SET clauses force index scans. A connection caches a plan until the table is next
 -- analyzed, and a plan made for an empty table would read all of it. JIT is off because a disabled
 -- plan type has a cost that would trigger compilation.
@@ -60,6 +63,7 @@ DECLARE
     v_pending int := jsonb_array_length(
         jsonb_path_query_array(p_branches, '$[*] ? (@.form != "forward")'));
 BEGIN
+    PERFORM concord_make_durable();
     LOOP
         INSERT INTO concord_transaction AS t (
             gid, name, protocol, node, key, digest, reason, decided_by, pending, unfinished,
@@ -117,6 +121,7 @@ DECLARE
     v_known jsonb;
     v_added jsonb;
 BEGIN
+    PERFORM concord_make_durable();
     SELECT t.node, t.version, t.outcome INTO v_node, v_version, v_outcome
         FROM concord_transaction t WHERE t.gid = p_gid FOR NO KEY UPDATE;
     IF NOT FOUND THEN RETURN; END IF;
@@ -251,6 +256,11 @@ DECLARE
     v_refused text;  -- the reason to abort, if a new vote is no
     v_protocol text;
 BEGIN
+    PERFORM concord_make_durable();
+    -- A batch of votes commits with the setting in concord.flush; see vote_many().
+    IF current_setting('concord.flush', true) = 'off' THEN
+        PERFORM set_config('concord.flush', current_setting('synchronous_commit'), true);
+    END IF;
     SELECT t.outcome, t.reason, t.mailbox, t.pending, t.unfinished, t.ended_at IS NOT NULL,
             t.node, t.version, t.register, t.period, concord_electorate(t), t.protocol
         INTO v_was, reason, mailbox, pending, unfinished, ended, v_node, v_version, register,
@@ -359,6 +369,7 @@ DECLARE
     v_pivot smallint;
     v_protocol text;
 BEGIN
+    PERFORM concord_make_durable();
     SELECT t.outcome, t.reason, t.mailbox, t.pending, t.unfinished, t.ended_at IS NOT NULL,
             t.node, t.version, t.register, t.period, concord_electorate(t), t.protocol
         INTO outcome, reason, mailbox, pending, unfinished, ended, v_node, v_version, register,

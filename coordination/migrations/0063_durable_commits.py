@@ -1,0 +1,21 @@
+"""Overrides `synchronous_commit = off` in transactions, and refuses writes to foreign tables."""
+
+from django.db import migrations
+
+from coordination.migrations._functions import ReplaceFunctions
+
+# The earlier definitions lack the settings that migration 0038 added.
+RESTORE_PLANS = "".join(
+    f"ALTER FUNCTION {name} SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off;"
+    for name in ("concord_begin", "concord_enlist", "concord_decide")
+)
+
+
+class Migration(migrations.Migration):
+    dependencies = [("coordination", "0062_claim_plans")]
+    operations = [
+        ReplaceFunctions("0063_branches.sql", requires="concord_seal"),
+        ReplaceFunctions(
+            "0063_coordinator.sql", requires="concord_vote", reverse_sql=RESTORE_PLANS
+        ),
+    ]

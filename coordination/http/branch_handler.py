@@ -179,10 +179,10 @@ def _block_branch(work: BranchWork, participant: Participant, reason: str) -> No
             raise InDoubt(
                 f"branch {gid} is committed on {work.using}, so it cannot be aborted; {reason}"
             )
-    elif tcc.abort_unless_reserved(work, reason, participant).vote is not Vote.NO:
+    elif tcc.abort_unless_reserved(work, reason, participant).actual is not ActualOutcome.ABORTED:
         raise InDoubt(
-            f"branch {gid} is reserved on {work.using}, and only its participant's own code can "
-            f"cancel the reservation; {reason}"
+            f"branch {gid} may be reserved on {work.using}, and only its participant's own code "
+            f"can cancel the reservation; {reason}"
         )
 
 

@@ -28,6 +28,7 @@ _CHANGED_IN_PLACE: Final = {
 
 _client_registries: list[Any] = [caches]
 _is_worker_job: Final = ContextVar("concord_worker_job", default=False)
+_is_in_attempt: Final = ContextVar("concord_in_attempt", default=False)
 
 
 def keep_clients(registry: object) -> None:
@@ -43,6 +44,7 @@ def run_attempt(function: Callable[..., T], /, *args: Any) -> T:
     for variable, value in context.items():
         if _CHANGED_IN_PLACE.get(variable.name) == type(value).__module__:
             context.run(variable.set, copy(value))
+    context.run(_is_in_attempt.set, True)
     try:
         return context.run(function, *args)
     finally:
@@ -52,6 +54,16 @@ def run_attempt(function: Callable[..., T], /, *args: Any) -> T:
 def run_worker_job(job: Callable[[], T]) -> T:
     """Run a worker's `job`, in which each call of an `attempt_in_worker` function is an attempt."""
     return run_attempt(partial(_run_marked, job, is_worker_job=True))
+
+
+def is_worker_job() -> bool:
+    """Return whether Concord's own code is running a worker's job."""
+    return _is_worker_job.get()
+
+
+def is_in_attempt() -> bool:
+    """Return whether one of Concord's workers runs the current code, such as a task."""
+    return _is_in_attempt.get()
 
 
 def attempt_in_worker(function: Callable[P, T]) -> Callable[P, T]:

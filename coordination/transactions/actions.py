@@ -17,7 +17,7 @@ from coordination.admin_base.operator_actions import (
 )
 from coordination.audit.actions import Action
 from coordination.transactions import operations
-from coordination.transactions.recovery import manual_steps
+from coordination.transactions.recovery import manual_steps, uncertain_pivots
 
 _gid = attrgetter("name")
 
@@ -67,7 +67,9 @@ def _chosen_outcome(attempt: ActionAttempt) -> str:
         "commit_in_doubt",
         _("Resolve in doubt: commit"),
         _("Commit"),
-        applies=lambda row: row.outcome is None and not row.pending,
+        applies=lambda row: (
+            row.outcome is None and (not row.pending or uncertain_pivots.is_awaited(row.gid))
+        ),
         fields={"outcome": "committed"},
     ),
     confirm=lambda attempt, _outcome: attempt.name,

@@ -3,6 +3,7 @@
 A branch raises those when it cannot yet report its vote, or the result of its commit or rollback.
 """
 
+import logging
 from dataclasses import dataclass
 
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
@@ -40,6 +41,14 @@ class BranchBusy(Exception):
     """Another attempt is already running this branch, so the current attempt has nothing to do."""
 
 
+class AttemptMayBeRunning(BranchBusy):
+    """An attempt at an external step has a lease, but no lock. Check again after `retry_ms`."""
+
+    def __init__(self, reason: str, *, retry_ms: int) -> None:
+        super().__init__(reason)
+        self.retry_ms = retry_ms
+
+
 class InDoubt(Exception):
     """A branch's vote or result is unknown for now, so the step must be retried later.
 
@@ -52,6 +61,14 @@ class StepFailed(InDoubt):
 
     Unlike with other InDoubt errors, the participant is reachable.
     """
+
+
+class AttemptPostponed(StepFailed):
+    """An attempt has failed, and the next one waits for another request instead of in a thread."""
+
+
+class PivotUncertain(StepFailed):
+    """An external pivot may have taken effect, so only its code or an operator can decide."""
 
 
 class RetryLater(Exception):
@@ -92,6 +109,11 @@ class OutcomeContradicted(Exception):
 
 RETRYABLE = (BranchBusy, InDoubt, RetryLater, StatementError, *UNREACHABLE)
 """The errors after which a branch's step can safely be retried to get its vote or result."""
+
+
+def log_level(error: Exception) -> int:
+    """Return the level at which to log a RETRYABLE error. A postponed attempt is already logged."""
+    return logging.DEBUG if isinstance(error, AttemptPostponed) else logging.WARNING
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,13 @@ from coordination.transactions.core.types import Outcome
 from coordination.transactions.errors import InDoubt
 from coordination.transactions.execution import action_runner
 from coordination.transactions.participants import breakers
-from coordination.transactions.recovery import lost_transactions, manual_steps, open_holds, orphans
+from coordination.transactions.recovery import (
+    lost_transactions,
+    manual_steps,
+    open_holds,
+    orphans,
+    uncertain_pivots,
+)
 from coordination.transactions.registers import quorum_recovery
 from coordination.transactions.stores.backends import store
 
@@ -28,15 +34,6 @@ logger = logging.getLogger(__name__)
 
 
 RETRY_BATCH_SIZE = 200
-
-MAKE_DUE = """
-WITH t AS (
-    UPDATE concord_transaction SET next_at = clock_timestamp(), attempts = 0
-    WHERE gid = %s AND ended_at IS NULL RETURNING gid
-)
-UPDATE concord_branch b SET next_at = NULL FROM t
-WHERE b.transaction_id = t.gid AND b.actual IS NULL"""
-
 
 # The auditor may not have recorded the violation yet. If so, insert it as already acknowledged.
 ACKNOWLEDGE_BRANCHES = """
@@ -84,7 +81,7 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
         with atomic_blocks.outside_transaction(store().using):
             unfinished = [snapshot for snapshot in store().snapshots(gids) if not snapshot.ended]
             for snapshot in unfinished:
-                database.run(store().using, Statement(MAKE_DUE, (snapshot.gid,)))
+                store().make_due(snapshot.gid)
                 _record_action(snapshot.gid, "retry", actor=actor, reason=reason)
                 try:
                     action_runner.advance(snapshot.gid, resend=True)
@@ -115,10 +112,12 @@ def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
     """Commit or abort an undecided transaction on an operator's request.
 
     The outcome can be written only once, so a decision that was stored first wins. The result
-    contains the final outcome. A commit requires that every branch has voted.
+    contains the final outcome. A commit requires that every branch has voted, except for an
+    external pivot that may have taken effect. That step then counts as done, without its database
+    writes.
 
     Raises InvalidArgument for an unknown transaction or outcome, a missing reason, or a commit with
-    missing votes.
+    missing votes. Raises OutcomeUnknown if a server failed; the call is then safe to repeat.
     """
     with intervention(
         Action.RESOLVE_TRANSACTION,
@@ -150,6 +149,8 @@ def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolu
             f"transaction {short_repr(gid)} is unknown: it was never begun, or was deleted after "
             "its retention period."
         )
+    if status.outcome is None and requested is Outcome.COMMITTED:
+        status = uncertain_pivots.commit(gid) or status
     if status.outcome is None:
         missing = "1 vote is" if status.pending == 1 else f"{status.pending} votes are"
         raise InvalidArgument(
@@ -160,6 +161,8 @@ def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolu
     _record_action(
         gid, "commit" if requested is Outcome.COMMITTED else "abort", actor=actor, reason=reason
     )
+    if status.decided_now:
+        store().clear_retry_times(gid)
     action_runner.advance(gid, resend=True)
     return Resolution(gid=gid, outcome=status.outcome, changed=status.decided_now)
 
@@ -194,7 +197,7 @@ def mark_done_by_hand(gid: str, *, branch: int, actor: str, reason: str) -> None
             manual_steps.finish(snapshots[0], chosen[0], actor=actor)
             _record_action(gid, "done_by_hand", actor=actor, reason=reason, seq=chosen[0].seq)
             record.after = {"participant": chosen[0].participant, "outcome": snapshots[0].outcome}
-            database.run(store().using, Statement(MAKE_DUE, (gid,)))
+            store().make_due(gid)
             action_runner.advance(gid)
 
 

@@ -22,6 +22,7 @@ from coordination.transactions.recovery.lanes import Lanes
 THREADS: Final = 4
 """The number of threads for each queue. Commits and rollbacks have their own threads, because a
 participant that is being prepared may wait for the locks of a branch that must be finished.
+So do the retries of each queue, because a failing service may keep many of them busy.
 """
 _PHASES: Final = {task: phase for phase, task in dispatch.TASKS.items()}
 
@@ -51,8 +52,10 @@ def unless_broker(*, finish_queued: bool) -> Iterator[None]:
 
 
 def _receive(lanes: Lanes, queue: str, task: str, arguments: dict[str, Any]) -> None:
+    arguments = dict(arguments)
+    lane = f"{queue} retries" if arguments.pop(dispatch.RETRY_ARGUMENT, False) else queue
     # The key merges the duplicates that occur because the sweeper resends its requests.
-    lanes.submit(queue, f"{task} {arguments}", partial(_run, task, arguments))
+    lanes.submit(lane, f"{task} {arguments}", partial(_run, task, arguments))
 
 
 def _run(task: str, arguments: dict[str, Any]) -> None:

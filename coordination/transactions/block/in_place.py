@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from typing import Any
 
 from django.db import transaction
@@ -52,10 +52,16 @@ def run_in_test_case(name: str, gid: str, enlistments: Sequence[Enlistment]) -> 
                 args = results.substitute(args, returned)
             branch = branch_gid(gid, seq, None)
             context = Context(gid=gid, branch=branch, remaining_ms=settings.deadline_ms)
-            value = run_body(name, enlistment, context, args)
+            finish = _finisher(enlistment, context, args)
+            is_external = lookup(enlistment.participant).external
+            if is_external:  # it is undone even if it fails
+                stack.push(finish)
+            with transaction.atomic(using=enlistment.using) if is_external else nullcontext():
+                value = run_body(name, enlistment, context, args)
             returned[seq] = results.encode(value, bytes_max=settings.arguments_bytes_max)
             context._returned = returned[seq]
-            stack.push(_finisher(enlistment, context, args))
+            if not is_external:
+                stack.push(finish)
             pending += context.enlisted
     return returned
 

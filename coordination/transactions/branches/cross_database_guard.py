@@ -109,11 +109,11 @@ def call(
             if atomic_blocks.roll_back_to_depth(connection, depth)
         ]
     if unread:
-        context.vote_no(
+        context._reject(
             f"the participant started copy() or stream() on {unread[0]!r} and never finished it"
         )
     if unclosed:
-        context.vote_no(f"the participant entered atomic() of {unclosed[0]!r} and never left it")
+        context._reject(f"the participant entered atomic() of {unclosed[0]!r} and never left it")
     return value
 
 
@@ -164,7 +164,7 @@ class _WriteGuard:
             return
         hooks = commit_hooks.of(self._work.gid)
         if hooks is None:
-            self._context.vote_no(
+            self._context._reject(
                 f"the participant used transaction.on_commit() on {connection.alias!r}, where no "
                 "transaction is open, so the callback would run at once; use ctx.after_commit()"
             )
@@ -175,7 +175,7 @@ class _WriteGuard:
             own.on_commit(lambda: hooks.append(self._work.seq, (set(), func, robust)))
 
     def _reject_write(self, alias: str) -> NoReturn:
-        self._context.vote_no(
+        self._context._reject(
             f"the participant writes to {alias!r}, or locks rows there, but only its work in "
             f"{self._using!r} is part of the transaction: enlist a participant for {alias!r}, or "
             f"declare autonomous=[{alias!r}] if the write may persist whatever the outcome"

@@ -49,7 +49,7 @@ def prepare(work: BranchWork) -> BranchBallot:
     """
     if work.remaining_ms <= 0:
         # An earlier call may have prepared the branch, so it still has to be cancelled.
-        reason = "the deadline had passed before the service could be called"
+        reason = "the deadline passed before the service voted"
         return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
     if work.decryption_error:
         reason = f"DecryptionFailed: {work.decryption_error}"

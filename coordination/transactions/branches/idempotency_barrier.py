@@ -5,8 +5,8 @@ an existing row stops the step from running again. This works on every database 
 `INSERT … ON CONFLICT` (PostgreSQL, SQLite ≥ 3.24).
 """
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -24,6 +24,7 @@ from coordination.connections.django_db import (
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
 from coordination.connections.django_db.errors import SQLITE_BUSY, sqlite_code
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.transactions.branches import result_rows, self_deadlock, session_state, xa_attempt
 from coordination.transactions.branches.xa_attempt import (
     TIMEOUT_MS_MAX,
@@ -33,6 +34,8 @@ from coordination.transactions.branches.xa_attempt import (
 from coordination.transactions.errors import BranchBusy, InDoubt
 
 TRY, CONFIRM, CANCEL = "try", "confirm", "cancel"
+STARTED = "started"
+"""The row that precedes the first attempt of an external step; see `external_attempts`."""
 
 FINISH_LOCK_MS = 10_000
 """How long a confirm or cancel waits for a row lock before it fails and is retried."""
@@ -54,6 +57,10 @@ ON CONFLICT (branch_gid, op) DO NOTHING"""
 REASON = "SELECT reason, after_commit FROM concord_barrier WHERE branch_gid = %s AND op = %s"
 RESERVED = """
 SELECT reason, after_commit FROM concord_barrier AS b WHERE branch_gid = %s AND op = 'try'
+AND NOT EXISTS (SELECT 1 FROM concord_barrier AS c
+                WHERE c.branch_gid = b.branch_gid AND c.op = 'cancel')"""
+NEEDS_CANCEL = """
+SELECT 1 FROM concord_barrier AS b WHERE branch_gid = %s AND op = 'started'
 AND NOT EXISTS (SELECT 1 FROM concord_barrier AS c
                 WHERE c.branch_gid = b.branch_gid AND c.op = 'cancel')"""
 PAYLOADS = f"""
@@ -146,6 +153,10 @@ class BarrierRows:
             return self.reason(TRY) == TRY and self.reason(CANCEL) is None
         row = fetch_one(self.using, RESERVED, self.gid)
         return row is not None and row[0] == TRY
+
+    def may_have_started(self) -> bool:
+        """Return whether an attempt at an external step may have taken effect."""
+        return self.reason(STARTED) is not None
 
     def save_signatures(self, signatures: str) -> Statement:
         """Return the statement that stores the Celery signatures to send after the commit."""
@@ -265,6 +276,19 @@ def lock_branch(
     return BarrierRows(
         using, gid, serializable=row[1], saved_state=row[2 : 2 + session_state.COUNT], is_new=is_new
     )
+
+
+@contextmanager
+def locked(using: str, gid: str, *, limit_ms: int = FINISH_LOCK_MS) -> Iterator[BarrierRows]:
+    """Lock a branch in a short database transaction that runs none of the project's code.
+
+    Raises BranchBusy while an attempt is running, and Django's errors.
+    """
+    atomic = OwnAtomic(using, durable=True)
+    with atomic_blocks.close_if_left_open(using), deadlines.statement_deadline(using), atomic:
+        yield lock_branch(
+            using, gid, lock_ms=limit_ms, statement_ms=limit_ms, idle_ms=lost_sessions.SILENCE_MS
+        )
 
 
 def execute(using: str, sql: str, *params: Any) -> int:

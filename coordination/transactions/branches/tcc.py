@@ -8,13 +8,17 @@ A participant with `external_store` writes to a store outside that database tran
 have reserved even though its barrier row was rolled back. Its `cancel` is therefore always called,
 and its steps must be idempotent and safe to arrive late.
 
+A project's step with `external = True` first records that it may take effect; see
+`external_attempts`. That row, and not the class attribute, decides what an abort does, so a process
+with other code reaches the same result.
+
 Source: the sub-transaction barrier of dtm (Ye Dongfu, 2021). Here the row is checked before the
 participant's code runs.
 """
 
 import math
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial, wraps
 from typing import Any
@@ -24,7 +28,6 @@ from django.db import DatabaseError, InterfaceError, connections
 from coordination.connections.django_db import (
     atomic_blocks,
     database,
-    deadlines,
     lost_sessions,
     patches,
 )
@@ -36,6 +39,7 @@ from coordination.runtime.deadlines import run_project_code
 from coordination.transactions import spans
 from coordination.transactions.branches import (
     cross_database_guard,
+    external_attempts,
     idempotency_barrier,
     result_rows,
     self_deadlock,
@@ -45,6 +49,8 @@ from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.branches.retries import BodyRetries
 from coordination.transactions.branches.step_failures import Sequel
 from coordination.transactions.branches.xa_attempt import (
+    DECIDED_IDLE_MS,
+    DECIDED_STATEMENT_MS,
     MustRollBack,
     capture_failure,
     cause_of,
@@ -52,6 +58,7 @@ from coordination.transactions.branches.xa_attempt import (
     describe_error,
 )
 from coordination.transactions.core.types import (
+    DEADLINE_REASON,
     ActualOutcome,
     BranchBallot,
     BranchResult,
@@ -65,6 +72,7 @@ from coordination.transactions.errors import (
     BranchBusy,
     InDoubt,
     OutcomeContradicted,
+    PivotUncertain,
     StepFailed,
     StoreUnresponsive,
 )
@@ -74,6 +82,9 @@ from coordination.transactions.participants.registry import Participant
 
 STORE_ERRORS = (StoreUnavailable, OutcomeUnknown)
 """The errors that a step raises when a store that it uses does not respond."""
+OVERTIME_MS = DECIDED_STATEMENT_MS
+"""The `ctx.remaining` of an external pivot's attempt that starts after the deadline."""
+LATE_REASON = "the participant returned after the deadline"
 
 
 @spans.traced_prepare
@@ -91,17 +102,14 @@ def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
             # another attempt may have committed, and that cannot be checked here
             raise InDoubt(reason)
         return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
-    if work.remaining_ms <= 0:
-        reason = "the deadline had passed before the participant could run"
-        if work.form is Form.PIVOT:
-            return abort_unless_reserved(work, reason, participant)
-        return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
-    context = Context(gid=work.gid, branch=gid, remaining_ms=work.remaining_ms)
+    if (ballot := _vote_if_expired(work, participant)) is not None:
+        return ballot
+    remaining_ms = work.remaining_ms if work.remaining_ms > 0 else OVERTIME_MS
+    context = Context(gid=work.gid, branch=gid, remaining_ms=remaining_ms)
     retries = BodyRetries(work, participant)
     while True:
         try:
-            limit_ms = max(1, math.ceil((context.remaining or 0) * 1000))
-            reserved_now = reserve(work, context, participant, limit_ms=limit_ms)
+            reserved_now = _attempt(work, context, participant)
             break
         except BranchBusy:
             raise
@@ -113,6 +121,8 @@ def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
     if not reserved_now:
         return _vote_from_barrier(work, gid, participant)
     hit("branch.prepare.after")
+    if participant.external and work.form is not Form.PIVOT and context.remaining == 0:
+        return BranchBallot(seq=work.seq, vote=Vote.NO, reason=LATE_REASON)
     has_signatures = bool(context.signatures)
     return BranchBallot(
         seq=work.seq,
@@ -121,6 +131,23 @@ def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
         enlisted=context.joined,
         returned=context._returned,
     )
+
+
+def _vote_if_expired(work: BranchWork, participant: Participant) -> BranchBallot | None:
+    """Return the vote of a branch whose deadline has passed, or None if its code must run."""
+    if work.remaining_ms > 0:
+        return None
+    if work.form is not Form.PIVOT:
+        return BranchBallot(seq=work.seq, vote=Vote.NO, reason=DEADLINE_REASON)
+    with suppress(PivotUncertain):
+        return abort_unless_reserved(work, DEADLINE_REASON, participant)
+    return None
+
+
+def _attempt(work: BranchWork, context: Context, participant: Participant) -> bool:
+    limit_ms = max(1, math.ceil((context.remaining or 0) * 1000))
+    attempt = partial(reserve, work, context, participant, limit_ms=limit_ms)
+    return external_attempts.run(work, attempt) if participant.external else attempt()
 
 
 def _handle_failure(
@@ -140,7 +167,10 @@ def _handle_failure(
         row = idempotency_barrier.read(work.using, idempotency_barrier.REASON, gid, TRY)
         if row is None and (next_context := retries.pause(context, reason)) is not None:
             return next_context
-    ballot = _vote_after_failure(work, gid, reason, retries.participant)
+    try:
+        ballot = _vote_after_failure(work, context, reason, retries.participant)
+    except PivotUncertain:
+        raise retries.postpone(context, reason) from error
     if ballot.vote is not Vote.NO:
         return ballot
     ballot = replace(ballot, returned=work.note_refusal(cause))
@@ -160,17 +190,19 @@ def reserve(
     VotedNo or MustRollBack if the work must not commit, and BranchBusy if another attempt is
     running. Everything is rolled back in those cases.
     """
-    with _transaction(work, context, limit_ms, idle_ms=limit_ms, reserves=True) as rows:
+    idle_ms = limit_ms
+    if participant.external and limit_ms is not None:
+        idle_ms = limit_ms + DECIDED_IDLE_MS  # the lock keeps the compensation waiting
+    with _transaction(work, context, limit_ms, idle_ms=idle_ms, reserves=True) as rows:
         if not rows.is_new:
             return False
         hit("branch.prepare.before")
         cross_database_guard.run(participant, work, context)
         if context.refusal is not None:
             raise VotedNo(context.refusal)
-        if context.remaining == 0:
-            raise MustRollBack(
-                "the participant returned after the deadline, so its reserve step is rolled back"
-            )
+        # An external step has taken effect anyway, and its compensation needs the result.
+        if context.remaining == 0 and not participant.external:
+            raise MustRollBack(f"{LATE_REASON}, so its reserve step is rolled back")
         enlist(work, context)
         writes = []
         if context.signatures:
@@ -229,32 +261,32 @@ def abort_unless_reserved(
 
     The vote is yes if `reserve` has committed and was not cancelled. Otherwise it is no, and any
     later `reserve` is blocked. `participant` is None if the participant is not registered in this
-    process. Raises BranchBusy while an attempt is running, and InDoubt if the database did not
-    respond.
+    process. Raises BranchBusy while an attempt is running, InDoubt if the database did not respond,
+    and PivotUncertain.
     """
-    gid = work.branch_gid
-    if _block_reserve(work.using, gid):
+    if _block_reserve(work):
         return _no_vote(work, reason, participant)
-    return _vote_from_barrier(work, gid, participant)
+    return _vote_from_barrier(work, work.branch_gid, participant)
 
 
-def _block_reserve(using: str, gid: str) -> bool:
+def _block_reserve(work: BranchWork, *, has_voted_no: bool = False) -> bool:
     """Stop the branch's `reserve` step from running later. Return False if it already ran.
 
     This inserts the barrier row that `reserve` would insert itself. A late `reserve` finds the row
-    and does nothing.
+    and does nothing. Raises PivotUncertain for an external pivot that may have taken effect, unless
+    its code `has_voted_no`.
     """
+    using = work.using
     try:
-        atomic = OwnAtomic(using, durable=True)
-        with atomic_blocks.close_if_left_open(using), deadlines.statement_deadline(using), atomic:
-            limit_ms = idempotency_barrier.FINISH_LOCK_MS
-            rows = idempotency_barrier.lock_branch(
-                using,
-                gid,
-                lock_ms=limit_ms,
-                statement_ms=limit_ms,
-                idle_ms=lost_sessions.SILENCE_MS,
-            )
+        with (
+            external_attempts.waiting_for_leases(work),
+            idempotency_barrier.locked(using, work.branch_gid) as rows,
+        ):
+            if work.form is Form.PIVOT and rows.may_have_started() and rows.reason(TRY) is None:
+                if not has_voted_no:
+                    raise PivotUncertain(f"{work.participant} may have taken effect")
+                external_attempts.require_none_running(rows)
+                rows.insert(CANCEL, CANCEL)  # nothing is left to undo
             return rows.forbid_reserve()
     except (DatabaseError, InterfaceError) as error:
         idempotency_barrier.is_connection_lost(using, error)
@@ -290,7 +322,10 @@ def run_finish_step(
     # Only a project's code may be idle for long. A queue's or counter's step is Concord's own.
     idle_ms = None if participant.route is None else lost_sessions.SILENCE_MS
     try:
-        with _transaction(work, context, idle_ms=idle_ms) as rows:
+        with (
+            external_attempts.waiting_for_leases(work),
+            _transaction(work, context, idle_ms=idle_ms) as rows,
+        ):
             context._read_result = lambda: result_rows.load(work, rows.stored_result())
             actual = step(work, rows, partial(_call, work, context, participant), participant)
         if actual is ActualOutcome.COMMITTED and participant.on_finished is not None:
@@ -363,11 +398,14 @@ def cancel(
     """
     # True if the branch never reserved; from now on it cannot.
     unreserved = rows.forbid_reserve()
-    if unreserved and not participant.external_store:
+    if not participant.external_store and rows.may_have_started():
+        external_attempts.require_none_running(rows)
+    elif unreserved and not participant.external_store:
         return ActualOutcome.ABORTED
     if rows.reason(CONFIRM) is not None:
         return ActualOutcome.HEURISTIC_COMMIT
-    if rows.insert(CANCEL, CANCEL):
+    # A pivot needs no compensation. If it has none, the operator who aborted it undoes its work.
+    if rows.insert(CANCEL, CANCEL) and (participant.cancel or work.form is not Form.PIVOT):
         assert participant.cancel is not None
         call(participant.cancel)
         rows.check_will_commit(CANCEL)
@@ -386,7 +424,7 @@ def _heuristic_reason(actual: ActualOutcome) -> str:
 
 
 def _vote_after_failure(
-    work: BranchWork, gid: str, reason: str, participant: Participant
+    work: BranchWork, context: Context, reason: str, participant: Participant
 ) -> BranchBallot:
     """Return a TCC branch's vote after its `reserve` step raised, and block any later `reserve`.
 
@@ -396,18 +434,19 @@ def _vote_after_failure(
     as finished, so that its `cancel` runs later. A saga's pivot (the step whose commit decides the
     saga) cannot be undone, so it votes yes if it has committed.
     """
+    block = partial(_block_reserve, work, has_voted_no=context._has_voted_no)
     try:
-        unreserved = _block_reserve(work.using, gid)
+        unreserved = block()
+    except PivotUncertain:
+        raise
     except InDoubt:
         # Retry now (it is idempotent): a later attempt would find the barrier row, but would not
         # know why the branch failed.
-        unreserved = _block_reserve(work.using, gid)
+        unreserved = block()
     if unreserved:
         return _no_vote(work, reason, participant)
-    if work.form is Form.PIVOT:
-        return _vote_from_barrier(
-            work, gid, participant
-        )  # the pivot has committed, and cannot be undone
+    if work.form is Form.PIVOT:  # it has committed, and cannot be undone
+        return _vote_from_barrier(work, work.branch_gid, participant)
     return BranchBallot(
         seq=work.seq,
         vote=Vote.NO,
@@ -429,10 +468,14 @@ def _vote_from_barrier(work: BranchWork, gid: str, participant: Participant | No
 def _no_vote(work: BranchWork, reason: str, participant: Participant | None) -> BranchBallot:
     """Return a TCC branch's no vote, which normally also marks the branch as aborted.
 
-    The branch stays unfinished if its participant writes to an external store, or is unknown in
-    this process (None). Such a participant may have reserved something, so its `cancel` must still
-    be called.
+    The branch stays unfinished if it is an external step that may have started, if its participant
+    writes to an external store, or if that is unknown in this process (None). Such a participant
+    may have reserved something, so its `cancel` must still be called.
     """
-    external = participant is None or participant.external_store
-    actual = None if external else ActualOutcome.ABORTED
+    needs_cancel = (
+        participant is None
+        or participant.external_store
+        or idempotency_barrier.read(work.using, idempotency_barrier.NEEDS_CANCEL, work.branch_gid)
+    )
+    actual = None if needs_cancel else ActualOutcome.ABORTED
     return BranchBallot(seq=work.seq, vote=Vote.NO, actual=actual, reason=reason)

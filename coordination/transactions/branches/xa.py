@@ -23,6 +23,7 @@ from coordination.failpoints import hit
 from coordination.transactions.branches import result_rows, role_ownership, witness_rows
 from coordination.transactions.branches.xa_attempt import PREPARED, PREPARED_TAG, XaAttempt
 from coordination.transactions.core.types import (
+    DEADLINE_REASON,
     ActualOutcome,
     BranchBallot,
     BranchResult,
@@ -162,7 +163,7 @@ def vote_from_prior_state(work: BranchWork, kind: str) -> BranchBallot:
 
 
 def _vote_after_deadline(work: BranchWork) -> BranchBallot:
-    """Return a branch's vote when the transaction's deadline has passed before it could run.
+    """Return a branch's vote when the transaction's deadline has passed before this attempt.
 
     The vote is yes only if an earlier attempt has already prepared the branch.
     """
@@ -171,7 +172,7 @@ def _vote_after_deadline(work: BranchWork) -> BranchBallot:
     return BranchBallot(
         seq=work.seq,
         vote=Vote.NO,
-        reason="the deadline had passed before the participant could run",
+        reason=DEADLINE_REASON,
     )
 
 

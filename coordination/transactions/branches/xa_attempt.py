@@ -54,7 +54,7 @@ from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.branches.retries import BodyRetries
 from coordination.transactions.branches.step_failures import Sequel
 from coordination.transactions.core.types import BranchWork, Form, Vote
-from coordination.transactions.errors import BranchBusy, InDoubt, NoVoteReason
+from coordination.transactions.errors import AttemptPostponed, BranchBusy, InDoubt, NoVoteReason
 from coordination.transactions.participants import commit_hooks
 from coordination.transactions.participants.context import Context, VotedNo
 from coordination.transactions.participants.registry import Participant
@@ -248,7 +248,12 @@ class XaAttempt:
             return False
         if self._pending_begin is not None:
             self._pending_begin.wait()
-        context = self._retries.pause(self.context, refusal.reason)
+        try:
+            context = self._retries.pause(self.context, refusal.reason)
+        except AttemptPostponed as postponed:
+            self.refusal = None
+            self.error = postponed
+            return False
         if context is None:
             return False
         self.context = context

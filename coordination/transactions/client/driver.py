@@ -37,6 +37,7 @@ from coordination.transactions.client.enlistment_rules import EnlistmentRules
 from coordination.transactions.client.hook_runner import HookRunner, unapplied
 from coordination.transactions.client.options import (
     TransactionOptions,
+    occupies_worker,
 )
 from coordination.transactions.client.outcome_waiter import OutcomeWaiter
 from coordination.transactions.client.supervision import Supervisor
@@ -364,6 +365,7 @@ class TransactionDriver:
         return await self._waiter.asubmit_and_wait(send, due)
 
     def _submit(self) -> None:
+        self._waiter.local.frees_thread = occupies_worker()
         with self.span():
             self._send()
 

@@ -16,6 +16,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel import names, suggestions, typed_values
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import unstorable_reason
+from coordination.runtime.attempt_context import is_in_attempt
 from coordination.transactions.core.types import ROW_REGISTER, Protocol
 
 CONTINUATION_ARGUMENT: dict[str, Any] = {}
@@ -170,6 +171,12 @@ def is_in_worker() -> bool:
     """Return whether a Celery task is running."""
     task: Any = current_task
     return bool(task) and not task.request.called_directly
+
+
+def occupies_worker() -> bool:
+    """Return whether the caller runs in a thread of a Celery worker, or of one of Concord's."""
+    task: Any = current_task
+    return is_in_attempt() or (is_in_worker() and not task.request.is_eager)
 
 
 def check_not_in_worker(participant: str) -> None:

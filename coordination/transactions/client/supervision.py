@@ -23,7 +23,7 @@ from coordination.transactions.client import aio
 from coordination.transactions.client.outcome_waiter import OutcomeWaiter
 from coordination.transactions.core.engine import Decide, step
 from coordination.transactions.core.types import Form, NewTransaction, Outcome, TransactionStatus
-from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.errors import RETRYABLE, PivotUncertain
 from coordination.transactions.execution import action_runner
 from coordination.transactions.execution.saga_runner import SagaRunner
 from coordination.transactions.participants import cancellation
@@ -136,8 +136,12 @@ class Supervisor:
 
         def settle() -> None:
             while not (self.waiter.known_decision() or self.waiter.poll() or deadlines.is_over()):
-                with suppress(CoordinationError, *RETRYABLE):
+                try:
                     self.waiter.status = decide(new)
+                except PivotUncertain:
+                    return  # workers repeat it until it has a result
+                except (CoordinationError, *RETRYABLE):
+                    pass
                 if self.waiter.known_decision() is None:
                     time.sleep(RETRY_PAUSE_S)  # a server is down, or the deciding branch is running
             inline = [branch.seq for branch in new.branches if branch.inline]

@@ -32,6 +32,8 @@ class LocalResults:
     """The results that no other attempt can change, by branch number."""
     refusals: dict[str, Exception | None] = field(default_factory=dict)
     """The exception behind each participant's no vote, or None if it raised none."""
+    frees_thread: bool = False
+    """Whether the caller is a worker that does not wait, so that a retry must not hold it."""
 
 
 def encode(value: object, *, bytes_max: int) -> Returned:

@@ -14,6 +14,12 @@ SKIPPED_REASON = "not run, because "
 
 The SQL function `concord_vote` also checks for this prefix.
 """
+DEADLINE_REASON = "the deadline passed before the participant voted"
+"""The reason of a no vote that runs no code. An earlier attempt may have run it."""
+ATTEMPTS_MAX = 10
+"""After this many attempts in a row without a vote or a recorded failure, the participant's code is
+assumed to crash its workers, and the branch votes no.
+"""
 BLOCK_PARTICIPANT = "concord.atomic:"
 """With a database's alias, the participant of the writes of a `distributed_atomic()` block."""
 
@@ -272,6 +278,8 @@ class BranchSnapshot:
     """Whether a worker has started an attempt to run the branch, or has reported an error for
     it.
     """
+    has_failed: bool = False
+    """Whether an attempt at the branch's current phase has failed, and set the time of a retry."""
 
     @property
     def finished(self) -> bool:
@@ -397,6 +405,10 @@ class BranchWork:
     """Why the stored arguments cannot be decrypted. `args` is then empty."""
     remaining_ms: int = 0
     attempt: int = 1
+    postponed_attempts: int = 0
+    """The count of attempts at the last recorded failure. It is read only above `ATTEMPTS_MAX`."""
+    was_swept: bool = False
+    """Whether the sweeper has resumed the transaction, for example after its caller died."""
     protocol: Protocol = Protocol.TWO_PHASE
     outcome: Outcome | None = None
     vote: Vote | None = None
@@ -417,6 +429,16 @@ class BranchWork:
     @property
     def branch_gid(self) -> str:
         return gid_of_branch(self.gid, self.seq, self.quorum)
+
+    @property
+    def seems_to_crash(self) -> bool:
+        """Return whether too many attempts in a row have ended without a trace."""
+        return self.attempt - self.postponed_attempts > ATTEMPTS_MAX
+
+    @property
+    def may_have_run(self) -> bool:
+        """Return whether an earlier attempt may have run. Those of a caller are not counted."""
+        return self.attempt > 1 or self.was_swept
 
     def require_args(self) -> dict[str, Any]:
         """Return the participant's arguments, or raise DecryptionFailed if decrypting them failed.

@@ -10,7 +10,7 @@ from functools import reduce
 
 from django.utils.translation import gettext as _
 
-from coordination.kernel.transaction_ids import QuorumSpec
+from coordination.kernel.transaction_ids import QuorumSpec, branch_gid
 from coordination.transactions.branches.lock_holders import LockHolder
 from coordination.transactions.core.types import ROW_REGISTER, Form, Mode, Outcome, Phase, Vote
 
@@ -82,6 +82,7 @@ class BranchProgress:
     coordinator's database, so `attempts` does not count them.
     """
     lock_holders: tuple[LockHolder, ...] = ()
+    is_external: bool = False
 
     @property
     def label(self) -> str:
@@ -254,6 +255,8 @@ def _explain_undecided(progress: TransactionProgress, *, resend_after_ms: int) -
         )
         todo, actor = action.format(branches=_join_names(waiting)), _actors(waiting, Phase.PREPARE)
         blocks = _blockers(waiting, Phase.PREPARE, progress.age_ms)
+        if late_ms and waiting[0].is_external:
+            blocks = (*blocks, _describe_uncertain_pivot(progress, waiting[0]))
     return Explanation(
         gid=progress.gid,
         stuck=late_ms > resend_after_ms,
@@ -263,6 +266,16 @@ def _explain_undecided(progress: TransactionProgress, *, resend_after_ms: int) -
         blocks=(*blocks, *_sweeper_warning(progress)),
         retry_ms=_retry_ms(progress, waiting),
     )
+
+
+def _describe_uncertain_pivot(progress: TransactionProgress, pivot: BranchProgress) -> str:
+    message = _(
+        "{branch} may have taken effect outside its database, so it is repeated until it returns "
+        "or votes no. To decide it yourself, look up the key {key} at the service, and then commit "
+        "or abort the transaction"
+    )
+    key = branch_gid(progress.gid, pivot.seq, progress.quorum)
+    return message.format(branch=pivot.participant, key=key)
 
 
 def _join_names(branches: Sequence[BranchProgress]) -> str:

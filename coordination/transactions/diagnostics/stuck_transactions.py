@@ -26,6 +26,7 @@ from coordination.transactions.diagnostics.explanation import (
     explain,
 )
 from coordination.transactions.messaging import peer_signatures
+from coordination.transactions.participants.registry import find
 from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.backends import store
 
@@ -196,6 +197,7 @@ def _progress(head: tuple[Any, ...], branches: tuple[BranchProgress, ...]) -> Tr
 
 def _branch(row: tuple[Any, ...]) -> BranchProgress:
     seq, participant, node, using, mode, form, vote, ended, attempts, error, retry_ms = row
+    registered = find(participant)
     return BranchProgress(
         seq=seq,
         participant=participant,
@@ -209,4 +211,5 @@ def _branch(row: tuple[Any, ...]) -> BranchProgress:
         error=redact_text(error),
         retry_ms=retry_ms,
         peer=peer_signatures.is_peer(node),
+        is_external=registered is not None and bool(registered.external),
     )

@@ -41,6 +41,7 @@ from coordination.transactions.branches import (
 from coordination.transactions.branches.xa_attempt import PREPARED
 from coordination.transactions.core.engine import Decide, StartContinuation, step
 from coordination.transactions.core.types import (
+    ATTEMPTS_MAX,
     ROW_REGISTER,
     ActualOutcome,
     BranchBallot,
@@ -54,7 +55,13 @@ from coordination.transactions.core.types import (
     TransactionStatus,
     Vote,
 )
-from coordination.transactions.errors import RETRYABLE, InDoubt, RetryLater, StoreUnresponsive
+from coordination.transactions.errors import (
+    RETRYABLE,
+    InDoubt,
+    PivotUncertain,
+    RetryLater,
+    StoreUnresponsive,
+)
 from coordination.transactions.execution.completion import finish_and_record, record_delay
 from coordination.transactions.messaging import branch_requests, dispatch
 from coordination.transactions.messaging.outcome_mailbox import Decision, process_mailbox
@@ -69,10 +76,8 @@ logger = logging.getLogger(__name__)
 
 BROKER = "broker"
 """The `DueAction.server` of the actions that send Celery messages."""
-ATTEMPTS_MAX = 10
-"""After this many attempts without a vote, the participant's code is assumed to crash its workers,
-and the branch votes no.
-"""
+BROKER_RETRIES = "broker, for retries"
+"""The same for requests to branches that keep failing, of which there may be thousands."""
 
 
 def advance(
@@ -132,8 +137,10 @@ def due_actions(
     if to_finish and snapshot.outcome is not None:
         yield DueAction(_databases_of(to_finish), partial(_finish_now, to_finish, snapshot.outcome))
     if (continues := StartContinuation() in effects) or to_send:
+        is_retry = not continues and all(branch_requests.is_retry(*each) for each in to_send)
         yield DueAction(
-            BROKER, partial(_send, snapshot, to_send, resend=resend, continues=continues)
+            BROKER_RETRIES if is_retry else BROKER,
+            partial(_send, snapshot, to_send, resend=resend, continues=continues),
         )
     if to_precommit:
         yield DueAction(_databases_of(to_precommit), partial(precommit_locally, to_precommit))
@@ -268,6 +275,7 @@ def cancel(gid: str, *, reason: str) -> TransactionStatus | None:
             with suppress(
                 *RETRYABLE
             ):  # the abort is durable, and the sweeper finishes the branches
+                store().clear_retry_times(gid)
                 advance(gid)
     return status
 
@@ -420,9 +428,10 @@ def _prepare_by_mode(work: BranchWork) -> BranchBallot:
         return _vote_without_code(work, str(error))
     if work.mode is Mode.HTTP:
         return _prepare_service(work)
-    if work.attempt > ATTEMPTS_MAX:
+    if work.seems_to_crash:
         reason = f"abandoned after {ATTEMPTS_MAX} attempts that ended without a vote"
-        return abandon_branch(work, participant, reason=reason)
+        with suppress(PivotUncertain):
+            return abandon_branch(work, participant, reason=reason)
     if work.mode is Mode.SAGA:
         return saga.prepare(work, participant)
     if work.mode is Mode.TCC:
@@ -475,7 +484,7 @@ def _vote_without_code(work: BranchWork, reason: str) -> BranchBallot:
 def abandon_branch(work: BranchWork, participant: Participant, *, reason: str) -> BranchBallot:
     """Give up on a branch: vote no, unless an earlier attempt prepared or committed its work.
 
-    Raises BranchBusy while an attempt is running.
+    Raises BranchBusy while an attempt is running, and PivotUncertain.
     """
     if work.mode is not Mode.XA:
         return tcc.abort_unless_reserved(work, reason, participant)

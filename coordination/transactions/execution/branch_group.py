@@ -38,7 +38,14 @@ from coordination.transactions.core.types import (
     TransactionStatus,
     Vote,
 )
-from coordination.transactions.errors import RETRYABLE, BranchBusy, InDoubt, RetryLater
+from coordination.transactions.errors import (
+    RETRYABLE,
+    AttemptPostponed,
+    BranchBusy,
+    InDoubt,
+    RetryLater,
+    log_level,
+)
 from coordination.transactions.execution import action_runner, completion
 from coordination.transactions.participants import breakers, cancellation
 from coordination.transactions.participants.registry import find, lookup
@@ -75,7 +82,8 @@ def commit_inline(begin: PendingBegin) -> InlineResult:
     except RETRYABLE as error:
         if begin.result is None:
             raise
-        logger.warning(
+        logger.log(
+            log_level(error),
             "Could not run transaction %s in this process; workers will continue it: %s",
             new.gid,
             error,
@@ -120,6 +128,8 @@ class BranchGroup:
         """
         try:
             self._try_prepare(record_votes=record_votes)
+        except AttemptPostponed:
+            raise
         except (InDoubt, *UNREACHABLE):
             if self.status is not None and self.status.outcome is not None:
                 return
@@ -370,7 +380,7 @@ class BranchGroup:
         return action_runner.record_votes(self.gid, *self.ballots, xa.vote_of(attempt), quorum=None)
 
     def _vote_no_for_skipped(self) -> None:
-        """If a branch has voted no, add a no vote for each branch that was therefore not run."""
+        """If a branch has voted no, add a no vote for each branch that has therefore never run."""
         no_vote = self.no_vote
         if no_vote is None:
             return
@@ -384,7 +394,7 @@ class BranchGroup:
                 reason=reason,
             )
             for work in self.works
-            if work.seq not in voted
+            if work.seq not in voted and not work.may_have_run
         ]
 
     # Step 4: finish
@@ -402,12 +412,15 @@ class BranchGroup:
             status = self.status = store().status(self.gid)
         if status is None or status.outcome is None or status.ended:
             return []
-        voted = {ballot.seq: ballot for ballot in self.ballots if ballot.actual is None}
-        return [
+        voted = {ballot.seq: ballot for ballot in self.ballots}
+        unfinished = [
             replace(work, after_commit=True) if voted[work.seq].after_commit else work
             for work in self.works
-            if work.seq in voted
+            if work.seq in voted and voted[work.seq].actual is None
         ]
+        if self.no_vote is not None:  # those that were skipped, but may have run before
+            unfinished += [work for work in self.works if work.seq not in voted]
+        return unfinished
 
     def finish_others(self, own: Sequence[BranchWork], *, finish_locally: bool) -> None:
         """If this group decided the outcome, request all work that remains apart from `own`."""
@@ -523,7 +536,7 @@ def _can_overlap(work: BranchWork) -> bool:
         work.mode is Mode.XA
         and work.form is not Form.ONE_PHASE
         and work.remaining_ms > 0
-        and work.attempt <= action_runner.ATTEMPTS_MAX
+        and not work.seems_to_crash
         and find(work.participant) is not None
     )
 

@@ -38,7 +38,14 @@ from coordination.transactions.core.types import (
     Outcome,
     Phase,
 )
-from coordination.transactions.errors import RETRYABLE, BranchBusy, InDoubt, RetryLater, StepFailed
+from coordination.transactions.errors import (
+    RETRYABLE,
+    AttemptMayBeRunning,
+    BranchBusy,
+    InDoubt,
+    RetryLater,
+    StepFailed,
+)
 from coordination.transactions.messaging import dispatch
 from coordination.transactions.participants import breakers
 from coordination.transactions.participants.registry import Participant, find, lookup
@@ -257,6 +264,8 @@ def record_delay(work: BranchWork, phase: Phase, error: Exception, *, wait_ms: i
     reason = f"{type(error).__name__}: {error}"[:500]
     if isinstance(error, RetryLater):
         retry_ms = max(retry_ms, error.retry_ms)
+    elif isinstance(error, AttemptMayBeRunning):
+        retry_ms = error.retry_ms
     level = logging.INFO if isinstance(error, BranchBusy) else logging.WARNING
     logger.log(
         level,

@@ -25,7 +25,7 @@ from coordination.transactions.core.types import (
     TransactionSnapshot,
     TransactionStatus,
 )
-from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.errors import RETRYABLE, log_level
 from coordination.transactions.execution import action_runner, completion
 from coordination.transactions.execution.branch_group import BranchGroup
 from coordination.transactions.messaging import branch_requests
@@ -184,7 +184,9 @@ class SagaRunner:
         except RETRYABLE as error:
             if self.begin is not None and self.begin.result is None:
                 raise
-            logger.warning("Could not run the steps of %s; will retry: %s", self.gid, error)
+            logger.log(
+                log_level(error), "Could not run the steps of %s; will retry: %s", self.gid, error
+            )
         if group.has_nested and self.local_seqs is not None:
             self.local_seqs = {*self.local_seqs, *(work.seq for work in group.works)}
         if group.status is None:

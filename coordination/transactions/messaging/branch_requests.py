@@ -15,6 +15,8 @@ from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.transactions.core.batching import pack_messages
 from coordination.transactions.core.types import (
     BranchSnapshot,
+    Form,
+    Mode,
     NewBranch,
     NewTransaction,
     Phase,
@@ -91,14 +93,22 @@ def send(
         )
 
     for phase, node, message in _messages(requests):
-        if resend and worker_backlog.is_long(dispatch.queue_of(phase, node)):
+        queue = dispatch.queue_of(phase, node)
+        retries = all(is_retry(phase, branch) for branch in message[snapshot.gid])
+        if resend and not worker_backlog.admits(queue, is_retry=retries):
             continue
-        if _send(phase, node, message, brief) and resend:
+        if _send(phase, node, message, brief, retries=retries) and resend:
             for branch in message[snapshot.gid]:
                 data = {"seq": branch.seq, "phase": phase}
                 store().append_event(
                     snapshot.gid, "branch.sent", seq=branch.seq, data=data, by=identity()
                 )
+
+
+def is_retry(phase: Phase, branch: BranchSnapshot) -> bool:
+    """Return whether a request repeats failed code, and must therefore give way to other work."""
+    releases_locks = phase is Phase.FINISH and branch.mode is Mode.XA
+    return branch.has_failed and (branch.form is Form.FORWARD or not releases_locks)
 
 
 def _record_unreadable(gid: str, seq: int, phase: Phase, error: DecryptionFailed) -> None:
@@ -133,10 +143,12 @@ def _send(
     node: str,
     message: Mapping[str, Sequence[AnyBranch]],
     brief: Callable[[str, Sequence[AnyBranch]], Mapping[str, Any]],
+    *,
+    retries: bool = False,
 ) -> bool:
     by_gid = {gid: [branch.seq for branch in branches] for gid, branches in message.items()}
     if not peer_signatures.is_peer(node):
-        return dispatch.send(phase, by_gid, node=node)
+        return dispatch.send(phase, by_gid, node=node, is_retry=retries)
     # Each transaction is signed separately for a peer.
     sent = [
         dispatch.send(

@@ -33,6 +33,8 @@ Prepared branches hold locks, so the messages that finish them have their own qu
 behind prepare requests.
 """
 VOTE_TASK = "coordination.transaction.vote"
+RETRY_ARGUMENT = "retry"
+"""Marks a request for branches that have failed before. Only the sweeper's own threads read it."""
 
 
 def queue_of(phase: Phase, node: str) -> str:
@@ -46,6 +48,7 @@ def send(
     *,
     node: str,
     brief: Mapping[str, Any] | None = None,
+    is_retry: bool = False,
 ) -> bool:
     """Send a Celery message that asks the workers of `node` to run a phase for some branches.
 
@@ -59,6 +62,8 @@ def send(
     arguments: dict[str, Any] = {"gid": gid, "seqs": list(seqs)}
     if more:
         arguments["more"] = [[gid, list(seqs)] for gid, seqs in more]
+    if is_retry:
+        arguments[RETRY_ARGUMENT] = True
     if brief is None:
         accepted = _send_task(
             task, arguments, gid=gid, queue=queue, traceparents=spans.traceparents(seqs_by_gid)

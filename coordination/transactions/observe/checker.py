@@ -166,6 +166,12 @@ class _BranchCase:
         return self.branch.vote == Vote.YES or after_pivot
 
     @property
+    def needs_cancel(self) -> bool:
+        """Whether a TCC or saga step has taken effect, or may have, and was not undone."""
+        may_have_acted = self.barrier.get("try") == "try" or "started" in self.barrier
+        return may_have_acted and "cancel" not in self.barrier
+
+    @property
     def label(self) -> str:
         branch = self.branch
         return f"{branch.participant} on {branch.using}" if branch.using else branch.participant
@@ -370,7 +376,7 @@ def _check_tcc_abort(case: _BranchCase) -> Iterator[_BrokenRule]:
             AtomicityViolationKind.CONFIRM_ON_ABORT,
             f"not committed, but {case.label} was confirmed",
         )
-    if case.barrier.get("try") == "try" and "cancel" not in case.barrier:
+    if case.needs_cancel:
         yield (
             AtomicityViolationKind.CANCEL_MISSING,
             (f"aborted, but the try of {case.label} was not cancelled"),
@@ -379,7 +385,7 @@ def _check_tcc_abort(case: _BranchCase) -> Iterator[_BrokenRule]:
 
 def _check_saga_step(case: _BranchCase, *, committed: bool) -> Iterator[_BrokenRule]:
     acted = case.barrier.get("try") == "try"
-    if not committed and acted and "cancel" not in case.barrier:
+    if not committed and case.needs_cancel:
         yield (
             AtomicityViolationKind.COMPENSATION_MISSING,
             (f"aborted, but the action of {case.label} was not compensated"),

@@ -53,6 +53,8 @@ class Context:
     the coordinator's database.
     """
     started: float = field(default_factory=clock.monotonic)
+    _has_voted_no: bool = field(default=False, repr=False)
+    """Whether `refusal` is the participant's own, and not Concord's."""
     _returned: Returned = field(default_factory=dict, repr=False)
     _read_result: Callable[[], Returned] | None = field(default=None, repr=False)
 
@@ -60,7 +62,8 @@ class Context:
     def result(self) -> Any:
         """Return what `reserve` or `action` returned, in `confirm`, `cancel` and `compensate`.
 
-        It is None in other steps. Raises ResultUnavailable if the value could not be stored.
+        It is None in other steps, and if an external step is undone without having committed.
+        Raises ResultUnavailable if the value could not be stored.
         """
         if self._read_result is not None:
             self._returned = self._read_result()
@@ -89,6 +92,11 @@ class Context:
 
     def vote_no(self, reason: str) -> NoReturn:
         """Vote no: roll back this branch and abort the transaction with `reason`."""
+        self._has_voted_no = True
+        self._reject(reason)
+
+    def _reject(self, reason: str) -> NoReturn:
+        """Fail the attempt because its code has broken one of Concord's rules."""
         self.refusal = str(reason)
         raise VotedNo(self.refusal)
 

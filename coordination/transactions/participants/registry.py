@@ -69,8 +69,10 @@ class Participant:
     """
     retry_on: RetryOn = ()
     """The exceptions of `body` after which it is rolled back and run again."""
+    external: bool | None = None
+    """Whether the project's steps have effects beyond their database. None if it has not said."""
     external_store: bool = False
-    """Whether the steps write to a store outside the Django database, such as Redis.
+    """Whether Concord's own steps write to a store outside the Django database, such as Redis.
 
     Such a write survives even if the database transaction that records the step is rolled back.
     After an abort, `cancel` is therefore called even if there is no record that `reserve` ran.
@@ -183,12 +185,17 @@ class TCC:
     no: they are retried until they succeed. Each step takes effect at most once, because it runs in
     one database transaction with a row that records the step. For work that must wait for the
     decision, use `ctx.after_commit`, not `on_commit`.
+
+    Set `external = True` if the steps reach beyond their database, for example to a payment
+    provider. An abort then calls `cancel` whenever `reserve` may have started. Such steps may run
+    more than once, so pass `ctx.branch` to the service as an idempotency key.
     """
 
     name: ClassVar[str]
     using: ClassVar[str] = "default"
     autonomous: ClassVar[Collection[str]] = ()
     retry_on: ClassVar[RetryOn] = ()
+    external: ClassVar[bool | None] = None
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -213,6 +220,7 @@ class TCC:
                 cancel=instance.cancel,  # type: ignore[attr-defined]
                 autonomous=cls.autonomous,
                 retry_on=cls.retry_on,
+                external=cls.external,
             )
         )
 
@@ -225,12 +233,18 @@ class Saga:
     that records the call. `compensate` cannot vote no: it is retried until it succeeds. The pivot
     (the step whose commit decides the saga) and the steps after it need no `compensate`. For work
     that must wait for the decision, use `ctx.after_commit`, not `on_commit`.
+
+    Set `external = True` if the step reaches beyond its database, for example to a payment
+    provider. An abort then calls `compensate` whenever `action` may have started. An external pivot
+    is repeated, past the deadline, until it returns or calls `ctx.vote_no()`. Such methods may run
+    more than once, so pass `ctx.branch` to the service as an idempotency key.
     """
 
     name: ClassVar[str]
     using: ClassVar[str] = "default"
     autonomous: ClassVar[Collection[str]] = ()
     retry_on: ClassVar[RetryOn] = ()
+    external: ClassVar[bool | None] = None
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -258,6 +272,7 @@ class Saga:
                 cancel=getattr(instance, "compensate", None),
                 autonomous=cls.autonomous,
                 retry_on=cls.retry_on,
+                external=cls.external,
             )
         )
 
@@ -282,6 +297,13 @@ def register(new: Participant) -> None:
         raise InvalidArgument(
             f"participant {new.name!r}: `retry_on` takes a tuple of exception classes, such as "
             f"(ConnectionError,), not {short_repr(new.retry_on)}.",
+            name=new.name,
+        )
+    if not isinstance(new.external, bool | None):
+        raise InvalidArgument(
+            f"participant {new.name!r}: `external` must be True or False, not "
+            f"{short_repr(new.external)}. It says whether the steps reach beyond their database, "
+            "so give an attribute with another meaning another name.",
             name=new.name,
         )
     for step in (new.body, new.confirm, new.cancel):

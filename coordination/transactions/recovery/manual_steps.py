@@ -7,10 +7,9 @@ attempt can be running at that moment, and every later attempt finds the row and
 from django.db import DatabaseError, InterfaceError, connections
 
 from coordination import conf
-from coordination.connections.django_db import atomic_blocks, deadlines, lost_sessions
-from coordination.connections.django_db.own_atomic import OwnAtomic
+from coordination.connections.django_db import atomic_blocks
 from coordination.exceptions import InvalidArgument, OutcomeUnknown
-from coordination.transactions.branches import idempotency_barrier
+from coordination.transactions.branches import external_attempts, idempotency_barrier
 from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, BarrierRows
 from coordination.transactions.core.engine import PROTOCOLS
 from coordination.transactions.core.types import (
@@ -108,17 +107,11 @@ def _block_step(work: BranchWork, *, committed: bool) -> str:
         return ""
     with (
         atomic_blocks.outside_transaction(work.using),
-        atomic_blocks.close_if_left_open(work.using),
-        deadlines.statement_deadline(work.using),
-        OwnAtomic(work.using, durable=True),
+        external_attempts.waiting_for_leases(work),
+        idempotency_barrier.locked(work.using, work.branch_gid, limit_ms=LOCK_MS) as rows,
     ):
-        rows = idempotency_barrier.lock_branch(
-            work.using,
-            work.branch_gid,
-            lock_ms=LOCK_MS,
-            statement_ms=LOCK_MS,
-            idle_ms=lost_sessions.SILENCE_MS,
-        )
+        if not committed:
+            external_attempts.require_none_running(rows)
         return _insert_barrier(rows, CONFIRM if committed else CANCEL)
 
 

@@ -25,7 +25,7 @@ from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.kernel.transaction_ids import node_of, parse_branch_gid
 from coordination.transactions.branches import result_rows
-from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, TRY
+from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, STARTED, TRY
 from coordination.transactions.branches.precommit import OP as PRECOMMIT
 from coordination.transactions.recovery.pruner import RETAIN_REASON
 from coordination.transactions.stores.tables import Barrier, Witness
@@ -128,7 +128,8 @@ def has_finished(barrier: Mapping[str, str]) -> bool:
     """
     if barrier and set(barrier) <= {PRECOMMIT, *result_rows.OPS}:
         return True
-    return CONFIRM in barrier or CANCEL in barrier or barrier.get(TRY) == CANCEL
+    never_started = barrier.get(TRY) == CANCEL and STARTED not in barrier
+    return CONFIRM in barrier or CANCEL in barrier or never_started
 
 
 def _classify(branches: Collection[str]) -> tuple[list[str], list[str]]:

@@ -20,7 +20,12 @@ from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.transactions import spans
 from coordination.transactions.errors import InDoubt
-from coordination.transactions.execution.action_runner import BROKER, DueAction, due_actions
+from coordination.transactions.execution.action_runner import (
+    BROKER,
+    BROKER_RETRIES,
+    DueAction,
+    due_actions,
+)
 from coordination.transactions.recovery import orphans
 from coordination.transactions.recovery.lanes import Job, Lanes, Submit
 from coordination.transactions.stores.backends import store
@@ -40,7 +45,8 @@ def sweep_once() -> int:
     This runs in the calling thread. Messages go last, so that no decision waits for the broker.
     """
     sends: list[Job] = []
-    count = _sweep(lambda server, _, job: sends.append(job) if server == BROKER else job())
+    brokers = (BROKER, BROKER_RETRIES)
+    count = _sweep(lambda server, _, job: sends.append(job) if server in brokers else job())
     for send in sends:
         send()
     return count

@@ -82,7 +82,7 @@ def child(grants, members, parents_backend, parents_broker_pool):
         assert parents_backend is None or backend_pid() != parents_backend
 
     def waits_for_no_mutex_of_the_parent(store):
-        assert not backpressure.worker_backlog.is_long(NAME)
+        assert backpressure.worker_backlog.admits(NAME, is_retry=False)
         breakers.clear()
 
     failures = {}

@@ -47,7 +47,8 @@ def deadline_reason(
     requested = [branch for branch in requested if not branch.is_of_block]
     # Another node may be another project, which does not record its attempts in our rows.
     if any(branch.node == snapshot.node and not branch.begun for branch in requested):
-        reason += f"; no worker had started it: is one consuming {snapshot.node}.{Phase.PREPARE}?"
+        queue = f"{snapshot.node}.{Phase.PREPARE}"
+        reason += f"; no worker had received its request: is one consuming {queue}?"
     return reason
 
 

@@ -94,7 +94,8 @@ def arguments_of(gid: str, participant: str, column: Any) -> dict[str, Any]:
 
 def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
     seq, participant, using, mode, form, args, vote, actual, after_commit, *rest = row
-    attempt, outcome, remaining_ms, voters, period, protocol, result, has_references = rest
+    attempt, outcome, remaining_ms, voters, period, protocol, result, *flags = rest
+    has_references, was_swept = flags
     returned = None
     try:
         if mode == Mode.HTTP:
@@ -116,6 +117,7 @@ def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
         protocol=Protocol(protocol),
         has_row=True,
         has_references=has_references,
+        was_swept=was_swept,
         returned=returned,
         outcome=Outcome(outcome) if outcome else None,
         vote=Vote(vote) if vote else None,
@@ -131,7 +133,7 @@ def snapshots_of(rows: list[tuple[Any, ...]]) -> list[TransactionSnapshot]:
     for row in rows:
         heads[row[0]] = row[:11]
         seq, participant, node, using, mode, form, vote, actual, after_commit, *rest = row[11:]
-        precommitted, after, due, begun = rest
+        precommitted, after, due, begun, has_failed = rest
         branches.setdefault(row[0], []).append(
             BranchSnapshot(
                 seq=seq,
@@ -147,6 +149,7 @@ def snapshots_of(rows: list[tuple[Any, ...]]) -> list[TransactionSnapshot]:
                 after=tuple(database.load_json(after)),
                 due=due,
                 begun=begun,
+                has_failed=has_failed,
             )
         )
     return [_snapshot(head, tuple(branches[gid])) for gid, head in heads.items()]

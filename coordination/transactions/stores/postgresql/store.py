@@ -31,6 +31,7 @@ from coordination.transactions.core.types import (
     BranchWork,
     NewTransaction,
     Outcome,
+    Phase,
     TransactionSnapshot,
     TransactionStatus,
 )
@@ -62,13 +63,29 @@ DECIDE = "SELECT * FROM concord_decide(%s,%s,%s,%s,%s,%s,%s)"
 PRECOMMIT = "SELECT * FROM concord_precommit(%s,%s::int[],%s)"
 FINISH = "SELECT * FROM concord_finish(%s,%s::jsonb,%s)"
 NOTE = "SELECT concord_note(%s,%s,%s,%s::jsonb,%s,%s,%s)"
-CLAIM = "SELECT * FROM concord_claim_branches(%s,%s::int[])"
+# The event keeps the row's count of attempts, which includes the requests that found it busy.
+NOTE_POSTPONED = """
+SELECT concord_note(b.transaction_id, 'branch.delayed', b.seq,
+    %s::jsonb || jsonb_build_object('claims', b.attempts), %s, %s, %s)
+FROM concord_branch b WHERE b.transaction_id = %s AND b.seq = %s"""
+SWEEP_BY = """
+UPDATE concord_transaction
+SET next_at = least(next_at, clock_timestamp() + %s * interval '1 millisecond')
+WHERE gid = %s AND next_at IS NOT NULL"""
+POSTPONED_ATTEMPTS = """
+SELECT (data ->> 'claims')::int FROM concord_event_row
+WHERE object = 'transaction' AND name = %s AND data @> jsonb_build_object('seq', %s::int)
+    AND data -> 'claims' IS NOT NULL
+ORDER BY version DESC LIMIT 1"""
+CLAIM = """
+SELECT c.*, t.attempts > 0
+FROM concord_transaction t, concord_claim_branches(t.gid, %s::int[]) AS c WHERE t.gid = %s"""
 CLAIM_ONCE = """
 WITH unseen AS (
     UPDATE concord_transaction SET claimed_messages = coalesce(claimed_messages, '[]') || message
     FROM to_jsonb(%s::text) AS message
-    WHERE gid = %s AND NOT coalesce(claimed_messages @> message, false) RETURNING gid)
-SELECT c.* FROM unseen, concord_claim_branches(unseen.gid, %s::int[]) AS c"""
+    WHERE gid = %s AND NOT coalesce(claimed_messages @> message, false) RETURNING gid, attempts)
+SELECT c.*, unseen.attempts > 0 FROM unseen, concord_claim_branches(unseen.gid, %s::int[]) AS c"""
 ENLIST = "SELECT * FROM concord_enlist(%s,%s,%s::jsonb,%s,%s)"
 ARGUMENTS = """
 SELECT seq, participant, args FROM concord_branch WHERE transaction_id = %s AND seq = ANY(%s)"""
@@ -100,8 +117,19 @@ UPDATE concord_transaction t SET
     next_at = least(
         clock_timestamp() + interval '1 millisecond'
             * least(%s, %s * power(2, least(t.attempts, 16))) * (0.75 + random() / 2),
-        CASE WHEN t.outcome IS NULL AND t.deadline_at > clock_timestamp() THEN t.deadline_at END)
+        CASE WHEN t.outcome IS NULL AND t.deadline_at > clock_timestamp() THEN t.deadline_at END,
+        (SELECT min(b.next_at) FROM concord_branch b
+            WHERE b.transaction_id = t.gid AND b.next_at > clock_timestamp()))
 FROM due WHERE t.gid = due.gid RETURNING t.gid"""
+MAKE_DUE = """
+WITH t AS (
+    UPDATE concord_transaction SET next_at = clock_timestamp(), attempts = 0
+    WHERE gid = %s AND ended_at IS NULL RETURNING gid
+)
+UPDATE concord_branch b SET next_at = NULL FROM t
+WHERE b.transaction_id = t.gid AND b.actual IS NULL"""
+CLEAR_RETRY_TIMES = """
+UPDATE concord_branch SET next_at = NULL WHERE transaction_id = %s AND next_at IS NOT NULL"""
 SNAPSHOTS = """
 SELECT t.gid, t.node, t.protocol, t.outcome, t.deadline_at <= clock_timestamp(),
     t.ended_at IS NOT NULL, t.then_signature IS NOT NULL AND t.continued_at IS NULL,
@@ -109,7 +137,8 @@ SELECT t.gid, t.node, t.protocol, t.outcome, t.deadline_at <= clock_timestamp(),
     (extract(epoch FROM t.deadline_at - clock_timestamp()) * 1000)::bigint, t.register, t.period,
     b.seq, b.participant, b.node, b."using", b.mode, b.form, b.vote, b.actual,
     b.after_commit, b.precommitted_at IS NOT NULL, b.after,
-    coalesce(b.next_at <= clock_timestamp(), true), b.attempts > 0 OR b.last_error <> ''
+    coalesce(b.next_at <= clock_timestamp(), true), b.attempts > 0 OR b.last_error <> '',
+    b.next_at IS NOT NULL
 FROM concord_transaction t JOIN concord_branch b ON b.transaction_id = t.gid
 WHERE t.gid = ANY(%s) ORDER BY t.gid, b.seq"""
 # Only unfinished transactions have `next_at`, which limits the scan.
@@ -373,12 +402,31 @@ class CoordinatorStore:
         claimed with the same `message_id` before is omitted.
         """
         gids = sorted(seqs_by_gid)
-        sql, *leading = (CLAIM_ONCE, message_id) if message_id else (CLAIM,)
         replies = self._query_all(
-            *(Statement(sql, (*leading, gid, list(seqs_by_gid[gid]))) for gid in gids)
+            *(_claim_statement(gid, list(seqs_by_gid[gid]), message_id) for gid in gids)
         )
         rows_by_gid = zip(gids, replies, strict=True)
-        return [self.resolve(work_of(gid, row)) for gid, rows in rows_by_gid for row in rows]
+        works = [work_of(gid, row) for gid, rows in rows_by_gid for row in rows]
+        return [self.resolve(self._with_postponed_attempts(work)) for work in works]
+
+    def _with_postponed_attempts(self, work: BranchWork) -> BranchWork:
+        if not work.seems_to_crash or work.outcome is not None:
+            return work
+        rows = self._query(POSTPONED_ATTEMPTS, work.gid, work.seq)
+        return replace(work, postponed_attempts=rows[0][0]) if rows else work
+
+    def postpone(self, work: BranchWork, *, error: str, delay_ms: int, by: str) -> None:
+        """Record that an attempt has failed before its vote, and when the sweeper must resend."""
+        error = _storable(error)
+        data = {
+            "seq": work.seq,
+            "phase": Phase.PREPARE,
+            "attempt": work.attempt,
+            "error": error,
+            "retry_in_ms": delay_ms,
+        }
+        note = (json.dumps(data), error, delay_ms, _storable(by), work.gid, work.seq)
+        self._query_all(Statement(NOTE_POSTPONED, note), Statement(SWEEP_BY, (delay_ms, work.gid)))
 
     def results(self, gid: str) -> dict[int, RecordedResult]:
         """Return the stored results of a transaction's branches, by number."""
@@ -499,9 +547,17 @@ class CoordinatorStore:
 
         Each one's next sweep is postponed, so that other sweepers skip it meanwhile. That delay
         doubles with each sweep from `base_ms` up to `cap_ms`, with jitter. An undecided transaction
-        is also due at its deadline.
+        is also due at its deadline, and any transaction when one of its branches is.
         """
         return [row[0] for row in self._query(LEASE_DUE, limit, cap_ms, base_ms)]
+
+    def make_due(self, gid: str) -> None:
+        """Let the sweeper resend a transaction's pending requests at once."""
+        self._query(MAKE_DUE, gid)
+
+    def clear_retry_times(self, gid: str) -> None:
+        """Let a transaction's branches finish without waiting for the time of their next retry."""
+        self._query(CLEAR_RETRY_TIMES, gid)
 
     def unfinished(self, *, after: str, limit: int) -> list[str]:
         """Return up to `limit` ids (gids) of unfinished transactions that sort after `after`."""
@@ -555,6 +611,12 @@ class CoordinatorStore:
                 raise
             replies = database.run(self.using, *statements)
         return [reply.rows for reply in replies]
+
+
+def _claim_statement(gid: str, seqs: list[int], message_id: str) -> Statement:
+    if message_id:
+        return Statement(CLAIM_ONCE, (message_id, gid, seqs))
+    return Statement(CLAIM, (seqs, gid))
 
 
 def _results_json(gid: str, results: Sequence[BranchResult]) -> str:

@@ -136,7 +136,7 @@ def test_votes_missing_at_the_deadline_abort_it_with_the_reason() -> None:
     stored = row(gid)
     assert (stored.outcome, stored.ended_at is not None) == ("aborted", True)
     assert stored.reason == (
-        "deadline 60 s passed before test.b.add voted; no worker had started it: "
+        "deadline 60 s passed before test.b.add voted; no worker had received its request: "
         "is one consuming bank.prepare?"
     )
     assert ledger.prepared("bank_a") == []

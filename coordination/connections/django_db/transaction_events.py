@@ -35,10 +35,22 @@ class WriteTracker(Protocol):
     def finish(self, *, committed: bool) -> None: ...
 
 
+class OutboxWrite(Protocol):
+    """The outbox rows of one `publish` call, which are not committed yet."""
+
+    using: str
+
+    def move_to(self, using: str) -> None: ...
+
+
 class CommitGroup(Protocol):
     """The databases of a block, which commit together."""
 
     def database_for_messages(self, preferred: str | None) -> str: ...
+
+    def claim_queues(self, using: str) -> bool: ...
+
+    def add_outbox_write(self, write: OutboxWrite) -> None: ...
 
     def set_name(self, function_name: str) -> None: ...
 

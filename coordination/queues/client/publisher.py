@@ -42,7 +42,7 @@ def publish(  # noqa: PLR0913
     """
     check_batch_bytes(batch)
     using, batch = _joined_database(within, store), encrypt_batch(with_trace_context(batch), name)
-    if using is not None and using != store.database:
+    if using is not None and not _can_join(store, using):
         return write(name, given, batch, op=op, digest=digest, store=store, using=using)
     queue, retry = declared(), using is None
     try:
@@ -55,6 +55,14 @@ def publish(  # noqa: PLR0913
             raise
         return write(name, given, batch, op=op, digest=digest, store=store, using=using)
     return [each.id for each in published]
+
+
+def _can_join(store: QueueStore, using: str) -> bool:
+    """Return whether the store itself may publish in the transaction that is open on `using`."""
+    if using != store.database:
+        return False
+    group = transaction_events.group_of(connections[using])
+    return group is None or group.claim_queues(using)
 
 
 def _joined_database(within: str | None, store: QueueStore) -> str | None:

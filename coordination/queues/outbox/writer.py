@@ -1,10 +1,12 @@
 """Writes messages to the outbox in the caller's transaction, to be relayed after the commit."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
-from django.db import IntegrityError, transaction
+from django.db import IntegrityError, connections, transaction
 
+from coordination.connections.django_db import transaction_events
 from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
 from coordination.exceptions import NotSupportedByStore
 from coordination.queues.core import op_id_digests
@@ -36,17 +38,6 @@ def write(
     Raises InvalidArgument if the op id was used for different messages, and NotSupportedByStore if
     the database has no outbox table.
     """
-    with translate_timeouts(using):
-        is_migrated = has_outbox(using)
-    if not is_migrated:
-        raise NotSupportedByStore(
-            f"Database {using!r} has no concord_outbox table, which is needed to publish inside "
-            f"atomic(). Run manage.py migrate coordination --database={using}. If the project "
-            "sets DATABASE_ROUTERS, add coordination.routers.CoordinationRouter at the start of "
-            "that list before you migrate.",
-            name=name,
-            store=store.alias,
-        )
     rows = [
         OutboxMessage(
             op=op,
@@ -62,21 +53,61 @@ def write(
         )
         for number, each in enumerate(batch)
     ]
-    with translate_timeouts(using):
-        if _insert_first_row(rows[0], using=using):
-            for row in rows[1:]:
-                row.first = rows[0].id
-            OutboxMessage.objects.using(using).bulk_create(rows[1:])
-
-    # Not a partial: Django logs the `__qualname__` of a failed hook, and an AttributeError there
-    # would surface after the commit.
-    def relay_after_commit() -> None:
-        with statement_deadline(using):
-            relay.relay(using, op)
-
+    written = _OutboxWrite(op, using)
+    is_new = _insert(rows, using=using)
+    if is_new and (group := transaction_events.group_of(connections[using])) is not None:
+        group.add_outbox_write(written)
     # If this fails, `concord sweep` relays the messages later.
-    transaction.on_commit(relay_after_commit, using=using, robust=True)
+    transaction.on_commit(written.relay, using=using, robust=True)
     return [each.id for each in batch]
+
+
+@dataclass(slots=True)
+class _OutboxWrite:
+    """The rows of one publish call, and the database that has them."""
+
+    op: str
+    using: str
+
+    def move_to(self, using: str) -> None:
+        """Move the rows, unless a savepoint has undone them, to the end of another outbox."""
+        with translate_timeouts(self.using):
+            stored = OutboxMessage.objects.using(self.using).filter(op=self.op)
+            rows = list(stored.order_by("number"))
+            stored.delete()
+        self.using = using
+        for row in rows:
+            row.pk = None
+        if rows:
+            _insert(rows, using=using)
+
+    def relay(self) -> None:
+        """Publish the rows, after their commit."""
+        with statement_deadline(self.using):
+            relay.relay(self.using, self.op)
+
+
+def _insert(rows: Sequence[OutboxMessage], *, using: str) -> bool:
+    """Insert the rows of a publish call. Return False if its op id has already written them."""
+    first, *others = rows
+    with translate_timeouts(using):
+        is_migrated = has_outbox(using)
+    if not is_migrated:
+        raise NotSupportedByStore(
+            f"Database {using!r} has no concord_outbox table, which is needed to publish inside "
+            f"atomic(). Run manage.py migrate coordination --database={using}. If the project "
+            "sets DATABASE_ROUTERS, add coordination.routers.CoordinationRouter at the start of "
+            "that list before you migrate.",
+            name=first.queue,
+            store=first.store,
+        )
+    with translate_timeouts(using):
+        if not _insert_first_row(first, using=using):
+            return False
+        for row in others:
+            row.first = first.id
+        OutboxMessage.objects.using(using).bulk_create(others)
+    return True
 
 
 def _insert_first_row(row: OutboxMessage, *, using: str) -> bool:

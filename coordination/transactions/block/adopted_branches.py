@@ -27,6 +27,8 @@ _LOCK_BRANCH = f"""
 SELECT set_config('lock_timeout', %s, true),
     set_config('idle_in_transaction_session_timeout', %s, true), {lost_sessions.MARK_TRANSACTION},
     set_config('concord.branch', %s, true), pg_advisory_xact_lock(hashtextextended(%s, 0))"""
+# A prepared transaction keeps this lock, which `recovery.orphans` sees without the coordinator.
+_MARK_MESSAGES = ", pg_advisory_xact_lock(hashtextextended(%s, 1))"
 
 
 class AdoptedAttempt(XaAttempt):
@@ -52,7 +54,10 @@ class AdoptedAttempt(XaAttempt):
 
     def _before_seal(self) -> Sequence[Statement]:
         self._member.may_be_durable = True
-        return [Statement(_LOCK_BRANCH, (*self._timeouts(), self._attempt_id, self.branch_gid))]
+        params = (*self._timeouts(), self._attempt_id, self.branch_gid)
+        if self._member.has_messages:
+            return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, (*params, self.branch_gid))]
+        return [Statement(_LOCK_BRANCH, params)]
 
     def _handle_failure(self, error: Exception) -> None:
         # A tombstone shows that the transaction was aborted, for a reason of its own.
@@ -84,7 +89,7 @@ def commit_last_resource(work: BranchWork, member: BlockDatabase) -> BranchBallo
             member.may_be_durable = True
             member.end_transaction()
     except django.db.Error as error:
-        member.finish(committed=False)
+        member.discard()
         if not isinstance(error, MustRollBack) and not is_connection_error(error):
             member.refusal = error
         return tcc.abort_unless_reserved(work, describe_error(error), lookup(work.participant))

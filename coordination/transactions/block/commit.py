@@ -16,6 +16,7 @@ from typing import Any
 
 from coordination import conf
 from coordination.connections.django_db import database
+from coordination.connections.django_db.errors import DatabaseNotSupported
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.transaction_events import DetachedCallbacks
 from coordination.exceptions import (
@@ -31,6 +32,7 @@ from coordination.runtime import clock, deadlines
 from coordination.transactions.block import adopted_branches, in_place
 from coordination.transactions.block.adopted_branches import AdoptedAttempt
 from coordination.transactions.block.databases import BlockDatabase, WriteStatus
+from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.client.driver import TransactionDriver
 from coordination.transactions.client.enlistment_rules import EnlistmentRules
 from coordination.transactions.client.options import (
@@ -39,6 +41,7 @@ from coordination.transactions.client.options import (
     resolve_register,
 )
 from coordination.transactions.core import saga_progress
+from coordination.transactions.core.block_order import PUBLISH_PARTICIPANT
 from coordination.transactions.core.steps import Step
 from coordination.transactions.core.types import (
     BLOCK_PARTICIPANT,
@@ -128,17 +131,26 @@ class BlockTransaction:
         """Add to a counter with the commit."""
         self._draft.add(counter, amount, options)
 
-    def run_in_place(self) -> None:
+    def run_in_place(self, messages: BlockMessages) -> None:
         """Change the queues and counters of the block's own databases, in its transactions.
 
         As branches, they would need a second session, and might wait for the block's row locks.
+        Messages remain a branch if their database cannot commit after the block's other ones.
         """
-        for effect in self._draft.take_effects(
-            lambda e: e.mode is Mode.XA and e.using in self._databases
-        ):
+        used = {alias for alias, member in self._databases.items() if member.is_used}
+        used |= {each.using for each in self._draft.enlistments if each.using in self._databases}
+
+        def fits(effect: Enlistment) -> bool:
+            member = self._databases.get(effect.using)
+            if effect.mode is not Mode.XA or member is None:
+                return False
+            if not effect.participant.startswith(PUBLISH_PARTICIPANT):
+                return True
+            return messages.claim_queues(member, is_alone=used == {member.alias})
+
+        for effect in self._draft.take_effects(fits):
             context = Context(gid=self.gid, branch=self.gid, remaining_ms=self._options.deadline_ms)
             args = json.loads(effect.args_json)
-            self._databases[effect.using].has_messages |= "messages" in args
             in_place.run_body(self.name, effect, context, args)
         if any(member.is_in_test_case for member in self._databases.values()):
             returned = in_place.run_in_test_case(self.name, self.gid, self._draft.enlistments)
@@ -202,7 +214,7 @@ class BlockTransaction:
             if member.is_used:
                 member.suspend()
             else:
-                member.finish(committed=True)
+                member.finish(None)
         new = self._driver.plan(prepares_all=bool(forms))
         branches = list(new.branches)
         for member in sorted(forms, key=lambda m: (forms[m] is not Form.PREPARE, m.has_messages)):
@@ -218,6 +230,7 @@ class BlockTransaction:
                 inline=True,
                 args={},
                 after=tuple(before.seq for before in earlier),
+                has_messages=member.has_messages and form is Form.PREPARE,
             )
             branches.append(branch)
         protocol = Protocol.LAST_RESOURCE if Form.PIVOT in forms.values() else new.protocol
@@ -236,6 +249,13 @@ class BlockTransaction:
                     f"--database {alias}`.",
                 )
         unprepared = [member for member, status in self._written.items() if not status.can_prepare]
+        for member in unprepared:
+            if member.has_messages and len(self._written) > 1:
+                raise self._unsupported_error(
+                    member.alias,
+                    f"database {member.alias!r} has stopped preparing transactions, so its "
+                    "messages would start before the other databases commit. Repeat the work.",
+                )
         has_row_register = self._options.register == ROW_REGISTER
         forms = dict.fromkeys(self._written, Form.PREPARE)
         for member, status in self._written.items():
@@ -248,7 +268,7 @@ class BlockTransaction:
         return forms
 
     def _unsupported_error(self, alias: str, problem: str) -> NotSupportedByStore:
-        return NotSupportedByStore(
+        return DatabaseNotSupported(
             f"transaction {self.name!r} committed nothing: {problem}", name=self.name, store=alias
         )
 
@@ -263,7 +283,7 @@ class BlockTransaction:
             self._failure = error
         finally:
             for member in self._written:
-                deadlines.run_cleanup(partial(member.finish, committed=False))
+                deadlines.run_cleanup(member.discard)
         if begin is None or begin.result is None:
             self._driver.abandon()
             return
@@ -308,7 +328,7 @@ class BlockTransaction:
         return []
 
     def _apply(self, new: NewTransaction) -> None:
-        """Finish the branches. Those with messages go last, so that consumers see the rows."""
+        """Finish the branches, in the order of `block_order`."""
         has_participants = not all(branch.is_of_block for branch in new.branches)
         if has_participants:
             (snapshot,) = store().snapshots([self.gid])
@@ -321,17 +341,9 @@ class BlockTransaction:
             and action_runner.can_finish_locally(branch)
             and not branch.finished
         ]
-        with_messages = {member.alias for member in self._written if member.has_messages}
-        first = [work for work in prepared if work.using not in with_messages]
-        second = [work for work in prepared if work.using in with_messages]
-        for works in filter(None, (first, second)):
-            results = completion.finish_and_record(works, Outcome.COMMITTED)
-            self._driver.record_applied(
-                result.seq for result in results if not result.actual.heuristic
-            )
-            if len(results) < len(works):
-                return
-        if has_participants:
+        results = completion.commit_block(snapshot, prepared)
+        self._driver.record_applied(result.seq for result in results if not result.actual.heuristic)
+        if has_participants and len(results) >= len(prepared):
             inline = [branch.seq for branch in new.inline_participants]
             SagaRunner(gid=self.gid, local_seqs=inline, recheck_all=True).advance()
 
@@ -402,7 +414,14 @@ def _find_obstacle(written: Written) -> tuple[str, str] | None:
             "not PostgreSQL. Set COORDINATION['TRANSACTIONS']['USING'] to a database on "
             "PostgreSQL 15 or later."
         )
-    for member in written:
+    for member, status in written.items():
+        if status.foreign_table is not None:
+            return member.alias, (
+                f"it wrote to the foreign table {status.foreign_table} of database "
+                f"{member.alias!r}, and PostgreSQL cannot prepare such a write. Add the remote "
+                "database to DATABASES and to the block, or write to the table in a transaction "
+                "of its own."
+            )
         if member.connection.vendor not in BARRIER_VENDORS:
             return member.alias, (
                 f"database {member.alias!r} is {member.connection.vendor}, and only PostgreSQL and "

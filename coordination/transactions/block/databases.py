@@ -5,12 +5,18 @@ from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import django.db
 from django.db import connections, transaction
 
 from coordination.connections.django_db import atomic_blocks, database, patches, testcase
-from coordination.connections.django_db.deadlines import clear_block_limit, statement_deadline
+from coordination.connections.django_db.deadlines import (
+    clear_block_limit,
+    statement_deadline,
+    translate_timeouts,
+)
+from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.lazy_transaction import LazyTransaction
 from coordination.connections.django_db.transaction_events import CommitHook
 from coordination.connections.shared_connections import borrowed_sessions
@@ -22,7 +28,7 @@ from coordination.transactions.branches.xa_attempt import MustRollBack
 _SETS_ROLE = re.compile(r"\s*(SET\s+(LOCAL\s+)?ROLE|SELECT\s+set_config)", re.IGNORECASE)
 # Deferred triggers belong to the project, so they run before its settings are reset. A setting is
 # reset, for this transaction, only if it would hide Concord's tables or weaken the commit.
-_INSPECT = """
+_INSPECT = f"""
 SET CONSTRAINTS ALL IMMEDIATE;
 SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('max_prepared_transactions') <> '0',
@@ -31,12 +37,18 @@ SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     CASE WHEN to_regclass('concord_witness') IS NULL THEN set_config('search_path', NULL, true) END,
     CASE WHEN %s OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
         THEN set_config('role', %s, true) END,
-    CASE WHEN current_setting('synchronous_commit') = 'off'
-        THEN set_config('synchronous_commit', NULL, true) END"""
-# A write to a foreign table assigns no transaction id, without which its branch is read-only.
-_MARK_FOREIGN_WRITE = """
-SELECT pg_current_xact_id() FROM pg_locks l JOIN pg_foreign_table f ON f.ftrelid = l.relation
-WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock' LIMIT 1"""
+    {MAKE_DURABLE}"""  # noqa: S608
+# A write to a foreign table assigns no transaction id. Only its lock shows it, as in the SQL
+# function `concord_reject_foreign_writes`, whose error would also stop a commit of one database.
+_FIND_FOREIGN_WRITE = """
+SELECT c.oid::regclass::text FROM pg_locks l
+    JOIN pg_foreign_table f ON f.ftrelid = l.relation JOIN pg_class c ON c.oid = l.relation
+WHERE l.pid = pg_backend_pid() AND (l.mode = 'RowExclusiveLock'
+    OR l.mode = 'AccessExclusiveLock' AND age(c.xmin) > 0 AND age(f.xmin) > 0) LIMIT 1"""
+_CAN_PREPARE = "SELECT current_setting('max_prepared_transactions') <> '0'"
+
+# The setting changes only with a restart.
+_can_prepare_by_session: WeakKeyDictionary[Any, bool] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,6 +58,8 @@ class WriteStatus:
     is_written: bool
     can_prepare: bool = False
     is_read_committed: bool = False
+    foreign_table: str | None = None
+    """A foreign table that the transaction has written to."""
 
 
 class BlockDatabase:
@@ -71,6 +85,7 @@ class BlockDatabase:
         self.has_seen_write = False
         """Whether the text of a statement showed a write. PostgreSQL itself knows of more."""
         self.has_messages = False
+        """Whether the block's messages and tasks are here. Known only when the block ends."""
         self.may_be_durable = False
         """Whether PREPARE or COMMIT may have been sent."""
         self.refusal: Exception | None = None
@@ -163,11 +178,28 @@ class BlockDatabase:
             self.connection, _INSPECT, self._first_role is not None, role
         )
         is_written, can_prepare, is_read_committed, has_foreign_tables, *_ = row
-        if has_foreign_tables and not is_written:
-            is_written = bool(atomic_blocks.run_unobserved(self.connection, _MARK_FOREIGN_WRITE))
+        _can_prepare_by_session[self.connection.connection] = can_prepare
+        found: tuple[str, ...] = ()
+        if has_foreign_tables:
+            found = atomic_blocks.run_unobserved(self.connection, _FIND_FOREIGN_WRITE)
         return WriteStatus(
-            is_written=is_written, can_prepare=can_prepare, is_read_committed=is_read_committed
+            is_written=is_written or bool(found),
+            can_prepare=can_prepare,
+            is_read_committed=is_read_committed,
+            foreign_table=found[0] if found else None,
         )
+
+    def can_prepare(self) -> bool:
+        """Return whether the server prepares transactions. Each session is queried only once."""
+        if self.connection.vendor != "postgresql":
+            return False
+        session = patches.session_of(self.connection)
+        if session is None or session not in _can_prepare_by_session:
+            with translate_timeouts(self.alias):
+                (answer,) = atomic_blocks.run_unobserved(self.connection, _CAN_PREPARE)
+            session = self.connection.connection
+            _can_prepare_by_session[session] = answer
+        return _can_prepare_by_session[session]
 
     # Django's levels
 
@@ -245,13 +277,16 @@ class BlockDatabase:
         else:
             self.connection.autocommit = True
 
-    def finish(self, *, committed: bool) -> None:
-        """End the transaction if it is still open. Only one without writes is committed here."""
+    def finish(self, error: BaseException | None) -> None:
+        """Call `end_transaction` within a time limit. Only a failed commit raises an error."""
         self.resume()
-        error = None if committed else MustRollBack("the block is rolled back")
-        limit = statement_deadline(self.alias) if self.is_used else nullcontext()
-        with suppress(django.db.Error), limit:
+        with statement_deadline(self.alias) if self.is_used else nullcontext():
             self.end_transaction(error=error)
+
+    def discard(self) -> None:
+        """Roll back the transaction, if it is still open."""
+        with suppress(django.db.Error):  # the session is gone then, and its transaction with it
+            self.finish(MustRollBack("the block is rolled back"))
 
     def reopen(self) -> None:
         """Show the outermost level again after `end_transaction`. Leaving it sends nothing."""

@@ -5,6 +5,7 @@ The exits of the databases are therefore nested: where Django would run one's ho
 left, and the last runs all hooks. A shared commit happens before that, unseen by `Atomic`.
 """
 
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -27,8 +28,11 @@ from coordination.runtime import clock, deadlines
 from coordination.transactions.block.commit import BlockTransaction, can_share_commit
 from coordination.transactions.block.databases import BlockDatabase, WriteStatus
 from coordination.transactions.block.levels import Levels
+from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.branches.xa_attempt import MustRollBack
 from coordination.transactions.core.types import Outcome
+
+logger = logging.getLogger(__name__)
 
 _ASSUMED_WRITTEN = WriteStatus(is_written=True)
 
@@ -41,8 +45,11 @@ def cleanup_due(due: float) -> float:
 class BlockEnding:
     """The end of one block: `commit` if its code asks for that, and then always `close`."""
 
-    def __init__(self, levels: Levels, *, due: float, is_explicit: bool) -> None:
+    def __init__(
+        self, levels: Levels, messages: BlockMessages, *, due: float, is_explicit: bool
+    ) -> None:
         self._levels = levels
+        self._messages = messages
         self._members = list(levels.members.values())
         self._due = due
         self._is_explicit = is_explicit
@@ -52,6 +59,7 @@ class BlockEnding:
         self._hooks: list[CommitHook] = []
         self._callbacks = DetachedCallbacks()
         self._trackers: list[WriteTracker] = []
+        self._failed_reader: tuple[str, django.db.Error] | None = None
         self.is_committed = False
 
     def commit(self, transaction: Callable[[], BlockTransaction], *, has_branches: bool) -> None:
@@ -64,10 +72,13 @@ class BlockEnding:
                 "began or ended. Do not catch a signal handler's exception inside the block."
             )
         written = self._find_written(has_branches=has_branches)
+        is_alone = len(written) <= 1 and not has_branches
+        if not is_alone:
+            self._messages.gather(written)
         for member in written:
             transaction_events.announce_commit(member.connection)
         self._detach()
-        if len(written) <= 1 and not has_branches:
+        if is_alone:
             self._commit_alone(next(iter(written), self._members[0]))
         elif not has_branches and _commits_in_sequence(written):
             _commit_in_sequence(list(written))
@@ -75,6 +86,7 @@ class BlockEnding:
             self._leave(self._members)
         else:
             self._commit_shared(transaction(), written)
+        self._require_readers_committed()
 
     def close(self, error: BaseException | None) -> None:
         """Roll back what is still open, and release the locks."""
@@ -155,13 +167,16 @@ class BlockEnding:
         """Wait until every database shows the outcome, or leave the hooks to the background."""
         outcome = None
         try:
-            deadlines.run(self._finish_transactions, until=cleanup_due(self._due))
-            outcome = transaction.wait_until_visible()
+            try:
+                outcome = transaction.wait_until_visible()
+                if outcome is not None:
+                    self.is_committed = outcome is Outcome.COMMITTED
+            finally:
+                deadlines.run(self._finish_transactions, until=cleanup_due(self._due))
         finally:
             if outcome is None:
                 transaction.defer(self._take_callbacks())
             else:
-                self.is_committed = outcome is Outcome.COMMITTED
                 of_participants = transaction.take_callbacks()
                 self._hooks += of_participants.hooks
                 self._callbacks.end_callbacks += of_participants.end_callbacks
@@ -170,9 +185,30 @@ class BlockEnding:
         return outcome
 
     def _finish_transactions(self) -> None:
+        finish = self._commit_reader if self.is_committed else BlockDatabase.discard
         with ExitStack() as stack:
             for member in self._members:
-                stack.callback(member.finish, committed=self.is_committed)
+                if not member.was_ended:
+                    stack.callback(finish, member)
+
+    def _commit_reader(self, member: BlockDatabase) -> None:
+        """Commit a database without writes. Its error must not stop the hooks, so it waits."""
+        try:
+            member.finish(None)
+        except django.db.Error as error:
+            logger.warning("Database %r could not commit after its block: %s", member.alias, error)
+            self._failed_reader = (member.alias, error)
+
+    def _require_readers_committed(self) -> None:
+        """Report a failed `_commit_reader`, because NOTIFY has an effect without being a write."""
+        if self._failed_reader is not None:
+            alias, error = self._failed_reader
+            raise DatabaseOutcomeUnknown(
+                f"The block's writes are committed, so do not repeat them. Database {alias!r}, in "
+                f"which the block changed no rows, then failed to commit: {error}. A NOTIFY in "
+                "that database may be lost.",
+                store=alias,
+            ) from error
 
     def _take_callbacks(self) -> DetachedCallbacks:
         """Remove the callbacks that must wait for a commit which is not visible yet.
@@ -213,8 +249,8 @@ class BlockEnding:
         self._hooks += connection.run_on_commit
         connection.run_on_commit = []
         if others:
-            if others[0].is_used:  # it has no writes, so its errors must not stop the hooks
-                others[0].finish(committed=True)
+            if others[0].is_used:
+                self._commit_reader(others[0])
             clear_block_limit(others[0].connection)
             self._leave(others)
             return

@@ -20,6 +20,7 @@ from coordination.connections.django_db import atomic_blocks, patches, transacti
 from coordination.connections.django_db.deadlines import set_block_limit
 from coordination.connections.django_db.errors import as_database_error, is_connection_error
 from coordination.connections.django_db.patches import AtomicMethods
+from coordination.connections.django_db.transaction_events import OutboxWrite
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.runtime import clock, deadlines
 from coordination.transactions.block import deadlock_check, labels, listed_databases
@@ -28,6 +29,7 @@ from coordination.transactions.block.databases import BlockDatabase, exception_i
 from coordination.transactions.block.ending import BlockEnding, cleanup_due
 from coordination.transactions.block.handle import AtomicTransaction, enlistments_of
 from coordination.transactions.block.levels import Levels
+from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX
 from coordination.transactions.client.stray_writes import WriteWatch
 from coordination.transactions.errors import aborted_error
@@ -76,6 +78,7 @@ class OpenBlock:
         self._deadline_s = math.inf if deadline_ms is None else deadline_ms / 1000
         self._due = clock.monotonic() + self._deadline_s
         self._levels = Levels()
+        self._messages = BlockMessages()
         self._joined: list[BlockDatabase] = []
         self._join_callbacks: list[Callable[[Any], None]] = []
         self._write_watch: WriteWatch | None = None
@@ -114,8 +117,15 @@ class OpenBlock:
         member = self.databases.get(preferred or "") or max(
             self.databases.values(), key=lambda member: (member.has_seen_write, member.is_used)
         )
-        member.has_messages = True
         return member.alias
+
+    def claim_queues(self, using: str) -> bool:
+        """Return whether a message may bypass the outbox, to a queue in the database `using`."""
+        return self._messages.claim_queues(self.databases[using])
+
+    def add_outbox_write(self, write: OutboxWrite) -> None:
+        """Note outbox rows, which the commit may move to another database."""
+        self._messages.outbox_writes.append(write)
 
     # Entering
 
@@ -275,7 +285,9 @@ class OpenBlock:
         if self._handle is not None:
             enlistments_of(self._handle).is_open = False
         self._join_callbacks.clear()
-        return BlockEnding(self._levels, due=self._due, is_explicit=self._is_explicit)
+        return BlockEnding(
+            self._levels, self._messages, due=self._due, is_explicit=self._is_explicit
+        )
 
     def _wants_commit(self, error: BaseException | None) -> bool:
         """Return whether the block's code asks for a commit. Raises TransactionAborted if late."""
@@ -291,7 +303,9 @@ class OpenBlock:
     def _commit(self, ending: BlockEnding) -> None:
         created = None if self._handle is None else enlistments_of(self._handle).created
         if created is not None:
-            deadlines.run(created.run_in_place, until=cleanup_due(self._due))
+            deadlines.run(
+                partial(created.run_in_place, self._messages), until=cleanup_due(self._due)
+            )
         ending.commit(self._transaction, has_branches=created is not None and created.has_branches)
 
     def _transaction(self) -> BlockTransaction:

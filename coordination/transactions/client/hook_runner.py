@@ -17,6 +17,7 @@ from coordination.exceptions import CoordinationError, OutcomeUnknown
 from coordination.runtime import clock, deadlines
 from coordination.transactions.branches import witness_rows, xa
 from coordination.transactions.client.outcome_waiter import OutcomeWaiter
+from coordination.transactions.core import block_order, saga_progress
 from coordination.transactions.core.types import NewBranch, NewTransaction, Outcome
 from coordination.transactions.errors import RETRYABLE
 from coordination.transactions.participants.commit_hooks import CommitHooks
@@ -66,12 +67,28 @@ class HookRunner:
             return None
         if decision.outcome is Outcome.ABORTED:
             return decision.outcome
-        for branch in unapplied(self.new, self.hooks):
-            with suppress(CoordinationError, *RETRYABLE):
-                self._apply(branch)
+        for stage in self._stages():
+            was_reached = [self._try_apply(branch) for branch in stage]
+            if not all(was_reached):
+                break
         if self.lost_database is not None:
             return Outcome.ABORTED  # as far as the hooks are concerned
         return None if unapplied(self.new, self.hooks) else decision.outcome
+
+    def _stages(self) -> list[list[NewBranch]]:
+        """Return the unapplied branches in groups. Only a block has more than one."""
+        pending = {branch.seq: branch for branch in unapplied(self.new, self.hooks)}
+        if not any(branch.is_of_block for branch in pending.values()):
+            return [[*pending.values()]]
+        stages = block_order.stages(saga_progress.after_begin(self.new))
+        return [[pending[b.seq] for b in stage if b.seq in pending] for stage in stages]
+
+    def _try_apply(self, branch: NewBranch) -> bool:
+        try:
+            self._apply(branch)
+        except (CoordinationError, *RETRYABLE):
+            return False
+        return True
 
     def _apply(self, branch: NewBranch) -> None:
         work = self.new.first_attempt(branch)

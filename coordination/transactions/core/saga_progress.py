@@ -44,6 +44,7 @@ def after_begin(new: NewTransaction) -> TransactionSnapshot:
                 using=branch.using,
                 mode=branch.mode,
                 form=branch.form,
+                after_commit=branch.has_messages,
                 after=branch.after,
                 begun=False,
             )

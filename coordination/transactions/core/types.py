@@ -184,6 +184,8 @@ class NewBranch:
     args: dict[str, Any] = field(repr=False)
     after: tuple[int, ...] = ()
     """In a saga, the numbers of the branches that this one comes after."""
+    has_messages: bool = False
+    """Whether this is the database of a block that holds its messages. See `block_order`."""
 
     @property
     def is_of_block(self) -> bool:
@@ -249,6 +251,7 @@ class NewTransaction:
             args=branch.args,
             remaining_ms=self.deadline_ms,
             protocol=self.protocol,
+            after_commit=branch.has_messages,
             quorum=self.quorum,
             local=self.local,
             has_row=True,
@@ -419,12 +422,18 @@ class BranchWork:
     """Whether the branch is in this project's coordinator tables."""
     has_references: bool = False
     """Whether any branch of a claimed transaction uses the result of another."""
+    is_in_block: bool = False
+    """Whether a claimed transaction is that of a block, whose branches commit in stages."""
     reference_error: str = ""
     """Why a result in the arguments is unusable. No process can then have run the branch."""
     returned: Returned | None = field(default=None, repr=False)
     """The recorded result of a claimed HTTP branch."""
     local: LocalResults | None = field(default=None, repr=False, compare=False)
     """Set in the process of the transaction's caller."""
+
+    @property
+    def is_of_block(self) -> bool:
+        return self.participant.startswith(BLOCK_PARTICIPANT)
 
     @property
     def branch_gid(self) -> str:

@@ -356,7 +356,7 @@ class BranchGroup:
                 attempt.close()
             try:
                 with breakers.track(attempt.work):
-                    self.ballots.append(xa.vote_of(attempt))
+                    self.ballots.append(_vote_of(attempt))
             except (BranchBusy, InDoubt) as error:
                 failure = error
         if failure is not None:
@@ -491,6 +491,12 @@ def finish(*groups: BranchGroup, finish_locally: bool) -> None:
     # Messages come last, so that a slow broker does not prolong this process's row locks.
     for group, works in own:
         group.finish_others(works, finish_locally=finish_locally)
+
+
+def _vote_of(attempt: XaAttempt) -> BranchBallot:
+    """Return the attempt's vote, which also records whether a block's messages are in it."""
+    ballot = xa.vote_of(attempt)
+    return replace(ballot, after_commit=True) if attempt.work.after_commit else ballot
 
 
 def _run_order(work: BranchWork) -> int:

@@ -6,11 +6,13 @@ the sweeper retries it.
 
 import logging
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from django.db import connections
 
+from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import StatementBatch
 from coordination.exceptions import DecryptionFailed, ResultUnavailable, UnknownParticipant
@@ -28,6 +30,7 @@ from coordination.transactions.branches import (
     witness_rows,
     xa,
 )
+from coordination.transactions.core import block_order
 from coordination.transactions.core.results import Returned
 from coordination.transactions.core.types import (
     ActualOutcome,
@@ -37,6 +40,7 @@ from coordination.transactions.core.types import (
     Mode,
     Outcome,
     Phase,
+    TransactionSnapshot,
 )
 from coordination.transactions.errors import (
     RETRYABLE,
@@ -63,7 +67,45 @@ def finish_and_record(works: Sequence[BranchWork], outcome: Outcome) -> list[Bra
     The branches may belong to several transactions. The results are recorded in the coordinator's
     database. A branch that could not be finished has no result, and is retried later.
     """
-    finished = [*_finish_all(works, outcome)]
+    blocks = {work.gid for work in works if work.is_in_block or work.is_of_block}
+    if outcome is Outcome.ABORTED or not blocks:
+        return _record([*_finish_all(works, outcome)])
+    finished = [*_finish_all([work for work in works if work.gid not in blocks], outcome)]
+    for snapshot in store().snapshots(blocks):
+        own = [work for work in works if work.gid == snapshot.gid]
+        # A last resource has no stage, and is unfinished only if its vote was repeated.
+        finished += _finish_all([work for work in own if work.form is not Form.PREPARE], outcome)
+        finished += _commit_in_stages(snapshot, own)
+    return _record(finished)
+
+
+def commit_block(snapshot: TransactionSnapshot, works: Sequence[BranchWork]) -> list[BranchResult]:
+    """Like `finish_and_record`, for the caller of a committed block, who has its snapshot."""
+    return _record([*_commit_in_stages(snapshot, works)])
+
+
+def _commit_in_stages(
+    snapshot: TransactionSnapshot, works: Sequence[BranchWork]
+) -> Iterator[tuple[BranchWork, BranchResult]]:
+    """Commit a block's `works` whose turn has come, and then the prepared branches that waited."""
+    given = {work.seq: work for work in works}
+    node = conf.current().node
+    has_progressed = False
+    for stage in block_order.stages(snapshot):
+        due = [given[branch.seq] for branch in stage if branch.seq in given]
+        others = [branch for branch in stage if branch.seq not in given and branch.due]
+        unblocked = [other.seq for other in others if block_order.needs_only_commit(node, other)]
+        if has_progressed and unblocked:
+            with suppress(*RETRYABLE):  # or the sweeper requests them
+                due += store().claim(snapshot.gid, unblocked)
+        finished = [*_finish_all(due, Outcome.COMMITTED)]
+        yield from finished
+        if len(finished) < len(stage):
+            return
+        has_progressed = True
+
+
+def _record(finished: Sequence[tuple[BranchWork, BranchResult]]) -> list[BranchResult]:
     results: dict[str, list[BranchResult]] = {}
     for work, result in finished:
         if result.actual is ActualOutcome.COMMITTED:
@@ -209,9 +251,8 @@ def _complete(work: BranchWork, outcome: Outcome, request: StatementBatch | None
         if result.actual is ActualOutcome.COMMITTED and participant is not None:
             participant.notify_committed(work.args)
     hit("branch.finish.after")
-    if result.actual is ActualOutcome.COMMITTED and (
-        work.after_commit or _is_forward(work, outcome)
-    ):
+    has_tasks = (work.after_commit and not work.is_of_block) or _is_forward(work, outcome)
+    if result.actual is ActualOutcome.COMMITTED and has_tasks:
         return replace(result, returned=send_after_commit(work))
     return result
 

@@ -25,6 +25,7 @@ from coordination.kernel.transaction_ids import (
     quorum_spec_of,
 )
 from coordination.transactions.branches import precommit, xa
+from coordination.transactions.core import block_order
 from coordination.transactions.core.types import (
     BranchWork,
     Form,
@@ -57,8 +58,11 @@ deadline, is unreachable. The sweeper proposes an abort, or a commit if the bran
 all votes were yes (three-phase commit).
 """
 # No LIMIT: branches that are left alone would hide the others. The server's own limit is low.
+# A block's branch that holds messages keeps this advisory lock; see `adopted_branches`.
 PREPARED = """
-SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float FROM pg_prepared_xacts
+SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float,
+    NOT pg_try_advisory_xact_lock_shared(hashtextextended(gid, 1))
+FROM pg_prepared_xacts
 WHERE database = current_database() AND starts_with(gid, %s) AND NOT pg_is_in_recovery()
     AND clock_timestamp() - prepared >= %s * interval '1 second'
 ORDER BY prepared"""
@@ -81,6 +85,8 @@ class PreparedBranch:
     seq: int
     age_s: float
     quorum: QuorumSpec | None = None
+    has_messages: bool = False
+    """Whether it holds the messages of a block, which must commit after the block's other rows."""
 
 
 def sweep(*, min_age_s: float = MIN_AGE_S) -> int:
@@ -98,7 +104,10 @@ def aliases() -> list[str]:
 
 
 def all_prepared() -> list[PreparedBranch]:
-    """Return this node's prepared branches. Raises if a participant's database is unreachable."""
+    """Return this node's prepared branches, in an order in which they may commit.
+
+    Raises if a participant's database is unreachable.
+    """
     declared = _declared_aliases()
     found: dict[str, PreparedBranch] = {}
     for using in dict.fromkeys([*declared, *aliases()]):
@@ -109,7 +118,7 @@ def all_prepared() -> list[PreparedBranch]:
             if using in declared:
                 raise
             logger.warning("Cannot list the prepared branches of database %s: %s", using, error)
-    return list(found.values())
+    return sorted(found.values(), key=lambda branch: branch.has_messages)
 
 
 def _declared_aliases() -> list[str]:
@@ -135,7 +144,7 @@ def prepared(using: str, *, min_age_s: float = 0) -> list[PreparedBranch]:
     """Return this node's branches that have been prepared in `using` for at least `min_age_s`."""
     rows = database.rows(using, PREPARED, (f"cc:{conf.current().node}-", min_age_s))
     branches = []
-    for branch_gid, age_s in rows:
+    for branch_gid, age_s, has_messages in rows:
         parsed = parse_branch_gid(branch_gid)
         if parsed is not None:
             gid, seq = parsed
@@ -147,6 +156,7 @@ def prepared(using: str, *, min_age_s: float = 0) -> list[PreparedBranch]:
                     seq=seq,
                     age_s=age_s,
                     quorum=quorum_spec_of(branch_gid),
+                    has_messages=has_messages,
                 )
             )
     return branches
@@ -201,11 +211,14 @@ def _finish(orphan: PreparedBranch, snapshot: TransactionSnapshot | None, submit
     branch = snapshot.branches[orphan.seq - 1]
     if branch.finished:
         return finish(orphan, snapshot.outcome)
+    if branch.seq in block_order.waiting(snapshot):
+        return False
     # The outcome was decided long ago and no message finished the branch; perhaps no worker is
     # running. Finishing needs no participant code, so release the locks here.
-    work = replace(_work(orphan), after_commit=branch.after_commit)
+    has_tasks = branch.after_commit and not branch.is_of_block
+    work = replace(_work(orphan), after_commit=has_tasks, is_in_block=branch.is_of_block)
     record = partial(completion.finish_and_record, [work], snapshot.outcome)
-    if not branch.after_commit:
+    if not has_tasks:
         record()
     elif finish(orphan, snapshot.outcome):
         submit(BROKER, orphan.branch_gid, record)
@@ -235,15 +248,20 @@ def _finish_from_quorum(orphan: PreparedBranch) -> bool:
             error,
         )
         return False
+    if outcome is Outcome.COMMITTED and orphan.has_messages:
+        return False  # only the coordinator's rows show whether the other databases have committed
     return outcome is not None and finish(orphan, outcome)
 
 
 def finish(orphan: PreparedBranch, outcome: Outcome) -> bool:
     """Commit or roll back a branch that was left prepared, in this process, and return True.
 
-    Return False if another attempt is working on the branch, or its database is unreachable.
+    Return False if another attempt is working on the branch, if its database is unreachable, or if
+    its messages must wait for another branch.
     """
     try:
+        if outcome is Outcome.COMMITTED and orphan.has_messages and _has_sibling(orphan):
+            return False
         result = xa.finish(_work(orphan), outcome)
     except RETRYABLE as error:
         logger.warning("Could not finish orphaned branch %s: %s", orphan.branch_gid, error)
@@ -254,6 +272,11 @@ def finish(orphan: PreparedBranch, outcome: Outcome) -> bool:
         result.actual,
     )
     return True
+
+
+def _has_sibling(orphan: PreparedBranch) -> bool:
+    """Return whether another branch of the orphan's transaction is still prepared."""
+    return any(other.gid == orphan.gid and other.seq != orphan.seq for other in all_prepared())
 
 
 def _work(orphan: PreparedBranch) -> BranchWork:

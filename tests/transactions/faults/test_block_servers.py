@@ -2,6 +2,7 @@
 
 import os
 import random
+import secrets
 import signal
 from contextlib import contextmanager
 from functools import partial
@@ -9,11 +10,14 @@ from functools import partial
 import django.db
 import environ
 import pytest
+from django.conf import settings as django_settings
 from django.core.management import call_command
 from django.db import connections, transaction
+from django.test import override_settings
 
-from coordination import CoordinationError, NotSupportedByStore, distributed_atomic, lock
+from coordination import CoordinationError, NotSupportedByStore, distributed_atomic, lock, queue
 from coordination.connections.shared_connections import close_idle
+from coordination.queues.outbox import relay
 from coordination.transactions.execution import completion
 from coordination.transactions.stores.tables import Branch
 from tests.support.connections.postgresql_pair import pair
@@ -31,16 +35,23 @@ from tests.support.transactions.block.writes import (
 )
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.crashes.grid_runner import all_ended, crash_postgresql
+from tests.support.transactions.crashes.outages import die_at
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import pass_time, until
 
-__all__ = ["backend", "block_on", "four_ledgers", "job_on"]
+__all__ = ["backend", "block_on", "die_at", "four_ledgers", "job_on"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 FAR = "far"
 BOTH = ("default", FAR)
 VICTIMS = ("caller", "caller", "sweeper", "default", "caller", "caller", FAR)
+
+
+def far_store():
+    ours = django_settings.COORDINATION
+    stores = ours["STORES"] | {FAR: {"BACKEND": "database", "USING": FAR}}
+    return override_settings(COORDINATION=ours | {"STORES": stores})
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +60,8 @@ def second_server(django_db_setup, django_db_blocker):
         entry = environ.Env.db_url_config(servers.url)
         connections.settings[FAR] = connections.configure_settings({"default": entry})["default"]
         try:
-            call_command("migrate", "coordination", database=FAR, verbosity=0)
+            with far_store():
+                call_command("migrate", "coordination", database=FAR, verbosity=0)
             execute(FAR, "CREATE TABLE ledger (id int PRIMARY KEY, amount int NOT NULL)")
             yield servers.primary
         finally:
@@ -109,6 +121,27 @@ def test_commit_that_a_database_cannot_apply_returns_and_delays_hooks_and_locks(
     assert tx.pending == ()
     until(all_ended)
     assert_audited()
+
+
+def test_messages_to_the_queues_of_two_databases_wait_for_both(far, die_at):
+    with far_store():
+        queues = [queue(secrets.token_hex(6), using=store) for store in (FAR, "database")]
+
+        def ready():
+            relay.relay_all()
+            return [each.stats().ready for each in queues]
+
+        @distributed_atomic(*BOTH)
+        def checkout():
+            add(*BOTH)
+            for each in queues:
+                each.publish("hello")
+
+        die_at("branch.finish.after", checkout)
+        assert ready() == [0, 0] or visible(*BOTH) == [101, 101]
+        until(all_ended)
+
+        assert (ready(), visible(*BOTH)) == ([1, 1], [101, 101])
 
 
 def test_atomic_job_succeeds_once_while_its_commit_is_pending(far, job_on, settings, monkeypatch):

@@ -51,7 +51,7 @@ def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
     These are the unfinished steps that are not waiting for another step. `_must_finish_first`
     defines the order.
     """
-    unfinished = (branch for branch in snapshot.branches if not branch.finished)
+    unfinished = two_phase.to_finish(snapshot)
     return tuple(
         b for b in unfinished if all(other.finished for other in _must_finish_first(snapshot, b))
     )

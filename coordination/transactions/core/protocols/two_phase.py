@@ -9,6 +9,7 @@ Sources: Gray (1978); for the register, Gray & Lamport (2006).
 
 from collections.abc import Sequence
 
+from coordination.transactions.core import block_order
 from coordination.transactions.core.types import (
     BranchSnapshot,
     Form,
@@ -64,5 +65,6 @@ def to_prepare(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
 
 
 def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
-    """Return the branches to commit or roll back now: all that have not finished yet."""
-    return tuple(branch for branch in snapshot.branches if not branch.finished)
+    """Return the branches to commit or roll back now: the unfinished ones, in a block's order."""
+    waiting = block_order.waiting(snapshot)
+    return tuple(b for b in snapshot.branches if not b.finished and b.seq not in waiting)

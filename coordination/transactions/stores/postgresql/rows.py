@@ -95,7 +95,7 @@ def arguments_of(gid: str, participant: str, column: Any) -> dict[str, Any]:
 def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
     seq, participant, using, mode, form, args, vote, actual, after_commit, *rest = row
     attempt, outcome, remaining_ms, voters, period, protocol, result, *flags = rest
-    has_references, was_swept = flags
+    has_references, was_swept, is_in_block = flags
     returned = None
     try:
         if mode == Mode.HTTP:
@@ -117,6 +117,7 @@ def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
         protocol=Protocol(protocol),
         has_row=True,
         has_references=has_references,
+        is_in_block=is_in_block,
         was_swept=was_swept,
         returned=returned,
         outcome=Outcome(outcome) if outcome else None,

@@ -24,6 +24,7 @@ from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.core.results import REFERENCES, sources, substitute
 from coordination.transactions.core.types import (
+    BLOCK_PARTICIPANT,
     SKIPPED_REASON,
     BeginResult,
     BranchBallot,
@@ -77,15 +78,18 @@ SELECT (data ->> 'claims')::int FROM concord_event_row
 WHERE object = 'transaction' AND name = %s AND data @> jsonb_build_object('seq', %s::int)
     AND data -> 'claims' IS NOT NULL
 ORDER BY version DESC LIMIT 1"""
-CLAIM = """
-SELECT c.*, t.attempts > 0
-FROM concord_transaction t, concord_claim_branches(t.gid, %s::int[]) AS c WHERE t.gid = %s"""
-CLAIM_ONCE = """
+_IS_IN_BLOCK = f"""(SELECT bool_or(starts_with(b.participant, '{BLOCK_PARTICIPANT}'))
+    FROM concord_branch b WHERE b.transaction_id = t.gid)"""  # noqa: S608
+CLAIM = f"""
+SELECT c.*, t.attempts > 0, {_IS_IN_BLOCK}
+FROM concord_transaction t, concord_claim_branches(t.gid, %s::int[]) AS c WHERE t.gid = %s"""  # noqa: S608
+CLAIM_ONCE = f"""
 WITH unseen AS (
     UPDATE concord_transaction SET claimed_messages = coalesce(claimed_messages, '[]') || message
     FROM to_jsonb(%s::text) AS message
     WHERE gid = %s AND NOT coalesce(claimed_messages @> message, false) RETURNING gid, attempts)
-SELECT c.*, unseen.attempts > 0 FROM unseen, concord_claim_branches(unseen.gid, %s::int[]) AS c"""
+SELECT c.*, t.attempts > 0, {_IS_IN_BLOCK}
+FROM unseen t, concord_claim_branches(t.gid, %s::int[]) AS c"""  # noqa: S608
 ENLIST = "SELECT * FROM concord_enlist(%s,%s,%s::jsonb,%s,%s)"
 ARGUMENTS = """
 SELECT seq, participant, args FROM concord_branch WHERE transaction_id = %s AND seq = ANY(%s)"""

@@ -12,6 +12,8 @@ from django.utils.decorators import method_decorator
 from django.views import View
 
 from coordination import InvalidArgument, OutcomeUnknown, TransactionAborted, distributed_atomic
+from coordination.connections.django_db import atomic_blocks
+from coordination.transactions.block.commit import BlockTransaction
 from coordination.transactions.branches import witness_rows
 from coordination.transactions.execution import completion
 from coordination.transactions.stores.tables import Branch, Transaction
@@ -142,6 +144,56 @@ def test_block_may_change_its_transactions_settings(setting):
 
     assert visible(*BOTH) == [7, 7]
     assert_audited()
+
+
+@pytest.mark.parametrize(
+    ("default", "in_block", "expected"),
+    [("off", "off", "on"), ("remote_apply", "off", "remote_apply"), ("off", "local", "local")],
+)
+def test_shared_commit_is_synchronous_and_keeps_a_stronger_setting(
+    default, in_block, expected, monkeypatch
+):
+    seen = []
+    commit = BlockTransaction.commit
+
+    def show_and_commit(*args, **kwargs):
+        seen.extend(execute(using, "SHOW synchronous_commit")[0][0] for using in BOTH)
+        commit(*args, **kwargs)
+
+    monkeypatch.setattr(BlockTransaction, "commit", show_and_commit)
+    for using in BOTH:
+        options = connections[using].settings_dict["OPTIONS"]
+        monkeypatch.setitem(options, "options", f"-c synchronous_commit={default}")
+    connections.close_all()
+    try:
+        with distributed_atomic(*BOTH):
+            add(*BOTH)
+            for using in BOTH:
+                execute(using, f"SET LOCAL synchronous_commit = {in_block}")
+    finally:
+        connections.close_all()
+
+    assert seen == [expected, expected]
+
+
+@pytest.mark.parametrize("written", [("default",), BOTH], ids=["alone", "shared"])
+def test_failed_commit_of_a_database_with_only_a_notify_is_reported(written, monkeypatch):
+    ran = []
+    end = atomic_blocks.end_unobserved
+
+    def lose_session_and_end(connection, **options):
+        if connection.alias == "bank_b":
+            pid = connection.connection.info.backend_pid
+            elsewhere(lambda: execute("bank_b", "SELECT pg_terminate_backend(%s, 10000)", pid))
+        end(connection, **options)
+
+    monkeypatch.setattr(atomic_blocks, "end_unobserved", lose_session_and_end)
+    with pytest.raises(OutcomeUnknown, match="do not repeat"), distributed_atomic(*BOTH, "bank_b"):
+        add(*written)
+        execute("bank_b", "NOTIFY orders")
+        transaction.on_commit(lambda: ran.append(visible(*written)))
+
+    assert ran == [[101] * len(written)]
 
 
 def test_nested_block_is_a_savepoint_and_may_add_a_database():

@@ -25,5 +25,5 @@ def test_coordinators_database_decides_by_its_own_commit(plain_queues, level, fo
 
         assert visible("default", "bank_a") == [101, 101]
     assert (emails.stats().ready, counter("sold", using=plain_queues).get()) == (2, 1)
-    assert Branch.objects.get(using="default").form == form
+    assert Branch.objects.get(participant="concord.atomic:default").form == form
     assert_audited()

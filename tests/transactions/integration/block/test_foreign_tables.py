@@ -6,6 +6,7 @@ import pytest
 from django.core.management import call_command
 from django.db import NotSupportedError, connections, transaction
 
+from coordination import NotSupportedByStore, distributed_atomic
 from tests.support.connections.postgresql_pair import pair
 from tests.support.databases import WITH_LEDGERS
 from tests.support.environment import missing
@@ -42,7 +43,7 @@ def shop():
         connections.settings[SHOP] = connections["default"].settings_dict | address
         try:
             call_command("migrate", "coordination", database=SHOP, verbosity=0)
-            yield
+            yield servers.primary
         finally:
             connections[SHOP].close()
             del connections[SHOP], connections.settings[SHOP]
@@ -54,6 +55,9 @@ def test_write_to_a_foreign_table_commits_only_alone(shop, settings):
         with pytest.raises(NotSupportedError), transaction.atomic():
             execute(SHOP, "INSERT INTO remote VALUES (1), (1)")
             add("default")
+        with pytest.raises(NotSupportedError, match="table remote"), transaction.atomic():
+            execute(SHOP, "INSERT INTO entry VALUES (3); INSERT INTO remote VALUES (4)")
+            add("default")
         with transaction.atomic():
             amount("default")
             execute(SHOP, "INSERT INTO remote VALUES (2)")
@@ -64,3 +68,22 @@ def test_write_to_a_foreign_table_commits_only_alone(shop, settings):
         list_databases(settings)
 
     assert visible("default") == [101]
+
+
+@pytest.mark.parametrize("role", ["last agent", "last resource"])
+def test_database_that_does_not_prepare_is_refused_too(role, shop, settings):
+    if role == "last agent":
+        options = settings.COORDINATION["TRANSACTIONS"] | {"USING": SHOP}
+        settings.COORDINATION = settings.COORDINATION | {"TRANSACTIONS": options}
+    else:
+        shop.set("max_prepared_transactions", "0")
+        connections[SHOP].close()
+        shop.stop()
+        shop.start()
+
+    with pytest.raises(NotSupportedByStore, match="foreign table remote"):
+        with distributed_atomic("default", SHOP):
+            execute(SHOP, "INSERT INTO remote VALUES (1)")
+            add("default")
+
+    assert (execute(SHOP, "SELECT id FROM entry"), visible("default")) == ([], [100])

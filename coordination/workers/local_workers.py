@@ -55,11 +55,15 @@ def _receive(lanes: Lanes, queue: str, task: str, arguments: dict[str, Any]) -> 
     arguments = dict(arguments)
     lane = f"{queue} retries" if arguments.pop(dispatch.RETRY_ARGUMENT, False) else queue
     # The key merges the duplicates that occur because the sweeper resends its requests.
-    lanes.submit(lane, f"{task} {arguments}", partial(_run, task, arguments))
+    lanes.submit(lane, f"{task} {arguments}", partial(_run, lanes, lane, task, arguments))
 
 
-def _run(task: str, arguments: dict[str, Any]) -> None:
+def _run(lanes: Lanes, lane: str, task: str, arguments: dict[str, Any]) -> None:
     try:
         run_worker_job(partial(worker.handle_message, _PHASES[task], **arguments))
-    finally:
+    except BaseException:
         connections.close_all()
+        raise
+    finally:
+        if not lanes.has_work(lane):  # connecting would take longer than most jobs
+            connections.close_all()

@@ -20,7 +20,7 @@ from coordination.transactions import actions
 from coordination.transactions.core.types import BranchSnapshot
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
-from coordination.transactions.recovery import manual_steps
+from coordination.transactions.recovery import manual_steps, uncertain_pivots
 
 from ..event_log import queries as event_queries
 from ..event_log.failures import FailureRow, recent_failures
@@ -110,6 +110,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
             ),
         },
         commit_disabled_reason=_commit_disabled_reason(row),
+        awaits_own_commit=_awaits_own_commit(row),
     )
 
 
@@ -215,8 +216,24 @@ def _transaction_url(gid: str) -> str:
     return reverse_page("transaction", gid)
 
 
+def _missing_forms(row: TransactionDisplayRow) -> list[str]:
+    return [b.form for b in row.branches if b.vote is None and b.form != "forward"]
+
+
+def _awaits_own_commit(row: TransactionDisplayRow) -> bool:
+    """Return whether the only missing vote is that of a branch which commits before it votes."""
+    return _missing_forms(row) in (["pivot"], ["one_phase"]) and not no_voter(row.branches)
+
+
+def _awaits_external_pivot(row: TransactionDisplayRow) -> bool:
+    try:
+        return _awaits_own_commit(row) and uncertain_pivots.is_awaited(row.gid)
+    except (CoordinationError, StatementError):
+        return False
+
+
 def _commit_disabled_reason(row: TransactionDisplayRow) -> str:
-    missing = sum(b.vote is None and b.form != "forward" for b in row.branches)
+    missing = 0 if _awaits_external_pivot(row) else len(_missing_forms(row))
     if voter := no_voter(row.branches):
         return _("Unavailable: {branch} voted no.").format(branch=voter.participant)
     if missing:

@@ -47,7 +47,9 @@ def _describe_stuck(_subject: str, params: Params) -> ProblemDescription:
         _("Unfinished branches keep their locks, and readers may see a partial result."),
         _(
             "The transaction's page names the error or the blocking session. Fix that, and "
-            "recovery is automatic. A compensation that cannot succeed can be marked done by hand."
+            "recovery is automatic. A compensation that cannot succeed can be marked done by hand. "
+            "An external pivot without a result may have taken effect: check, and then commit or "
+            "abort the transaction."
         ),
         concord_command("resolve", _first_gid(params), "--explain"),
         link=PageLink(

@@ -34,7 +34,8 @@ def add_arguments(parser: ArgumentParser) -> None:
         dest="outcome",
         action="store_const",
         const=Outcome.COMMITTED,
-        help="Commit the transaction, unless it is already decided.",
+        help="Commit the transaction, unless it is already decided. An external pivot without a "
+        "result then counts as done.",
     )
     actions.add_argument(
         "--abort",

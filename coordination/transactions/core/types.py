@@ -22,6 +22,8 @@ assumed to crash its workers, and the branch votes no.
 """
 BLOCK_PARTICIPANT = "concord.atomic:"
 """With a database's alias, the participant of the writes of a `distributed_atomic()` block."""
+SESSION_ARGUMENT = "session"
+"""The argument of such a branch that has the process id of the caller's PostgreSQL session."""
 
 
 class Outcome(StrEnum):

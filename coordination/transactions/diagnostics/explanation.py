@@ -82,7 +82,6 @@ class BranchProgress:
     coordinator's database, so `attempts` does not count them.
     """
     lock_holders: tuple[LockHolder, ...] = ()
-    is_external: bool = False
 
     @property
     def label(self) -> str:
@@ -118,6 +117,8 @@ class TransactionProgress:
     branches: tuple[BranchProgress, ...]
     register: str = ROW_REGISTER
     quorum: QuorumSpec | None = None
+    is_pivot_uncertain: bool = False
+    """Whether the deadline has passed, and an external pivot may have taken effect."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -255,7 +256,7 @@ def _explain_undecided(progress: TransactionProgress, *, resend_after_ms: int) -
         )
         todo, actor = action.format(branches=_join_names(waiting)), _actors(waiting, Phase.PREPARE)
         blocks = _blockers(waiting, Phase.PREPARE, progress.age_ms)
-        if late_ms and waiting[0].is_external:
+        if progress.is_pivot_uncertain:
             blocks = (*blocks, _describe_uncertain_pivot(progress, waiting[0]))
     return Explanation(
         gid=progress.gid,

@@ -26,8 +26,7 @@ from coordination.transactions.diagnostics.explanation import (
     explain,
 )
 from coordination.transactions.messaging import peer_signatures
-from coordination.transactions.participants.registry import find
-from coordination.transactions.recovery import orphans
+from coordination.transactions.recovery import orphans, uncertain_pivots
 from coordination.transactions.stores.backends import store
 
 LOCK_WAIT_MS = 1_000
@@ -120,6 +119,8 @@ def read(gids: Sequence[str]) -> list[TransactionProgress]:
 def _explain(progress: TransactionProgress, language: str | None = None) -> Explanation:
     settings = conf.current().transactions
     progress = _with_lock_holders(progress)
+    if progress.outcome is None and progress.remaining_ms < 0:
+        progress = replace(progress, is_pivot_uncertain=uncertain_pivots.is_awaited(progress.gid))
     with translation.override(language):
         explanation = explain(
             progress, stuck_ms=settings.stuck_ms, resend_after_ms=settings.resend_after_ms
@@ -197,7 +198,6 @@ def _progress(head: tuple[Any, ...], branches: tuple[BranchProgress, ...]) -> Tr
 
 def _branch(row: tuple[Any, ...]) -> BranchProgress:
     seq, participant, node, using, mode, form, vote, ended, attempts, error, retry_ms = row
-    registered = find(participant)
     return BranchProgress(
         seq=seq,
         participant=participant,
@@ -211,5 +211,4 @@ def _branch(row: tuple[Any, ...]) -> BranchProgress:
         error=redact_text(error),
         retry_ms=retry_ms,
         peer=peer_signatures.is_peer(node),
-        is_external=registered is not None and bool(registered.external),
     )

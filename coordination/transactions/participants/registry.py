@@ -385,7 +385,7 @@ def find(name: str) -> Participant | None:
     return entry
 
 
-def _block_body(ctx: Any) -> None:
+def _block_body(ctx: Any, **_: object) -> None:
     """Vote for a block's branch whose database transaction has been lost."""
     ctx.vote_no("the block's writes were rolled back, and its code is never run again")
 

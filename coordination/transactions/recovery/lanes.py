@@ -46,6 +46,10 @@ class Lanes:
             self._start_thread(lane)
             self._changed.notify_all()
 
+    def has_work(self, lane: str) -> bool:
+        """Return whether a job waits for one of the lane's threads."""
+        return bool(self._queued[lane]) and not self._is_closed
+
     def wait_until_idle(self) -> None:
         """Block until all jobs have finished, including the jobs that they submit in turn."""
         with self._changed:
@@ -65,7 +69,7 @@ class Lanes:
         """Start one more of the lane's threads, unless all are running."""
         if lane not in self._threads:
             serve = partial(self._serve, lane)
-            has_work = partial(self._has_work, lane)
+            has_work = partial(self.has_work, lane)
             self._threads[lane] = [
                 runtime.BackgroundThread(lane, serve, has_work=has_work, joined=False)
                 for _ in range(self._threads_max)
@@ -74,9 +78,6 @@ class Lanes:
             if not thread.is_running:
                 thread.start()
                 return
-
-    def _has_work(self, lane: str) -> bool:
-        return bool(self._queued[lane]) and not self._is_closed
 
     def _serve(self, lane: str) -> None:
         while (taken := self._take(lane)) is not None:

@@ -26,7 +26,7 @@ from coordination.transactions.execution.action_runner import (
     DueAction,
     due_actions,
 )
-from coordination.transactions.recovery import orphans
+from coordination.transactions.recovery import dead_callers, orphans
 from coordination.transactions.recovery.lanes import Job, Lanes, Submit
 from coordination.transactions.stores.backends import store
 
@@ -36,7 +36,7 @@ BATCH = 200
 IDLE_S = 0.5
 ORPHANS_EVERY_S = 5.0
 LEASE_BASE_MS, LEASE_CAP_MS = 2_000, 8_000
-NEXT_DUE = "SELECT min(next_at) FROM concord_transaction"
+NEXT_DUE = f"SELECT least(min(next_at), ({dead_callers.NEXT_DUE})) FROM concord_transaction"  # noqa: S608
 
 
 def sweep_once() -> int:
@@ -53,6 +53,8 @@ def sweep_once() -> int:
 
 
 def _sweep(submit: Submit) -> int:
+    for gid, check in dead_callers.due_checks():
+        submit(check.server, gid, partial(_perform, check, gid, submit))
     gids = store().lease_due(limit=BATCH, base_ms=LEASE_BASE_MS, cap_ms=LEASE_CAP_MS)
     if gids:
         hit("sweep.lease.after")

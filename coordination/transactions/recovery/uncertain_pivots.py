@@ -4,13 +4,15 @@ The operator's process inserts the pivot's barrier row under the branch's lock, 
 and records its yes vote. The step's own database writes and its result are then missing.
 """
 
+from contextlib import suppress
+
 from django.db import DatabaseError, InterfaceError, connections
 
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks
 from coordination.exceptions import InvalidArgument, OutcomeUnknown
 from coordination.transactions.branches import idempotency_barrier, tcc
-from coordination.transactions.branches.idempotency_barrier import TRY
+from coordination.transactions.branches.idempotency_barrier import NEEDS_CANCEL, TRY
 from coordination.transactions.core import results
 from coordination.transactions.core.protocols import saga
 from coordination.transactions.core.types import (
@@ -29,11 +31,14 @@ from coordination.transactions.stores.backends import store
 
 
 def is_awaited(gid: str) -> bool:
-    """Return whether the transaction waits only for an external pivot of this node."""
+    """Return whether the transaction waits only for a pivot that may have taken effect.
+
+    Return False if the pivot's database does not respond.
+    """
     for snapshot in store().snapshots([gid]):
-        branch = _awaited_pivot(snapshot)
-        participant = None if branch is None else find(branch.participant)
-        return participant is not None and bool(participant.external)
+        if (work := _awaited_pivot(snapshot)) is not None:
+            with suppress(InDoubt), atomic_blocks.outside_transaction(work.using):
+                return bool(idempotency_barrier.read(work.using, NEEDS_CANCEL, work.branch_gid))
     return False
 
 
@@ -43,10 +48,7 @@ def commit(gid: str) -> TransactionStatus | None:
     Raises InvalidArgument if that is not allowed now, and OutcomeUnknown if a server failed.
     """
     for snapshot in store().snapshots([gid]):
-        if (branch := _awaited_pivot(snapshot)) is None:
-            break
-        work = with_local_route(action_runner.work_of(snapshot, branch))
-        if work.using not in connections:
+        if (work := _awaited_pivot(snapshot)) is None:
             break
         try:
             return _vote(snapshot, work)
@@ -64,14 +66,15 @@ def commit(gid: str) -> TransactionStatus | None:
     return None
 
 
-def _awaited_pivot(snapshot: TransactionSnapshot) -> BranchSnapshot | None:
+def _awaited_pivot(snapshot: TransactionSnapshot) -> BranchWork | None:
+    """Return the pivot if only its vote is missing, and this process can reach its database."""
     if snapshot.outcome is not None or saga.decision(snapshot) is not None:
         return None
-    due = saga.to_prepare(snapshot)
-    is_own_pivot = (
-        len(due) == 1 and due[0].form is Form.PIVOT and due[0].node == conf.current().node
-    )
-    return due[0] if is_own_pivot else None
+    for branch in saga.to_prepare(snapshot):
+        if branch.form is Form.PIVOT and branch.node == conf.current().node:
+            work = with_local_route(action_runner.work_of(snapshot, branch))
+            return work if work.using in connections else None
+    return None
 
 
 def _vote(snapshot: TransactionSnapshot, work: BranchWork) -> TransactionStatus | None:

@@ -7,7 +7,7 @@ import pytest
 from coordination import TCC, Saga
 from coordination.transactions.recovery import sweeper
 from tests.support.transactions.ledger import execute
-from tests.support.transactions.saga_runs import DUE, work_off
+from tests.support.transactions.saga_runs import DUE, deliver, taken
 
 
 @dataclass
@@ -72,12 +72,13 @@ class Authorize(TCC):
         pass
 
 
-def recover():
-    """Make everything due, and run the sweeper and the workers once."""
+def recover(copies=2):
+    """Make everything due, and run the sweeper and the workers, who get each message twice."""
     execute("default", DUE)
     execute("default", "UPDATE concord_branch SET next_at = NULL")
     sweeper.sweep_once()
-    work_off()
+    while messages := taken():
+        deliver(messages * copies)
 
 
 def commit(tx):

@@ -1,7 +1,7 @@
 // The table of a transaction's branches.
 import { t, tp } from "../i18n.js";
 import { html, Icon, Time } from "../ui.js";
-import { DONE_BY_HAND, locationOf, wasSkipped } from "./reducer.js";
+import { DONE_BY_HAND, locationOf, wasNeverRequested, wasSkipped } from "./reducer.js";
 
 // [icon, hue, label]
 const VOTES = {
@@ -21,7 +21,8 @@ const RESULTS = {
 function resultOf(branch) {
   if (branch.phase === DONE_BY_HAND) return ["user", "idle", t("Done by hand")];
   if (branch.mode !== "saga" || branch.actual !== "aborted" || branch.vote === "no") return RESULTS[branch.actual];
-  return ["ended", "idle", branch.vote === null ? t("Never started") : t("Compensated")];
+  if (wasNeverRequested(branch)) return ["ended", "idle", t("Never started")];
+  return branch.vote === null ? RESULTS.aborted : ["ended", "idle", t("Compensated")];
 }
 
 // Return [icon, hue, label], or null if the branch has not been requested yet. No event says that a
@@ -32,7 +33,7 @@ function stateOf(branch, outcome) {
   if (branch.error) return ["cut", "wait", t("Failing")];
   if (branch.vote === "yes" && branch.mode === "saga") return ["ok", "wait", outcome === "aborted" ? t("Waiting for its compensation") : t("Done")];
   if (branch.vote === "yes") return ["lock", "wait", t("Prepared")];
-  if (branch.phase === null) return null;
+  if (branch.phase === null) return outcome === "aborted" ? ["glass", "wait", t("Waiting for its rollback")] : null;
   return branch.attempts > 1 ? ["glass", "wait", t("No response")] : ["send", "idle", t("Requested")];
 }
 

@@ -3,7 +3,7 @@ import { span } from "../format.js";
 import { t, tp } from "../i18n.js";
 import { describeEvent } from "../parts/events.js";
 import { axis, letters, pieces, LabelSpace, ticks } from "./axis.js";
-import { fold, locationOf, preparedSince, wasSkipped, withAttempts } from "./reducer.js";
+import { fold, locationOf, preparedSince, wasNeverRequested, wasSkipped, withAttempts } from "./reducer.js";
 
 export const LANE = 52, HEAD = 28, BAR = 20;
 const TAIL_ENDED = 132, TAIL_LIVE = 30, LABEL = 6.6, ICON = 26, IN_DOUBT_MS = 1000;
@@ -19,12 +19,13 @@ const ENDS = {
 };
 const VOTES = { yes: tp("vote", "yes"), no: tp("vote", "no"), read_only: tp("vote", "read only") };
 
-// Return the style of a branch's result. An aborted saga step was compensated, or never started.
+// Return the style of a branch's result. An aborted saga step without a vote may have run.
 function ends(branch) {
   if (wasSkipped(branch)) return ["idle", "ended", t("SKIPPED")];
   if (branch.vote === "no") return ["idle", "ended", t("VOTED NO"), t("NO")];
   if (branch.mode !== "saga" || branch.actual !== "aborted") return ENDS[branch.actual];
-  return branch.vote === null ? ["idle", "ended", t("NEVER STARTED"), t("SKIPPED")] : ["idle", "undo", t("COMPENSATED"), t("UNDONE")];
+  if (wasNeverRequested(branch)) return ["idle", "ended", t("NEVER STARTED"), t("SKIPPED")];
+  return branch.vote === null ? ENDS.aborted : ["idle", "undo", t("COMPENSATED"), t("UNDONE")];
 }
 
 export const middle = (lane) => HEAD + lane * LANE + LANE / 2;

@@ -36,6 +36,9 @@ export const locationOf = (branch) => branch.using || (branch.mode === "http" ? 
 // `SKIPPED_REASON`.
 export const wasSkipped = ({ vote, reason }) => vote === "no" && Boolean(reason?.startsWith("not run, because "));
 
+// Only the coordinator knows that a step was never requested. A missing vote does not show that.
+export const wasNeverRequested = ({ reason }) => Boolean(reason?.startsWith("never asked for"));
+
 // Return the events with an attempt number on each resend, which the coordinator does not record.
 export function withAttempts(events) {
   let tx = EMPTY;

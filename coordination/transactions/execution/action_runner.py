@@ -476,7 +476,8 @@ def _vote_without_code(work: BranchWork, reason: str) -> BranchBallot:
         if not work.using:
             raise InDoubt(reason)
         return tcc.abort_unless_reserved(work, reason, None)
-    never_located = not work.using and work.mode is not Mode.HTTP
+    # An earlier attempt may have been made by a worker that has the code, as during a deployment.
+    never_located = not work.using and work.mode is not Mode.HTTP and work.attempt == 1
     actual = ActualOutcome.ABORTED if never_located else None
     return BranchBallot(seq=work.seq, vote=Vote.NO, actual=actual, reason=reason)
 

@@ -25,7 +25,7 @@ WHERE created_at > statement_timestamp() - %s * interval '1 millisecond'
     AND created_at <= %s::timestamptz AND (created_at, gid) < (%s::timestamptz, %s)
 ORDER BY created_at DESC, gid DESC LIMIT %s"""
 # A late message leaves a tombstone or a cancel row without a transaction, so those prove nothing.
-_COMMITTED_WORK = {Witness: Q(kind="W"), Barrier: Q(reason="try")}
+_COMMITTED_WORK = {Witness: Q(kind="W"), Barrier: Q(reason__in=["try", "started"])}
 
 
 class ScanPage(NamedTuple):

@@ -22,9 +22,12 @@ function decidedDetail({ outcome, decided, branches }, now) {
 
 function undecidedDetail({ deadline, branches }, now) {
   const locked = branches.filter((branch) => branch.vote === "yes" && branch.actual === null && branch.mode !== "saga").map(locationOf);
+  const missing = branches.filter((branch) => branch.vote === null && branch.form !== "forward");
+  const overdue = missing.length === 1 && ["pivot", "one_phase"].includes(missing[0].form)
+    ? t("Undecided after its deadline. Its last branch may have taken effect, so that branch's result decides.")
+    : t("Undecided after its deadline. The next sweep will abort the transaction.");
   return sentences(
-    deadline && deadline > now ? t("Undecided; the deadline is in {duration}.", { duration: duration(deadline - now) })
-      : t("Undecided after its deadline. The next sweep will abort the transaction."),
+    deadline && deadline > now ? t("Undecided; the deadline is in {duration}.", { duration: duration(deadline - now) }) : overdue,
     locked.length > 0 && t("Its locks in {databases} stay held until the decision.", { databases: [...new Set(locked)].join(", ") }),
   );
 }

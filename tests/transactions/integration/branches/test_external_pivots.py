@@ -8,11 +8,15 @@ from coordination import (
     TransactionAborted,
     distributed_transaction,
 )
+from coordination.health.api import read_health, reset_health
+from coordination.health.types import Cause
 from coordination.transactions import operations
 from coordination.transactions.core.types import ATTEMPTS_MAX
 from coordination.transactions.diagnostics.stuck_transactions import explain_transaction
 from coordination.transactions.participants import registry
+from coordination.transactions.recovery import sweeper
 from tests.support.databases import WITH_LEDGERS
+from tests.support.health import all_processes_running
 from tests.support.transactions.block.writes import assert_audited
 from tests.support.transactions.external_steps import (
     Capture,
@@ -149,6 +153,22 @@ def test_crashes_and_workers_without_its_code_do_not_end_it(monkeypatch):
     assert settle(tx) == "committed"
 
 
+def test_worker_without_the_code_does_not_finish_a_step_that_another_began():
+    with by_workers(participants="test.*"):
+        tx = distributed_transaction("order", protocol="saga", wait=False, deadline=60)
+        tx.enlist(Charge)
+        tx.submit()
+    execute("default", """UPDATE concord_branch SET "using" = '', mode = 'xa'""")
+    provider.script = [crash]
+    with pytest.raises(Crash):
+        deliver(taken())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delitem(registry._registry, Charge.name)
+        recover(copies=1)
+
+    assert (settle(tx), len(provider.refunds)) == ("aborted", 1)
+
+
 def test_explanation_names_the_key():
     tx = uncertain_order()
 
@@ -156,6 +176,18 @@ def test_explanation_names_the_key():
 
     assert "may have taken effect" in sentence
     assert f"cc:{tx.gid}:2" in sentence
+
+
+def test_health_reports_it():
+    tx = uncertain_order()
+    execute("default", "UPDATE concord_transaction SET deadline_at = now() - interval '5 minutes'")
+    sweeper.sweep_once()
+
+    with all_processes_running():
+        reset_health()
+        (problem,) = read_health(fresh=True).problems
+
+    assert (problem.cause, [each.key for each in problem.affected]) == (Cause.STUCK, [tx.gid])
 
 
 def test_operator_commits_it():

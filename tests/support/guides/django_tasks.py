@@ -1,22 +1,15 @@
 """Checks for the guide to Django's tasks."""
 
-import sys
-from importlib import import_module
-
-from django.conf import settings
 from django.core.management import call_command
-from django.test import override_settings
 
 from coordination import queue
 from coordination.django_tasks import TaskCancelled, framework
 from coordination.django_tasks.schedule.status import statuses
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from tests.support.docs.commands import run_until
+from tests.support.docs.django_tasks import use_backport_if_needed
 
-if framework.task.__module__.startswith("django_tasks"):
-    # Do what the guide tells the readers on Django 5.2.
-    sys.modules["django.tasks"] = import_module("django_tasks")
-    override_settings(INSTALLED_APPS=[*settings.INSTALLED_APPS, "django_tasks"]).enable()
+use_backport_if_needed()
 
 
 def run_worker_until_finished(result):

@@ -29,6 +29,7 @@ from coordination.checks.databases import (
     vendor_of,
 )
 from coordination.checks.encryption import check_cipher, check_encryption_is_on
+from coordination.checks.external_steps import check_external_steps
 from coordination.checks.jobs import check_consumers, check_schedule_backends, check_schedules
 from coordination.checks.libraries import (
     check_beat_versions,
@@ -70,6 +71,7 @@ __all__ = [
     "check_durable_databases",
     "check_encryption_is_on",
     "check_envelope_ttl",
+    "check_external_steps",
     "check_last_resources",
     "check_login_throttle",
     "check_misnamed_settings",

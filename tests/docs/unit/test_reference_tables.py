@@ -107,9 +107,9 @@ def test_checks_page_lists_the_ids_of_the_code():
         found
         for package in ("coordination", "dashboard", "concord_dashboard")
         for path in (ROOT / package).rglob("*.py")
-        for found in re.findall(r'"(?:concord\.)?([EW]\d{3}(?:\.[a-z]+)?)"', path.read_text())
+        for found in re.findall(r'"(?:concord\.)?([EWI]\d{3}(?:\.[a-z]+)?)"', path.read_text())
     }
-    first_cells = " ".join(re.findall(r"^\| ([EW]\d{3}.*?) \|", read("checks"), re.MULTILINE))
-    documented = set(re.findall(r"[EW]\d{3}(?:\.[a-z]+)?", first_cells))
+    first_cells = " ".join(re.findall(r"^\| ([EWI]\d{3}.*?) \|", read("checks"), re.MULTILINE))
+    documented = set(re.findall(r"[EWI]\d{3}(?:\.[a-z]+)?", first_cells))
 
     assert documented | {name.partition(".")[0] for name in documented} == in_code

@@ -24,7 +24,7 @@ from coordination.transactions.core.types import (
     Outcome,
     Vote,
 )
-from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.errors import RETRYABLE, AttemptMayBeRunning
 from coordination.transactions.execution import action_runner, completion
 from coordination.transactions.participants import branch_plan
 from coordination.transactions.participants.branch_plan import Enlistment
@@ -83,7 +83,9 @@ class DrivenBranch:
             try:
                 return step(self.work)
             except RETRYABLE as error:
-                if clock.monotonic() > until:
+                # Concord's own wait for a killed attempt is not the participant's failure.
+                wait_s = error.retry_ms / 1000 if isinstance(error, AttemptMayBeRunning) else 0
+                if clock.monotonic() > until + wait_s:
                     raise AssertionError(
                         f"{self.work.participant} still failed after {self.retry_timeout_s:g} s of "
                         f"retries: {type(error).__name__}: {error}"

@@ -4,10 +4,9 @@ Each test creates its own branches and runs their steps with the same code that 
 checks the results through `observe`.
 """
 
-import functools
 import json
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, ClassVar
 
 import pytest
@@ -16,18 +15,26 @@ from django.db import connections
 from coordination.exceptions import CoordinationError
 from coordination.kernel import typed_values
 from coordination.runtime.children import start_method
-from coordination.testing import child_processes, forged_requests
+from coordination.testing import child_processes, forged_requests, step_faults
 from coordination.testing.branch_driver import BranchDriver, DrivenBranch
 from coordination.testing.state_diff import diff, is_zero
 from coordination.transactions.core.types import ActualOutcome, BranchBallot, Mode, Vote
 from coordination.transactions.participants import registry
 
-Step = Callable[..., Any]
-
 SELF_COMMIT_REASONS = ("by itself", "transaction itself")
 """Phrases in a no vote's reason which show that the participant's code ran its own COMMIT or
 ROLLBACK.
 """
+
+EXTERNAL_ADVICE = (
+    "The step has an effect that its database cannot roll back. Make it a Saga or TCC class with "
+    "external = True, so that Concord does not take a failed attempt for one without effect."
+)
+RESULT_ADVICE = (
+    "ctx.result is None here, and the request may not have arrived. Make compensate or "
+    "cancel void the idempotency key ctx.branch, or repeat the request with it and undo that."
+)
+KEY_ADVICE = "Pass ctx.branch as the idempotency key of every effect outside the step's database."
 
 
 def _check(condition: object, message: str) -> None:
@@ -35,6 +42,15 @@ def _check(condition: object, message: str) -> None:
     __tracebackhide__ = True
     if not condition:
         raise AssertionError(message)
+
+
+@contextmanager
+def _advising(advice: str) -> Iterator[None]:
+    """Add `advice` to the message of a check that fails in the block."""
+    try:
+        yield
+    except AssertionError as error:
+        raise AssertionError(f"{error}. {advice}") from error
 
 
 class ParticipantContract:
@@ -266,6 +282,32 @@ class ParticipantContract:
             self.disturb()
             finish(branch)
 
+    # Lost requests and replies
+
+    def test_a_lost_reply_can_be_cancelled(self) -> None:
+        self._require_cancellable_after_failure()
+        before = self.observe()
+        branch = self._failed_branch(step_faults.lose_reply)
+
+        self._assert_cancel_restores(branch, before, "a lost reply, followed by a cancel,")
+
+    def test_a_lost_request_can_be_cancelled(self) -> None:
+        self._require_cancellable_after_failure()
+        before = self.observe()
+        branch = self._failed_branch(step_faults.lose_request)
+
+        self._assert_cancel_restores(branch, before, "a lost request, followed by a cancel,")
+
+    def test_a_repeat_after_a_lost_reply_is_done_once(self) -> None:
+        single_change = self._change_of_one_commit()
+        before = self.observe()
+        branch = self._failed_branch(step_faults.lose_reply)
+        with _advising(KEY_ADVICE):
+            self._require_yes(branch.prepare(), "after a lost reply, the participant")
+            self._commit(branch)
+
+            self._assert_effect(single_change, before, "repeated after a lost reply and committed")
+
     # Crashes
 
     def test_killed_in_its_prepare_it_can_be_asked_again(self) -> None:
@@ -276,8 +318,9 @@ class ParticipantContract:
         child_processes.start(
             lambda: self._crash_during(branch, "body", branch.prepare)
         ).wait_until_killed()
-        if self._runs_locally(branch):
-            self._assert_unchanged(before, "a prepare whose process was killed before it voted")
+        if self._runs_locally(branch) and not self._is_external():
+            with _advising(EXTERNAL_ADVICE):
+                self._assert_unchanged(before, "a prepare whose process was killed before it voted")
         self._require_yes(branch.prepare(), "after a crash during prepare, the participant")
         self._commit(branch)
 
@@ -286,15 +329,17 @@ class ParticipantContract:
         )
 
     def test_killed_in_its_prepare_it_can_be_cancelled(self) -> None:
+        self._require_cancellable_after_failure()
         self._require_child_processes()
         before, branch = self.observe(), self._new_branch()
         branch.open = True
         child_processes.start(
             lambda: self._crash_during(branch, "body", branch.prepare)
         ).wait_until_killed()
-        self._cancel(branch)
 
-        self._assert_unchanged(before, "a branch that was killed during prepare and then cancelled")
+        self._assert_cancel_restores(
+            branch, before, "a branch that was killed during prepare and then cancelled"
+        )
 
     def test_what_a_killed_process_prepared_is_committed_by_another(self) -> None:
         self._require_child_processes()
@@ -360,6 +405,14 @@ class ParticipantContract:
         self._require_yes(branch.prepare(), "the participant")
         return branch
 
+    def _failed_branch(self, fault: step_faults.Fault) -> DrivenBranch:
+        """Return a branch whose first attempt has failed, and whose vote is not known."""
+        branch = self._new_branch()
+        if self._runs_locally(branch) or fault is step_faults.lose_reply:
+            with self._injected(branch, "body", fault):
+                self._require_yes(branch.prepare(), "the participant")
+        return branch
+
     def _require_yes(self, ballot: BranchBallot, subject: str) -> None:
         _check(
             ballot.vote is not Vote.READ_ONLY,
@@ -417,13 +470,24 @@ class ParticipantContract:
         after = self.observe()
         _check(after == before, f"{scenario} changed observe() from {before!r} to {after!r}")
 
+    def _assert_cancel_restores(self, branch: DrivenBranch, before: Any, scenario: str) -> None:
+        """Cancel a branch whose attempt failed, and check that nothing of that attempt remains."""
+        advice = RESULT_ADVICE if self._is_external() else EXTERNAL_ADVICE
+        with _advising(advice) if self._runs_locally(branch) else nullcontext():
+            self._cancel(branch)
+            self._assert_unchanged(before, scenario)
+
     def _assert_equal(self, actual: Any, expected: Any, scenario: str) -> None:
         _check(
             actual == expected, f"{scenario}: observe() returned {actual!r} instead of {expected!r}"
         )
 
+    def _is_external(self) -> bool:
+        registered = registry.find(self.participant)
+        return registered is not None and bool(registered.external)
+
     def _runs_locally(self, branch: DrivenBranch) -> bool:
-        """Return whether the participant runs in this process and writes only to a Django database.
+        """Return whether the participant runs in this process, in a transaction of its database.
 
         Only then can a test kill a step before its work is durable. The result is False for a
         remote service, and for a participant that writes to an external store.
@@ -438,13 +502,22 @@ class ParticipantContract:
         the step runs remotely or writes to an external store, the crash comes after the whole step
         has completed.
         """
-        registered = registry.find(branch.work.participant)
-        code: Step | None = getattr(registered, step) if registered is not None else None
-        if registered is not None and code is not None and self._runs_locally(branch):
-            replacement: dict[str, Any] = {step: _crash_after(code)}
-            registry.register(replace(registered, **replacement))
-        run_step()
+        with self._injected(branch, step, step_faults.crash):
+            run_step()
         child_processes.die()
+
+    def _injected(
+        self, branch: DrivenBranch, step: str, fault: step_faults.Fault
+    ) -> AbstractContextManager[None]:
+        """Inject `fault` during a block, if the participant has this step and runs it locally."""
+        registered = registry.find(branch.work.participant)
+        if registered is None or not (getattr(registered, step) and self._runs_locally(branch)):
+            return nullcontext()
+        return step_faults.injected(registered, step, fault)
+
+    def _require_cancellable_after_failure(self) -> None:
+        if self._is_external() and not self.driver.enlisted(dict(self.args())).undoable:
+            pytest.skip("an external pivot is repeated after a failure, and never cancelled")
 
     def _require_undoable(self) -> None:
         if not self.driver.enlisted(dict(self.args())).undoable:
@@ -472,20 +545,6 @@ class ParticipantContract:
                 "TransactionTestCase with unittest.",
                 pytrace=False,
             )
-
-
-def _crash_after(code: Step) -> Step:
-    """Wrap a participant's function so that the process crashes after the function returns.
-
-    The wrapper keeps the name under which the function was registered.
-    """
-
-    @functools.wraps(code)
-    def run(*args: Any, **kwargs: Any) -> None:
-        code(*args, **kwargs)
-        child_processes.die()
-
-    return run
 
 
 def participant_contract(

@@ -26,6 +26,16 @@ FINDS = {
 }
 """Maps a participant to its check, without the `test_` prefix."""
 
+PAYMENT_FINDS = {
+    "pay.unmarked": ("a_lost_reply_can_be_cancelled", "external = True"),
+    "pay.unmarked-pivot": ("a_lost_reply_can_be_cancelled", "external = True"),
+    "pay.needs-result": ("a_lost_reply_can_be_cancelled", "ctx.result is None"),
+    "pay.skips": ("a_lost_reply_can_be_cancelled", "ctx.result is None"),
+    "pay.keyless": ("a_repeat_after_a_lost_reply_is_done_once", "idempotency key"),
+    "pay.refunds-blindly": ("a_lost_request_can_be_cancelled", "may not have arrived"),
+}
+"""Maps a participant with outside effects to its check, and to the advice that it must get."""
+
 
 def contract_of(name: str) -> str:
     """Return the class name of a faulty participant's contract."""

@@ -17,6 +17,7 @@ from tests.support.transactions import branch_modes  # noqa: E402
 
 SERVICES = json.loads(os.environ["PLANTED_SERVICES"])
 """Maps each name to [URL, database path]."""
+FOLDER = Path(os.environ["PLANTED_FOLDER"])
 KEYS = {"2026": "s" * 32}
 settings.COORDINATION = settings.COORDINATION | {
     "HTTP_PARTICIPANTS": {
@@ -29,7 +30,7 @@ settings.COORDINATION = settings.COORDINATION | {
 @pytest.fixture(scope="session")
 def lite() -> Iterator[None]:
     """The SQLite database, with a ledger table."""
-    with branch_modes.sqlite(Path(os.environ["PLANTED_FOLDER"])):
+    with branch_modes.sqlite(FOLDER):
         branch_modes.execute(
             branch_modes.LITE, "CREATE TABLE ledger (id int PRIMARY KEY, amount int)"
         )

@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from tests.support.databases import ALIASES
-from tests.support.testing.expected_failures import FINDS, contract_of
+from tests.support.testing.expected_failures import FINDS, PAYMENT_FINDS, contract_of
 from tests.support.testing.faulty_services import serving
 from tests.support.transactions import ledger
 
@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, database
 
 ROOT = Path(__file__).resolve().parents[3]
 PLANTED = "tests/support/testing/faulty_participants.py"
+PAYMENTS = "tests/support/testing/payment_participants.py"
 GOOD = ("held_contract", "TestLight", "TestPrepared", "TestCalled", "TestCounted")
 DEADLINE_S = 240
 
@@ -82,6 +83,26 @@ def test_correct_participants_pass(inner: Inner) -> None:
     assert not failed, failed
     skipped = {name.partition("::")[2] for name, word in found.items() if word != "passed"}
     assert skipped == {"test_a_no_leaves_nothing", "test_a_service_does_nothing_that_is_not_signed"}
+
+
+@pytest.mark.parametrize("name", ["pay.charge", "pay.authorize", "pay.pivot"])
+def test_correct_external_participant_passes(inner: Inner, name: str) -> None:
+    contract = contract_of(name)
+    found = inner.run(f"{PAYMENTS}::{contract}")
+
+    assert found[f"{contract}::test_a_repeat_after_a_lost_reply_is_done_once"] == "passed"
+    assert [word for word in found.values() if not word.startswith(("passed", "skip"))] == []
+
+
+def test_each_mistake_with_a_lost_reply_gets_its_advice(inner: Inner) -> None:
+    advice = {
+        f"{contract_of(name)}::test_{check}": text for name, (check, text) in PAYMENT_FINDS.items()
+    }
+    found = inner.run(*(f"{PAYMENTS}::{check}" for check in advice))
+
+    for check, text in advice.items():
+        assert found[check].startswith("failure")
+        assert text in found[check]
 
 
 def test_each_bug_is_caught_by_its_check(inner: Inner) -> None:

@@ -16,6 +16,8 @@ DATABASES = {
 }
 DATABASE_ROUTERS = ["coordination.routers.CoordinationRouter", "billing.routers.BillingRouter"]
 
+PAYMENT_PROVIDER_URL = env.str("PAYMENT_PROVIDER_URL", default="http://127.0.0.1:8100")
+
 COORDINATION = {
     "NODE": "warehouse",
     "STORES": {

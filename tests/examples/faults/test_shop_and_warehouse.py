@@ -9,6 +9,7 @@ import psycopg
 import pytest
 
 from tests.support.connections.own_redis import own_redis
+from tests.support.examples.payments import serving_provider
 from tests.support.examples.projects import ROOT, ExampleProject, kill_tree, new_database_url
 from tests.support.scratch_databases import migrated_template
 from tests.support.waiting import until
@@ -27,11 +28,12 @@ for order in {orders!r}:
 
 @pytest.fixture
 def site(own_redis):
-    """Set both projects up, and yield them with the URLs of their databases."""
+    """Set both projects up, and yield them with the provider and the URLs of their databases."""
     with (
         new_database_url() as orders,
         new_database_url(migrated_template()) as stock,
         new_database_url() as billing,
+        serving_provider() as payments,
     ):
         redis = own_redis.url.removesuffix("/0")
         # Only the warehouse can import Concord.
@@ -41,15 +43,21 @@ def site(own_redis):
             REDIS_SERVER=redis,
             WAREHOUSE_DATABASE_URL=stock,
             BILLING_DATABASE_URL=billing,
+            PAYMENT_PROVIDER_URL=payments.url,
             PYTHONPATH=str(ROOT),
         )
         shop.manage("migrate")
         shop.manage("loaddata", "products")
-        for alias, fixture in (("default", "items"), ("billing", "accounts")):
-            warehouse.manage("migrate", "--database", alias)
-            warehouse.manage("loaddata", "--database", alias, fixture)
+        warehouse.manage("migrate")
+        warehouse.manage("migrate", "--database", "billing")
+        warehouse.manage("loaddata", "items")
         yield SimpleNamespace(
-            shop=shop, warehouse=warehouse, orders=orders, stock=stock, billing=billing
+            shop=shop,
+            warehouse=warehouse,
+            orders=orders,
+            stock=stock,
+            billing=billing,
+            payments=payments,
         )
 
 
@@ -92,6 +100,21 @@ def prepare_worker(supervisor):
     return next(each for each in children if "prepare" in " ".join(each.cmdline()))
 
 
+def assert_charges_are_recorded(site):
+    recorded = query(site.billing, "SELECT reference, is_refunded FROM billing_charge")
+    charges = site.payments.provider.charges
+    assert sorted(recorded) == sorted((key, charges[key]["is_refunded"]) for key in charges)
+
+
+def abort_open_order(site):
+    """Abort the undecided order, repair the provider's network, and wait for the compensation."""
+    unfinished = "SELECT gid FROM concord_transaction WHERE ended_at IS NULL"
+    ((gid,),) = query(site.stock, unfinished)
+    site.warehouse.manage("concord", "resolve", gid, "--abort", "--reason", "no reply arrives")
+    site.payments.repair()
+    until(lambda: not query(site.stock, unfinished), "the order is compensated", within_s=120)
+
+
 def assert_consistent(site, report):
     """Assert that stock, money, invoices and counters reflect exactly the confirmed orders."""
     confirmed = query(
@@ -106,11 +129,11 @@ def assert_consistent(site, report):
 
     stock = dict(query(site.stock, "SELECT sku, available FROM stock_item"))
     assert stock == {"tea": 100 - sold["tea"], "teapot": 3 - sold["teapot"]}
-    money = dict(query(site.billing, "SELECT customer, cents FROM billing_account"))
+    money = site.payments.provider.balances
     assert money == {"ada": 50_000 - spent["ada"], "bob": 1_000 - spent["bob"]}
-    charges = Counter(query(site.billing, "SELECT is_refunded FROM billing_charge"))
-    assert charges[False,] == len(confirmed)
-    assert charges[True,] > 0
+    assert len(site.payments.charges(is_refunded=False)) == len(confirmed)
+    assert site.payments.charges(is_refunded=True)
+    assert_charges_are_recorded(site)
     numbered = "SELECT number, product_id, quantity FROM orders_order WHERE state = 'confirmed'"
     reserved = query(site.stock, "SELECT id, item_id, quantity FROM stock_order")
     assert sorted(query(site.orders, numbered)) == sorted(reserved)
@@ -157,6 +180,27 @@ def test_orders_stay_consistent_when_a_worker_is_killed_on_each_side(site):
         assert states(site)["confirmed"] > 1
         assert_consistent(site, report)
     assert supervisor.returncode == 0
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_aborted_order_is_refunded_after_a_lost_reply_or_a_late_request(site):
+    payments = site.payments
+    with site.warehouse.running("manage.py", "concord", "run"):
+        payments.loss = 1
+        place(site, "ada 1 tea")
+        until(lambda: payments.provider.charges, "the provider has charged", within_s=120)
+        abort_open_order(site)
+
+        payments.is_delaying = True
+        place(site, "ada 2 tea")
+        until(lambda: payments.delayed, "a request is on its way", within_s=120)
+        abort_open_order(site)
+        payments.deliver()
+
+    assert len(payments.charges(is_refunded=True)) == 2
+    assert payments.provider.balances["ada"] == 50_000
+    assert_charges_are_recorded(site)
 
 
 @pytest.mark.slow

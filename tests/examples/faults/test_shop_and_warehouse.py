@@ -112,6 +112,7 @@ def abort_open_order(site):
     ((gid,),) = query(site.stock, unfinished)
     site.warehouse.manage("concord", "resolve", gid, "--abort", "--reason", "no reply arrives")
     site.payments.repair()
+    site.warehouse.manage("concord", "resolve", "--retry-all", "--reason", "the provider is back")
     until(lambda: not query(site.stock, unfinished), "the order is compensated", within_s=120)
 
 

@@ -10,6 +10,9 @@ from coordination import TCC, Saga, participant
 from coordination.transactions.participants.context import Context
 
 ALIASES = ("default", "bank_a", "bank_b")
+MOVE = """
+INSERT INTO ledger VALUES (%s, %s)
+ON CONFLICT (id) DO UPDATE SET amount = ledger.amount + excluded.amount"""
 
 
 @contextmanager
@@ -35,6 +38,10 @@ def execute(using: str, sql: str, *params: Any) -> list[tuple[Any, ...]]:
 def amount(using: str) -> int:
     value: int = execute(using, "SELECT amount FROM ledger WHERE id = 1")[0][0]
     return value
+
+
+def move(using: str, account: int, cents: int) -> None:
+    execute(using, MOVE, account, cents)
 
 
 def prepared(using: str) -> list[str]:

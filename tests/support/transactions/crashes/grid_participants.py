@@ -15,13 +15,10 @@ from coordination.queues.api import Queue
 from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.participants.context import Context
 from tests.support.http.example_service import ExampleServiceProcess
-from tests.support.transactions.ledger import ALIASES, execute, ledgers
+from tests.support.transactions.ledger import ALIASES, execute, ledgers, move
 
 CENTS = 10
 MAILS = "grid:mails"
-MOVE = """
-INSERT INTO ledger VALUES (%s, %s)
-ON CONFLICT (id) DO UPDATE SET amount = ledger.amount + excluded.amount"""
 ACCOUNTS_MOST = 10_000
 ACCOUNTS = """
 WITH RECURSIVE number (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM number WHERE n < ?)
@@ -46,10 +43,6 @@ MODES: dict[str, tuple[str, dict[str, Any]] | None] = {
 """Maps each mode to the receiving participant, or None if one participant does both sides."""
 REFUSED = "refused"
 """The suffix of the modes that must abort."""
-
-
-def move(using: str, account: int, cents: int) -> None:
-    execute(using, MOVE, account, cents)
 
 
 @participant("grid.a.move", using="bank_a")

@@ -1,0 +1,1 @@
+"""A payment provider, and an app whose participants call it."""

@@ -153,7 +153,8 @@ def drain() -> None:
     until = clock.monotonic() + deadlines.CLEANUP_S
     for connection in connections.all(initialized_only=True):
         owner = connection.connection if holds_pooled(connection) else connection
-        if (pipeline := vars(owner).get("concord_pipeline")) is not None:
+        pipeline = vars(owner).get("concord_pipeline")
+        if pipeline is not None and pipeline.is_in_use:
             deadlines.run(pipeline.drain, until=until)
 
 

@@ -125,6 +125,11 @@ class Pipeline:
         # keep a finished thread's connection open until the next garbage collection.
         self._connection: BaseDatabaseWrapper | None = None
 
+    @property
+    def is_in_use(self) -> bool:
+        """Return whether a batch may be pending."""
+        return self._connection is not None
+
     def send(
         self,
         connection: BaseDatabaseWrapper,

@@ -46,6 +46,7 @@ from coordination.transactions.core.steps import Step
 from coordination.transactions.core.types import (
     BLOCK_PARTICIPANT,
     ROW_REGISTER,
+    BranchResult,
     BranchWork,
     Form,
     Mode,
@@ -100,6 +101,9 @@ class BlockTransaction:
         self._written: Written = {}
         self._failure: Exception | None = None
         self._started = 0.0
+        self._unrecorded: Sequence[BranchResult] = ()
+        self._record_by = math.inf
+        self._wait_for_record: Callable[[], None] | None = None
 
     @property
     def has_branches(self) -> bool:
@@ -171,9 +175,18 @@ class BlockTransaction:
         self._driver.start(deadline_ms)
         with self._driver.span(waits=True):
             self._driver.supervise(self._commit)
+            # After `supervise`, which would wait for the reply.
+            deadlines.run(self._start_recording, until=self._record_by)
             self._require_committed()
 
     # After `commit` has returned or raised
+
+    def wait_until_recorded(self) -> None:
+        """Read the reply that `commit` has left pending. Call this before any hook or return."""
+        wait = self._wait_for_record
+        self._wait_for_record = None
+        if wait is not None:
+            wait()
 
     def wait_until_visible(self) -> Outcome | None:
         """Return COMMITTED once every database shows the writes, or ABORTED if one never will.
@@ -211,10 +224,10 @@ class BlockTransaction:
         """Return the transaction: the enlisted branches, and then one for each written database."""
         forms = self._forms()
         for member in self._databases.values():
-            if member.is_used:
-                member.suspend()
-            else:
+            if not member.is_used:
                 member.finish(None)
+            elif self.has_branches or member.alias == store().using:
+                member.suspend()
         new = self._driver.plan(prepares_all=bool(forms))
         branches = list(new.branches)
         for member in sorted(forms, key=lambda m: (forms[m] is not Form.PREPARE, m.has_messages)):
@@ -283,7 +296,8 @@ class BlockTransaction:
             self._failure = error
         finally:
             for member in self._written:
-                deadlines.run_cleanup(member.discard)
+                if not member.was_ended:
+                    deadlines.run_cleanup(member.discard)
         if begin is None or begin.result is None:
             self._driver.abandon()
             return
@@ -295,16 +309,24 @@ class BlockTransaction:
 
     def _decide(self, begin: PendingBegin) -> None:
         new = begin.new
+        if not self.has_branches:
+            begin.send()  # the server works while this process gets ready to prepare
         works = [new.first_attempt(branch) for branch in new.branches if branch.is_of_block]
         if len(works) < len(new.branches):
             self._driver.run_participants(begin)
             works = self._wait_for_participants(works)
-        prepared = [self._aged(work) for work in works if work.mode is Mode.XA]
+        prepared = [work for work in works if work.mode is Mode.XA]
         if prepared:
             for work in prepared:
                 breakers.record_success(work)  # its database has just responded
             adopted = {w.seq: AdoptedAttempt(w, self._databases[w.using]) for w in prepared}
-            group = BranchGroup(gid=self.gid, works=prepared, begin=begin, adopted={**adopted})
+            group = BranchGroup(
+                gid=self.gid,
+                works=prepared,
+                begin=begin,
+                adopted={**adopted},
+                started=self._started,
+            )
             group.prepare()
             self._driver.record_status(group.status)
         if works and works[-1].form is Form.PIVOT and self._driver.outcome is None:
@@ -329,7 +351,7 @@ class BlockTransaction:
 
     def _apply(self, new: NewTransaction) -> None:
         """Finish the branches, in the order of `block_order`."""
-        has_participants = not all(branch.is_of_block for branch in new.branches)
+        has_participants = self.has_branches
         if has_participants:
             (snapshot,) = store().snapshots([self.gid])
         else:
@@ -343,9 +365,21 @@ class BlockTransaction:
         ]
         results = completion.commit_block(snapshot, prepared)
         self._driver.record_applied(result.seq for result in results if not result.actual.heuristic)
-        if has_participants and len(results) >= len(prepared):
+        self._unrecorded = results
+        self._record_by = deadlines.cap(math.inf)
+        if not has_participants:
+            return
+        self._start_recording()
+        self.wait_until_recorded()
+        if len(results) >= len(prepared):
             inline = [branch.seq for branch in new.inline_participants]
             SagaRunner(gid=self.gid, local_seqs=inline, recheck_all=True).advance()
+
+    def _start_recording(self) -> None:
+        results = self._unrecorded
+        self._unrecorded = ()
+        if results:
+            self._wait_for_record = completion.start_recording({self.gid: results})
 
     def _require_committed(self) -> None:
         if self._is_committed:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -18,6 +19,7 @@ from coordination.connections.django_db.deadlines import (
 )
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.lazy_transaction import LazyTransaction
+from coordination.connections.django_db.pending_query import PendingQuery, quote
 from coordination.connections.django_db.transaction_events import CommitHook
 from coordination.connections.shared_connections import borrowed_sessions
 from coordination.kernel import sql_write_detection
@@ -35,8 +37,9 @@ SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
     EXISTS (SELECT FROM pg_foreign_table),
     CASE WHEN to_regclass('concord_witness') IS NULL THEN set_config('search_path', NULL, true) END,
-    CASE WHEN %s OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
-        THEN set_config('role', %s, true) END,
+    CASE WHEN {{resets_role}}
+        OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
+        THEN set_config('role', {{role}}, true) END,
     {MAKE_DURABLE}"""  # noqa: S608
 # A write to a foreign table assigns no transaction id. Only its lock shows it, as in the SQL
 # function `concord_reject_foreign_writes`, whose error would also stop a commit of one database.
@@ -91,6 +94,7 @@ class BlockDatabase:
         self.refusal: Exception | None = None
         """The error with which the database refused that statement."""
         self.statement_started = 0.0
+        self.inspection: PendingQuery | None = None
         self.was_ended = False
         """Whether the transaction has ended before Django's outermost level."""
         self.hooks: list[CommitHook] = []
@@ -169,15 +173,23 @@ class BlockDatabase:
             else:
                 self.has_seen_write = sql_write_detection.writes(sql)
 
+    def start_inspection(self) -> None:
+        """Send the statements of `inspect`, unless they are running. This does not wait."""
+        if self.inspection is None and self.connection.vendor == "postgresql":
+            role = self._first_role or self.connection.settings_dict["OPTIONS"].get("assume_role")
+            sql = _inspect_sql(role, resets_role=self._first_role is not None)
+            self.inspection = PendingQuery(self.connection, sql)
+
     def inspect(self) -> WriteStatus:
         """Check deferred constraints, and read the transaction's status. Raises Django's errors."""
-        if self.connection.vendor != "postgresql":
+        self.start_inspection()
+        if self.inspection is None:
             return WriteStatus(is_written=self.is_used)
-        role = self._first_role or self.connection.settings_dict["OPTIONS"].get("assume_role")
-        row = atomic_blocks.run_unobserved(
-            self.connection, _INSPECT, self._first_role is not None, role
-        )
-        is_written, can_prepare, is_read_committed, has_foreign_tables, *_ = row
+        row = self.inspection.row()
+        self.inspection = None
+        is_written, can_prepare, is_read_committed, has_foreign_tables = [
+            value == b"t" for value in row[:4]
+        ]
         _can_prepare_by_session[self.connection.connection] = can_prepare
         found: tuple[str, ...] = ()
         if has_foreign_tables:
@@ -315,6 +327,11 @@ class BlockDatabase:
         if self._spare is not None:
             self._spare.close()
             self._spare = None
+
+
+@lru_cache(maxsize=64)
+def _inspect_sql(role: str | None, *, resets_role: bool) -> bytes:
+    return _INSPECT.format(role=quote(role), resets_role=resets_role).encode()
 
 
 def exception_info(error: BaseException | None) -> tuple[Any, Any, Any]:

@@ -67,6 +67,9 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
     joined = [member for member in others if member.has_joined]
     if any(member.connection.vendor == "sqlite" for member in joined):
         _check_recovery(waiting)
+    for member in joined:
+        if member.inspection is not None:
+            member.inspection.poll()
     idle = [member for member in joined if atomic_blocks.is_idle_in_transaction(member.connection)]
     blocked_s = max((_query(member, _BLOCKED_FOR) or 0 for member in idle), default=0)
     if not blocked_s:

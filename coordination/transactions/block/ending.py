@@ -14,8 +14,8 @@ import django.db
 from django.db.transaction import TransactionManagementError
 
 from coordination import conf
-from coordination.connections.django_db import patches, transaction_events
-from coordination.connections.django_db.deadlines import clear_block_limit
+from coordination.connections.django_db import database, patches, transaction_events
+from coordination.connections.django_db.deadlines import cancel_running_statement, clear_block_limit
 from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, is_connection_error
 from coordination.connections.django_db.transaction_events import (
     CommitHook,
@@ -59,6 +59,7 @@ class BlockEnding:
         self._hooks: list[CommitHook] = []
         self._callbacks = DetachedCallbacks()
         self._trackers: list[WriteTracker] = []
+        self._shared: BlockTransaction | None = None
         self._failed_reader: tuple[str, django.db.Error] | None = None
         self.is_committed = False
 
@@ -97,6 +98,8 @@ class BlockEnding:
             elif not self._has_left:
                 deadlines.run(partial(self._roll_back, error), until=cleanup_due(self._due))
         finally:
+            if error is not None and self._shared is not None:
+                database.drain()  # a signal handler may have raised before `wait_until_recorded`
             self._finish_trackers()
             # No lock may be released before every database has rolled back.
             self._callbacks.run(committed=False)
@@ -106,12 +109,21 @@ class BlockEnding:
         used = [member for member in self._members if member.is_used]
         used.sort(key=lambda member: member.has_seen_write)
         written: dict[BlockDatabase, WriteStatus] = {}
-        for member in used:
-            if member is used[-1] and not written and not has_branches:
-                return {member: _ASSUMED_WRITTEN}
-            status = member.inspect()
-            if status.is_written:
-                written[member] = status
+        is_likely_shared = has_branches or (len(used) > 1 and used[-2].has_seen_write)
+        try:
+            for member in used if is_likely_shared else used[:-1]:
+                member.start_inspection()
+            for member in used:
+                if member is used[-1] and not written and not is_likely_shared:
+                    return {member: _ASSUMED_WRITTEN}
+                status = member.inspect()
+                if status.is_written:
+                    written[member] = status
+        except BaseException:
+            for member in used:
+                member.inspection = None
+                cancel_running_statement(member.connection)
+            raise
         return written
 
     def _detach(self) -> None:
@@ -150,6 +162,7 @@ class BlockEnding:
         self, transaction: BlockTransaction, written: dict[BlockDatabase, WriteStatus]
     ) -> None:
         self._clear_limits()
+        self._shared = transaction
         try:
             transaction.commit(written, due=self._due)
             self.is_committed = True
@@ -258,7 +271,11 @@ class BlockEnding:
         self._finish_trackers()
         if self._hooks:
             connection.run_on_commit = self._levels.in_order(self._hooks)
-        deadlines.run_unlimited(run_hooks)
+        try:
+            if self._shared is not None:  # its last reply was on its way meanwhile
+                self._shared.wait_until_recorded()
+        finally:
+            deadlines.run_unlimited(run_hooks)
 
     def _roll_back(self, error: BaseException | None) -> None:
         if error is None:

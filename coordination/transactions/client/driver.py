@@ -217,12 +217,14 @@ class TransactionDriver:
         """Return the outcome for the callbacks, or None if it is pending at the time limit."""
         if self._stored is None:
             return Outcome.ABORTED
+        if self.outcome is Outcome.COMMITTED and not unapplied(self._stored, self._hooks):
+            return Outcome.COMMITTED
         return self._hook_runner.wait(until=self._supervisor.due + deadlines.CLEANUP_S / 2)
 
     def require_whole(self) -> None:
         """Raise OutcomeUnknown if `wait_until_visible` found that a database lost its part."""
-        if self._stored is not None:
-            self._hook_runner.require_whole()
+        if self._runner is not None:
+            self._runner.require_whole()
 
     # Phase 6: callbacks
 

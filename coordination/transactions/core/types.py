@@ -475,5 +475,5 @@ class BranchWork:
         return None if error is None else {"raised": type(error).__name__}
 
     def after_ms(self, elapsed_ms: int) -> "BranchWork":
-        """Return a copy with `elapsed_ms` less time until the deadline."""
-        return replace(self, remaining_ms=self.remaining_ms - elapsed_ms)
+        """Return the work with `elapsed_ms` less time until the deadline."""
+        return replace(self, remaining_ms=self.remaining_ms - elapsed_ms) if elapsed_ms else self

@@ -5,7 +5,7 @@ the sweeper retries it.
 """
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -80,8 +80,20 @@ def finish_and_record(works: Sequence[BranchWork], outcome: Outcome) -> list[Bra
 
 
 def commit_block(snapshot: TransactionSnapshot, works: Sequence[BranchWork]) -> list[BranchResult]:
-    """Like `finish_and_record`, for the caller of a committed block, who has its snapshot."""
-    return _record([*_commit_in_stages(snapshot, works)])
+    """Commit the branches of a block for its caller, which must then record their results."""
+    return _results_of([*_commit_in_stages(snapshot, works)]).get(snapshot.gid, [])
+
+
+def start_recording(results: Mapping[str, Sequence[BranchResult]]) -> Callable[[], None]:
+    """Send branches' results to the coordinator. Return the function that waits for its reply."""
+    hit("branch.ack.before")
+    wait_for_reply = store().start_finish(results, by=identity())
+
+    def wait() -> None:
+        wait_for_reply()
+        hit("branch.ack.after")
+
+    return wait
 
 
 def _commit_in_stages(
@@ -106,16 +118,25 @@ def _commit_in_stages(
 
 
 def _record(finished: Sequence[tuple[BranchWork, BranchResult]]) -> list[BranchResult]:
+    if finished:
+        try:
+            start_recording(_results_of(finished))()
+        except BaseException:  # a signal handler may raise between the request and the wait
+            database.drain()
+            raise
+    return [result for _, result in finished]
+
+
+def _results_of(
+    finished: Sequence[tuple[BranchWork, BranchResult]],
+) -> dict[str, list[BranchResult]]:
+    """Group results by transaction, and pass what committed branches returned to their caller."""
     results: dict[str, list[BranchResult]] = {}
     for work, result in finished:
         if result.actual is ActualOutcome.COMMITTED:
             work.remember(result.returned)
         results.setdefault(work.gid, []).append(result)
-    if results:
-        hit("branch.ack.before")
-        store().finish_many(results, by=identity())
-        hit("branch.ack.after")
-    return [result for _, result in finished]
+    return results
 
 
 def _finish_all(

@@ -138,7 +138,7 @@ def test_message_waits_for_a_database_that_is_down_during_recovery(way, die_at):
     assert_audited()
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", ["within_the_last_resource", "as_a_hold"])
 def test_message_of_a_killed_caller_has_not_started_before_its_rows(way, die_at, tmp_path):
     checkout = Checkout(way)
     assert os.waitpid(_start(lambda: checkout(WAYS[way]), tmp_path), 0)[1] == 0

@@ -35,7 +35,7 @@ from tests.support.transactions.block.writes import (
 )
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.crashes.grid_runner import all_ended, crash_postgresql
-from tests.support.transactions.crashes.outages import die_at
+from tests.support.transactions.crashes.outages import die_at, out_of_reach
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import pass_time, until
@@ -125,11 +125,7 @@ def test_commit_that_a_database_cannot_apply_returns_and_delays_hooks_and_locks(
 
 def test_messages_to_the_queues_of_two_databases_wait_for_both(far, die_at):
     with far_store():
-        queues = [queue(secrets.token_hex(6), using=store) for store in (FAR, "database")]
-
-        def ready():
-            relay.relay_all()
-            return [each.stats().ready for each in queues]
+        queues = [queue(secrets.token_hex(6), using=store) for store in ("database", FAR)]
 
         @distributed_atomic(*BOTH)
         def checkout():
@@ -137,11 +133,15 @@ def test_messages_to_the_queues_of_two_databases_wait_for_both(far, die_at):
             for each in queues:
                 each.publish("hello")
 
-        die_at("branch.finish.after", checkout)
-        assert ready() == [0, 0] or visible(*BOTH) == [101, 101]
+        die_at("branch.finish.before", checkout)
+        with out_of_reach(FAR):
+            all_ended()
+            assert queues[0].stats().ready == 0
         until(all_ended)
 
-        assert (ready(), visible(*BOTH)) == ([1, 1], [101, 101])
+        relay.relay_all()
+        assert [each.stats().ready for each in queues] == [1, 1]
+        assert visible(*BOTH) == [101, 101]
 
 
 def test_atomic_job_succeeds_once_while_its_commit_is_pending(far, job_on, settings, monkeypatch):

@@ -469,7 +469,7 @@ END $$;
 -- Record how branches finished after the decision, and end the transaction after the last one.
 -- p_results is [{seq, actual, reason, result}], where seq 0 means the `then` task was sent. Raises
 -- CC002 if there is no outcome yet.
--- Called by CoordinatorStore.finish(), finish_many() and mark_continued().
+-- Called by CoordinatorStore.finish(), start_finish() and mark_continued().
 --
 -- Commits without waiting for the disk. If a crash loses a result, the sweeper finishes the branch
 -- again, and the participant's witness gives the same result.

@@ -7,7 +7,7 @@ caller's work was lost with the connection.
 
 import json
 import logging
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -20,6 +20,7 @@ from coordination.connections.django_db.database import (
 )
 from coordination.exceptions import DecryptionFailed, ResultUnavailable, StoreUnavailable
 from coordination.kernel import text_sanitizer
+from coordination.runtime import deadlines
 from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.core.results import REFERENCES, sources, substitute
@@ -56,7 +57,7 @@ logger = logging.getLogger(__name__)
 
 REASON_LENGTH_MAX, ACTOR_LENGTH_MAX = 2_000, 100
 FINISH_DEADLINE_MS = 3_000
-"""The limit of `finish_many`. It is short, so that a caller has time left for its other steps."""
+"""The limit of `start_finish`. It is short, so that a caller has time left for its other steps."""
 
 BEGIN = "SELECT * FROM concord_begin(%s,%s,%s,%s,%s,%s,%s,%s,%s,%s::jsonb,%s::jsonb,%s,%s,%s)"
 VOTE = "SELECT * FROM concord_vote(%s,%s::jsonb,%s,%s,%s)"
@@ -346,23 +347,29 @@ class CoordinatorStore:
         """
         return status_of(self._query(FINISH, gid, _results_json(gid, results), by))
 
-    def finish_many(self, results: Mapping[str, Sequence[BranchResult]], *, by: str) -> None:
-        """Record the branch results of several transactions. An error is logged, not raised.
+    def start_finish(
+        self, results: Mapping[str, Sequence[BranchResult]], *, by: str
+    ) -> Callable[[], None]:
+        """Send the branch results of several transactions. Return the function that waits for that.
 
-        If this write is lost, the branches stay pending, and their commit or rollback is retried.
+        An error is logged, not raised. The branches then stay pending, and are finished again.
         """
         statements = [
             Statement(FINISH, (gid, _results_json(gid, results[gid]), by))
             for gid in sorted(results)
         ]
-        try:
-            database.run(self.using, *statements, deadline_ms=FINISH_DEADLINE_MS)
-        except (StatementError, *database.UNREACHABLE) as error:
-            logger.warning(
-                "Could not record the finished branches of %s; the sweeper will: %s",
-                ", ".join(results),
-                error,
-            )
+        limit_ms = deadlines.cap_ms(FINISH_DEADLINE_MS)
+        request = database.start(self.using, *statements, deadline_ms=limit_ms)
+
+        def wait() -> None:
+            if (error := database.wait_for(request).error) is not None:
+                logger.warning(
+                    "Could not record the finished branches of %s; the sweeper will: %s",
+                    ", ".join(results),
+                    error,
+                )
+
+        return wait
 
     def mark_continued(self, gid: str, *, by: str) -> TransactionStatus | None:
         """Record that the transaction's `then` task was handed to the broker."""

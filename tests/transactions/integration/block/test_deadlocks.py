@@ -11,7 +11,7 @@ from django.db import OperationalError, transaction
 from coordination import distributed_atomic
 from coordination.transactions.block import deadlock_check
 from tests.support.transactions.block.writes import add, block_on, closing, four_ledgers, visible
-from tests.support.transactions.ledger import ALIASES
+from tests.support.transactions.ledger import ALIASES, execute
 from tests.support.waiting import pass_time
 
 __all__ = ["block_on", "four_ledgers"]
@@ -50,6 +50,36 @@ def test_one_block_of_a_cycle_gets_postgresqls_deadlock_error(count, block_on):
     assert error.__cause__.sqlstate == "40P01"
     assert "deadlock detected" in str(error)
     assert sum(visible(*aliases)) == 100 * count + 2 * (count - 1)
+
+
+def test_cycle_through_a_deferred_constraint_is_detected():
+    parent = "parent int REFERENCES ledger (id) DEFERRABLE INITIALLY DEFERRED"
+    execute("default", f"CREATE TABLE child ({parent})")
+    barrier = threading.Barrier(2)
+
+    @distributed_atomic("default", "bank_a")
+    def wait_at_the_commit():
+        execute("default", "INSERT INTO child VALUES (1)")
+        add("bank_a")
+        barrier.wait(60)
+
+    @distributed_atomic("default", "bank_a")
+    def lock_the_parent():
+        execute("default", "SELECT FROM ledger FOR UPDATE")
+        barrier.wait(60)
+        add("bank_a")
+
+    try:
+        with ThreadPoolExecutor(2) as threads:
+            calls = [
+                threads.submit(closing, call) for call in (wait_at_the_commit, lock_the_parent)
+            ]
+    finally:
+        execute("default", "DROP TABLE child")
+
+    (error,) = [call.exception() for call in calls if call.exception()]
+    assert "deadlock detected" in str(error)
+    assert visible("bank_a") == [101]
 
 
 def test_chain_of_waits_is_no_deadlock(block_on):

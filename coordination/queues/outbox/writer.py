@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from django.db import IntegrityError, connections, transaction
+from django.db.models.functions import Now
 
 from coordination.connections.django_db import transaction_events
 from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
@@ -78,6 +79,7 @@ class _OutboxWrite:
         self.using = using
         for row in rows:
             row.pk = None
+            row.due_at = Now()  # the servers' clocks may differ
         if rows:
             _insert(rows, using=using)
 

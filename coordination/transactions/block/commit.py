@@ -351,8 +351,7 @@ class BlockTransaction:
 
     def _apply(self, new: NewTransaction) -> None:
         """Finish the branches, in the order of `block_order`."""
-        has_participants = self.has_branches
-        if has_participants:
+        if self.has_branches:
             (snapshot,) = store().snapshots([self.gid])
         else:
             snapshot = saga_progress.after_begin(new)
@@ -367,7 +366,7 @@ class BlockTransaction:
         self._driver.record_applied(result.seq for result in results if not result.actual.heuristic)
         self._unrecorded = results
         self._record_by = deadlines.cap(math.inf)
-        if not has_participants:
+        if not self.has_branches:
             return
         self._start_recording()
         self.wait_until_recorded()

@@ -13,6 +13,7 @@ from django.db import connections, transaction
 
 from coordination.connections.django_db import atomic_blocks, database, patches, testcase
 from coordination.connections.django_db.deadlines import (
+    cancel_running_statement,
     clear_block_limit,
     statement_deadline,
     translate_timeouts,
@@ -179,6 +180,14 @@ class BlockDatabase:
             role = self._first_role or self.connection.settings_dict["OPTIONS"].get("assume_role")
             sql = _inspect_sql(role, resets_role=self._first_role is not None)
             self.inspection = PendingQuery(self.connection, sql)
+
+    def stop_inspection(self) -> None:
+        """Discard the reply to `start_inspection`, so that the transaction can roll back."""
+        if self.inspection is not None:
+            with suppress(django.db.Error):  # the session is gone then
+                self.inspection.poll()
+            self.inspection = None
+            cancel_running_statement(self.connection)
 
     def inspect(self) -> WriteStatus:
         """Check deferred constraints, and read the transaction's status. Raises Django's errors."""

@@ -15,7 +15,7 @@ from django.db.transaction import TransactionManagementError
 
 from coordination import conf
 from coordination.connections.django_db import database, patches, transaction_events
-from coordination.connections.django_db.deadlines import cancel_running_statement, clear_block_limit
+from coordination.connections.django_db.deadlines import clear_block_limit
 from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, is_connection_error
 from coordination.connections.django_db.transaction_events import (
     CommitHook,
@@ -120,9 +120,7 @@ class BlockEnding:
                 if status.is_written:
                     written[member] = status
         except BaseException:
-            for member in used:
-                member.inspection = None
-                cancel_running_statement(member.connection)
+            deadlines.run(partial(_stop_inspections, used), until=self._due)
             raise
         return written
 
@@ -298,6 +296,11 @@ class BlockEnding:
     def _finish_trackers(self) -> None:
         while self._trackers:
             self._trackers.pop().finish(committed=self.is_committed)
+
+
+def _stop_inspections(members: Sequence[BlockDatabase]) -> None:
+    for member in members:
+        member.stop_inspection()
 
 
 def _commits_in_sequence(written: dict[BlockDatabase, WriteStatus]) -> bool:

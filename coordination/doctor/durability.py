@@ -13,17 +13,21 @@ def check_durability(alias: str, *, fsync: str, synchronous_commit: str) -> Iter
     """Warn if a crash of a server with these settings can lose committed transactions."""
     fixes = []
     if synchronous_commit == "off":
-        fixes.append("Turn synchronous_commit on.")
+        fixes.append(
+            "Turn synchronous_commit on. Concord overrides it for its own commits, but a crash can "
+            "lose your last transactions, with their messages, tasks and counter changes."
+        )
     if fsync == "off" and alias not in conf.current().durable_databases:
         fixes.append(
             "Turn fsync on or, if the provider's storage makes commits durable without it, add "
-            f"{alias!r} to COORDINATION['DURABLE_DATABASES']."
+            f"{alias!r} to COORDINATION['DURABLE_DATABASES']. Losing a vote or an outcome breaks "
+            "atomicity."
         )
     if fixes:
         yield Warning(
             f"The database {alias!r} can lose committed transactions in a crash (fsync {fsync}, "
             f"synchronous_commit {synchronous_commit}).",
-            hint=f"{' '.join(fixes)} Losing a vote or an outcome breaks atomicity.",
+            hint=" ".join(fixes),
             id="concord.W128",
         )
 

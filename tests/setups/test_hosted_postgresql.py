@@ -148,11 +148,10 @@ def test_operator_vouches_for_durable_storage(hosted, settings, name):
         assert warns_of_lost_commits() == (name == "fsync")
 
 
-def test_vouching_does_not_cover_asynchronous_commits(hosted, settings):
+def test_vouching_does_not_cover_the_projects_asynchronous_commits(hosted, settings):
     vouch(settings)
     with turned_off(hosted, "synchronous_commit"):
-        with pytest.raises(StoreUnavailable, match="synchronous_commit is off"):
-            register("x").decide("a")
+        assert register("x").decide("a") == "a"
         assert warns_of_lost_commits()
 
 

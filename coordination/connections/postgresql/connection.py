@@ -2,8 +2,8 @@
 
 Django's connection is not used, because a lock must not be part of the caller's transaction.
 Statements go directly through libpq, because neither Django nor psycopg times out on a frozen
-server. Every statement runs at READ COMMITTED, and is guarded against the loss of its client (see
-`lost_sessions`).
+server. Every statement runs at READ COMMITTED, overrides `synchronous_commit = off`, and is guarded
+against the loss of its client (see `lost_sessions`).
 """
 
 import math
@@ -19,6 +19,7 @@ from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatu
 
 from coordination.connections.django_db import lost_sessions
 from coordination.connections.django_db.connecting import Host, one_line
+from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.errors import StatementError, ends_session
 from coordination.connections.django_db.pipeline import STALE_PREPARED_STATES
 from coordination.connections.django_db.polling import poll_until
@@ -178,7 +179,9 @@ class PostgreSQLConnection:
         self, sql: bytes, name: bytes | None, params: Sequence[bytes | None], left_ms: int
     ) -> None:
         pgconn, setup = self._pgconn, lost_sessions.end_if_due(self._alias)
-        if self.behind_pooler or left_ms > DEADLINE_MS:
+        if self.behind_pooler:
+            setup.append(f"{lost_sessions.limit_lock_waits(left_ms)}, {MAKE_DURABLE}")
+        elif left_ms > DEADLINE_MS:
             setup.append(lost_sessions.limit_lock_waits(left_ms))
         if setup:
             # Until the sync, all statements are one transaction, also behind a pooler.

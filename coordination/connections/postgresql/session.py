@@ -17,19 +17,22 @@ from coordination.connections import psycopg_patches
 from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.connections.django_db.connecting import DeadlineDriver, Host, one_line
+from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.lifecycle import without_pool
 from coordination.connections.statements import AdaptContext
 
 # Concord's SQL needs READ COMMITTED, and its tokens and votes must survive a crash of the server.
 # Behind a pooler, which reports a process id of its own, other clients would inherit a setting.
-CONFIGURE = """
+# `on` is pinned even if it is in effect already, because a reload of the server could turn it off.
+CONFIGURE = f"""
 SELECT pg_backend_pid() <> %(pid)s,
     CASE WHEN pg_backend_pid() = %(pid)s
         THEN set_config('default_transaction_isolation', 'read committed', false) END,
-    CASE WHEN pg_backend_pid() = %(pid)s AND current_setting('synchronous_commit') = 'off'
-        THEN set_config('synchronous_commit', NULL, false) END,
+    CASE WHEN pg_backend_pid() = %(pid)s AND level IN ('off', 'on')
+        THEN set_config('synchronous_commit', current_setting('synchronous_commit'), false) END,
     CASE WHEN pg_backend_pid() = %(pid)s
-        THEN set_config('lock_timeout', %(lock_timeout)s, false) END"""
+        THEN set_config('lock_timeout', %(lock_timeout)s, false) END
+FROM (SELECT current_setting('synchronous_commit') AS level, {MAKE_DURABLE}) AS found"""  # noqa: S608
 DEADLINE_MS = 2_000
 """The default deadline of a statement. The session's `lock_timeout` is set to suit it."""
 
@@ -51,7 +54,8 @@ class PostgreSQLSession:
     behind_pooler: bool
     """Whether the connection goes through a pooler such as PgBouncer.
 
-    The server's default isolation level is then unknown, so each transaction sets its own level.
+    The session's settings are then unknown, so each transaction sets its own isolation level and
+    makes its own commit durable.
     """
 
 

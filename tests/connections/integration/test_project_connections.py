@@ -120,6 +120,25 @@ def test_receiver_cannot_make_concords_writes_less_durable():
         assert own_setting("synchronous_commit") == default
 
 
+@pytest.mark.parametrize(
+    ("default", "expected"), [("off", "on"), ("local", "local"), ("remote_apply", "remote_apply")]
+)
+def test_only_an_asynchronous_default_is_overridden(monkeypatch, default, expected):
+    options = connections.settings["default"]["OPTIONS"]
+    monkeypatch.setitem(options, "options", f"-c synchronous_commit={default}")
+
+    assert own_setting("synchronous_commit") == expected
+    with on_each_connection("SET synchronous_commit = off"):
+        assert own_setting("synchronous_commit") == expected
+
+
+def test_asynchronous_commit_is_overridden_for_each_statement_behind_a_pooler(pool):
+    with on_each_connection("SET synchronous_commit = off"):
+        assert own_setting("synchronous_commit") == "on"
+
+    assert execute("default", "SHOW synchronous_commit") == [("off",)]
+
+
 def test_slow_setup_ends_at_the_deadline():
     with on_each_connection("SELECT pg_sleep(3)"), pytest.raises(StoreUnavailable, match="nothing"):
         own_setting("search_path", deadline_ms=300)

@@ -147,13 +147,13 @@ class _WriteGuard:
         patches.restore_on_commit(connection)
 
     def _execute(self, execute: Any, text: Any, params: Any, many: bool, context: Any) -> Any:
-        sql_text = _sql_text(text)
+        sql = sql_text(text)
         if (
             not self.finished
             # A step after the pivot cannot vote no; rejecting its write would retry it forever.
             and self._work.form is not Form.FORWARD
-            and sql_write_detection.writes(sql_text)
-            and not is_cache_query(sql_text)
+            and sql_write_detection.writes(sql)
+            and not is_cache_query(sql)
         ):
             self._reject_write(context["connection"].alias)
         return execute(text, params, many, context)
@@ -189,7 +189,7 @@ def is_cache_query(text: str) -> bool:
     return any(table in text for table in tables)
 
 
-def _sql_text(text: Any) -> str:
+def sql_text(text: Any) -> str:
     """Return the SQL as a str. psycopg also accepts bytes and composed objects."""
     if isinstance(text, bytes):
         return text.decode(errors="replace")

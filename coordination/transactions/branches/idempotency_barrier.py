@@ -47,7 +47,8 @@ SELECT pg_try_advisory_xact_lock(hashtextextended(%s, 0)),
     set_config('statement_timeout', %s, true),
     set_config('idle_in_transaction_session_timeout', coalesce(
         %s, nullif(current_setting('idle_in_transaction_session_timeout'), '0'), %s), true),
-    {xa_attempt.DISABLE_TRANSACTION_TIMEOUT}, {MARK_TRANSACTION}"""
+    {xa_attempt.DISABLE_TRANSACTION_TIMEOUT}, {MARK_TRANSACTION}
+FROM {session_state.DURABLE_FROM_START}"""  # noqa: S608
 LOCK_SQLITE = "DELETE FROM concord_barrier WHERE false"
 """A statement that changes no rows. It is run only to acquire SQLite's database-wide write lock."""
 INSERT_BARRIER = """

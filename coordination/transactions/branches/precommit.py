@@ -7,7 +7,9 @@ from collections.abc import Sequence
 
 from django.db import DatabaseError, InterfaceError, connections
 
+from coordination.connections.django_db import database
 from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
 from coordination.transactions.branches.idempotency_barrier import local_time
@@ -19,6 +21,7 @@ INSERT = """
 INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
 VALUES (%s, %s, '', NULL, coalesce(%s, CURRENT_TIMESTAMP))
 ON CONFLICT (branch_gid, op) DO NOTHING"""
+INSERT_DURABLY = f"{INSERT} RETURNING {MAKE_DURABLE}"
 EXISTS = "SELECT 1 FROM concord_barrier WHERE branch_gid = %s AND op = %s"
 
 
@@ -35,13 +38,14 @@ def record(works: Sequence[BranchWork]) -> list[int]:
                 f"the database of {work.participant} is not configured in this process"
             )
             continue
+        insert = INSERT_DURABLY if database.is_postgresql(work.using) else INSERT
         try:
             hit("branch.precommit.before")
             with (
                 translate_connection_errors(work.using),
                 connections[work.using].cursor() as cursor,
             ):
-                cursor.execute(INSERT, (work.branch_gid, OP, local_time(work.using)))
+                cursor.execute(insert, (work.branch_gid, OP, local_time(work.using)))
             hit("branch.precommit.after")
         except (DatabaseError, InterfaceError, CoordinationError) as error:
             connections[work.using].close()

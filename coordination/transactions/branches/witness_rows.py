@@ -8,7 +8,6 @@ transaction ends, so a prepared transaction keeps it. A session that gets the lo
 that no attempt is running or prepared, and that it reads the final state of the witness row.
 """
 
-import secrets
 from typing import Any
 
 from coordination.connections.django_db import database
@@ -18,6 +17,7 @@ from coordination.connections.django_db.database import (
     Statement,
     StatementError,
 )
+from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.transactions.branches import result_rows
 from coordination.transactions.errors import BranchBusy, InDoubt
 
@@ -29,11 +29,19 @@ SELECT (SELECT after_commit FROM concord_witness WHERE branch_gid = %s), ({resul
 """  # noqa: S608
 IS_PREPARED = """
 SELECT EXISTS (SELECT FROM pg_prepared_xacts WHERE gid = %s AND database = current_database())"""
-WRITE_TOMBSTONE = """
+WRITE_TOMBSTONE = f"""
 INSERT INTO concord_witness (branch_gid, kind, at)
 SELECT %s, 'A', clock_timestamp() WHERE pg_try_advisory_xact_lock(hashtextextended(%s, 0))
-ON CONFLICT DO NOTHING"""
-DELETE = "DELETE FROM concord_witness WHERE branch_gid = %s"
+ON CONFLICT DO NOTHING RETURNING {MAKE_DURABLE}"""
+FLUSH = Statement("SELECT concord_flush()")
+FLUSH_IF_ASYNCHRONOUS = Statement("""
+SELECT concord_flush() WHERE current_setting('synchronous_commit') = 'off'
+    AND current_setting('synchronous_standby_names') <> ''
+""")
+"""The statement that follows COMMIT PREPARED, to wait for the standbys if that command did not.
+
+COMMIT PREPARED always waits for the disk, but no setting can be changed for it alone.
+"""
 
 
 def read(using: str, branch_gid: str) -> str | None:
@@ -44,6 +52,12 @@ def read(using: str, branch_gid: str) -> str | None:
     """
     kind: str | None = database.value(using, READ, (branch_gid,))
     return kind
+
+
+def is_committed_durably(using: str, branch_gid: str) -> bool:
+    """Return whether the branch has committed, once the synchronous standbys have that commit."""
+    witness, _ = database.run(using, Statement(READ, (branch_gid,)), FLUSH_IF_ASYNCHRONOUS)
+    return bool(witness.rows) and witness.rows[0][0] == COMMITTED
 
 
 def signatures_and_result(using: str, branch_gid: str) -> tuple[Any, ...]:
@@ -64,9 +78,8 @@ def wait_for_standbys(using: str) -> None:
     commits a dummy write, because a commit waits until the standbys have all earlier WAL. Raises
     InDoubt if that commit fails.
     """
-    key = f"flush:{secrets.token_hex(8)}"
     try:
-        database.run(using, Statement(WRITE_TOMBSTONE, (key, key)), Statement(DELETE, (key,)))
+        database.run(using, FLUSH)
     except (StatementError, *UNREACHABLE) as error:
         raise InDoubt(str(error)) from error
 

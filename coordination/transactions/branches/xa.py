@@ -190,7 +190,10 @@ def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
 
 def start_finish(work: BranchWork, outcome: Outcome) -> StatementBatch:
     """Send COMMIT PREPARED or ROLLBACK PREPARED without waiting for the reply."""
-    return database.start(work.using, _finish_statement(work, outcome))
+    statements = [_finish_statement(work, outcome)]
+    if outcome is Outcome.COMMITTED:  # a rollback is flushed with its tombstone
+        statements.append(witness_rows.FLUSH_IF_ASYNCHRONOUS)
+    return database.start(work.using, *statements)
 
 
 def _finish_statement(work: BranchWork, outcome: Outcome) -> Statement:
@@ -211,6 +214,7 @@ def read_finish_reply(work: BranchWork, outcome: Outcome, request: StatementBatc
             request = role_ownership.finish_as_owner(
                 work.using, gid, _finish_statement(work, outcome)
             )
+            database.run(work.using, witness_rows.FLUSH_IF_ASYNCHRONOUS)
         request.replies()
     except StatementError as error:
         if error.sqlstate == NOT_IN_PREREQUISITE_STATE:
@@ -228,8 +232,7 @@ def read_finish_reply(work: BranchWork, outcome: Outcome, request: StatementBatc
 
 def _result_from_witness(work: BranchWork, gid: str, outcome: Outcome) -> BranchResult:
     if outcome is Outcome.COMMITTED:
-        kind = witness_rows.read(work.using, gid)
-        if kind == witness_rows.COMMITTED:
+        if witness_rows.is_committed_durably(work.using, gid):
             return BranchResult(seq=work.seq, actual=ActualOutcome.COMMITTED)
         return BranchResult(
             seq=work.seq,

@@ -44,6 +44,7 @@ from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches import (
     cross_database_guard,
+    notifications,
     result_rows,
     self_deadlock,
     session_state,
@@ -177,6 +178,7 @@ class XaAttempt:
         self._checks_witness_first = False
         self._session_state: Sequence[str] = ()
         self._seal_index = 0
+        self._notify_detector = notifications.NotifyDetector()
         self._retries = BodyRetries(work, participant)
         # Queues and counters have `on_committed` instead, which also runs in a worker.
         self._hooks = commit_hooks.of(work.gid) if participant.route is None else None
@@ -279,7 +281,8 @@ class XaAttempt:
             else:
                 self.ran = True
                 guard = self_deadlock.guard(self.work, self.context, self._statement_ms)
-                with tracing.use_span(self._span), guard:
+                detector = self._notify_detector.installed(connections[self.work.using])
+                with tracing.use_span(self._span), guard, detector:
                     cross_database_guard.run(self.participant, self.work, self.context)
                 self._check_body_result()
                 if self.context.enlisted and self._pending_begin is not None:
@@ -446,7 +449,10 @@ class XaAttempt:
             callbacks = transaction_events.DetachedCallbacks()
             callbacks.take_from(connections[self.work.using])
             self._hooks.add(self.work.seq, callbacks)
-        return session_state.restore(self._session_state)
+        statements = session_state.restore(self._session_state)
+        if self._notify_detector.has_matched:
+            return (*statements, notifications.MARK_AS_WRITTEN)
+        return statements
 
     def _save_result(self) -> Sequence[Statement]:
         if not (returned := self.context._returned):
@@ -514,9 +520,7 @@ class XaAttempt:
         try:
             params = (self._attempt_id,)
             rows = database.rows(self.work.using, COMMITTED_ITSELF, params)
-            reason = self.context.refusal or describe_error(error) + self_deadlock.timeout_hint(
-                self.work, error
-            )
+            reason = self.context.refusal or self._describe(error)
         except (StatementError, *UNREACHABLE) as failure:
             self._mark_in_doubt(failure)
             return
@@ -527,6 +531,10 @@ class XaAttempt:
             )
         else:
             self.refusal = NoVoteReason(reason, exception=cause_of(self.work, error))
+
+    def _describe(self, error: Exception) -> str:
+        hint = self._notify_detector.hint(error) or self_deadlock.timeout_hint(self.work, error)
+        return describe_error(error) + hint
 
     def _mark_in_doubt(self, error: Exception) -> None:
         self.roll_back()
@@ -542,7 +550,7 @@ class XaAttempt:
 
 def _replies(request: StatementBatch) -> list[database.StatementResult]:
     """Return a seal's replies. A branch is prepared even if the copy of its result has failed."""
-    is_prepared = request.results and request.results[-1].status == PREPARED_TAG
+    is_prepared = any(result.status == PREPARED_TAG for result in request.results)
     if is_prepared and isinstance(request.error, StatementError):
         return request.results
     return request.replies()

@@ -135,6 +135,31 @@ def test_deciding_commit_is_flushed_although_the_body_turned_that_off(form):
     assert ledger.execute(using, "SELECT amount FROM ledger WHERE id = 9") == [(1,)]
 
 
+@pytest.mark.parametrize("form", ["one_phase", "last_agent"], indirect=True)
+@pytest.mark.parametrize(
+    ("of_session", "of_body", "expected"),
+    [
+        ("on", "remote_apply", "remote_apply"),
+        ("remote_apply", "off", "remote_apply"),
+        ("local", "local", "local"),
+    ],
+)
+def test_only_off_is_overridden_and_the_stronger_setting_wins(form, of_session, of_body, expected):
+    using = database_of(form)
+    ledger.execute(using, RECORD_SESSION)
+    ledger.execute(
+        using,
+        "CREATE CONSTRAINT TRIGGER recorded AFTER INSERT ON concord_witness "
+        f"FOR EACH ROW EXECUTE FUNCTION record_session('synchronous_commit', '{expected}')",
+    )
+    ledger.execute(using, f"SET synchronous_commit = {of_session}")
+
+    run(form, f"SET LOCAL synchronous_commit = {of_body}")
+
+    assert ledger.execute(using, "SELECT amount FROM ledger WHERE id = 9") == [(1,)]
+    assert ledger.execute(using, "SHOW synchronous_commit") == [(of_session,)]
+
+
 @pytest.mark.parametrize("form", ["prepare", "one_phase", "last_agent"], indirect=True)
 def test_body_that_writes_and_then_turns_read_only_is_refused_with_the_reason(form):
     with pytest.raises(TransactionAborted, match="read-only transaction"):

@@ -54,7 +54,7 @@ def write(
         )
         for number, each in enumerate(batch)
     ]
-    written = _OutboxWrite(op, using)
+    written = _PendingRows(op, using)
     is_new = _insert(rows, using=using)
     if is_new and (group := transaction_events.group_of(connections[using])) is not None:
         group.add_outbox_write(written)
@@ -64,7 +64,7 @@ def write(
 
 
 @dataclass(slots=True)
-class _OutboxWrite:
+class _PendingRows:
     """The rows of one publish call, and the database that has them."""
 
     op: str

@@ -1,7 +1,7 @@
 """Commit a block that wrote to several databases, or that enlisted participants.
 
 Each written database becomes a branch. These vote last, and only in the caller's process, so the
-transaction aborts at its deadline if the caller dies before the decision.
+transaction aborts if the caller dies before the decision; see `recovery.dead_callers`.
 """
 
 import json
@@ -46,6 +46,7 @@ from coordination.transactions.core.steps import Step
 from coordination.transactions.core.types import (
     BLOCK_PARTICIPANT,
     ROW_REGISTER,
+    SESSION_ARGUMENT,
     BranchResult,
     BranchWork,
     Form,
@@ -232,6 +233,7 @@ class BlockTransaction:
         branches = list(new.branches)
         for member in sorted(forms, key=lambda m: (forms[m] is not Form.PREPARE, m.has_messages)):
             form = forms[member]
+            pid = self._written[member].session_pid
             earlier = branches if form is Form.PIVOT else new.branches
             branch = NewBranch(
                 seq=len(branches) + 1,
@@ -241,7 +243,7 @@ class BlockTransaction:
                 mode=Mode.SAGA if form is Form.PIVOT else Mode.XA,
                 form=form,
                 inline=True,
-                args={},
+                args={} if pid is None else {SESSION_ARGUMENT: pid},
                 after=tuple(before.seq for before in earlier),
                 has_messages=member.has_messages and form is Form.PREPARE,
             )

@@ -36,7 +36,7 @@ SET CONSTRAINTS ALL IMMEDIATE;
 SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('max_prepared_transactions') <> '0',
     current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
-    EXISTS (SELECT FROM pg_foreign_table),
+    EXISTS (SELECT FROM pg_foreign_table), pg_backend_pid(),
     CASE WHEN to_regclass('concord_witness') IS NULL THEN set_config('search_path', NULL, true) END,
     CASE WHEN {{resets_role}}
         OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
@@ -64,6 +64,8 @@ class WriteStatus:
     is_read_committed: bool = False
     foreign_table: str | None = None
     """A foreign table that the transaction has written to."""
+    session_pid: int | None = None
+    """The server's process for this session, unless a pooler hides it."""
 
 
 class BlockDatabase:
@@ -200,6 +202,7 @@ class BlockDatabase:
             value == b"t" for value in row[:4]
         ]
         _can_prepare_by_session[self.connection.connection] = can_prepare
+        pid = int(row[4] or 0)
         found: tuple[str, ...] = ()
         if has_foreign_tables:
             found = atomic_blocks.run_unobserved(self.connection, _FIND_FOREIGN_WRITE)
@@ -208,6 +211,7 @@ class BlockDatabase:
             can_prepare=can_prepare,
             is_read_committed=is_read_committed,
             foreign_table=found[0] if found else None,
+            session_pid=pid if pid == self.connection.connection.pgconn.backend_pid else None,
         )
 
     def can_prepare(self) -> bool:

@@ -39,11 +39,13 @@ BATCH = 200
 SESSION_DEADLINE_MS = 1_000
 
 _GRACE = "interval '1 second'"
-# Only unfinished transactions have `next_at`. A branch that has one is already being recovered.
+# Only unfinished transactions have `next_at`, and OFFSET keeps the planner to that index. After
+# the decision, the first sweep or a branch's failure hands the block to the usual retries.
 _WAITING = f"""
-FROM concord_transaction t CROSS JOIN LATERAL (
-    SELECT * FROM concord_branch WHERE transaction_id = t.gid OFFSET 0) b
-WHERE t.next_at IS NOT NULL AND t.protocol <> 'saga' AND b.actual IS NULL AND b.next_at IS NULL
+FROM (SELECT * FROM concord_transaction WHERE next_at IS NOT NULL OFFSET 0) t,
+    LATERAL (SELECT * FROM concord_branch WHERE transaction_id = t.gid OFFSET 0) b
+WHERE t.protocol <> 'saga' AND (t.outcome IS NULL OR t.attempts = 0)
+    AND b.actual IS NULL AND b.next_at IS NULL
     AND starts_with(b.participant, '{BLOCK_PARTICIPANT}')"""  # noqa: S608
 NEXT_DUE = f"SELECT min(t.created_at) + {_GRACE} {_WAITING}"
 _SLOW = f"""

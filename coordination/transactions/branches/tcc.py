@@ -23,6 +23,7 @@ from dataclasses import replace
 from functools import partial, wraps
 from typing import Any
 
+from celery.exceptions import SoftTimeLimitExceeded
 from django.db import DatabaseError, InterfaceError, connections
 
 from coordination.connections.django_db import (
@@ -170,7 +171,10 @@ def _handle_failure(
     try:
         ballot = _vote_after_failure(work, context, reason, retries.participant)
     except PivotUncertain:
-        raise retries.postpone(context, reason) from error
+        postponed = retries.postpone(context, reason)
+        if isinstance(error, SoftTimeLimitExceeded):  # its task must end, not wait for the outcome
+            raise error from None
+        raise postponed from error
     if ballot.vote is not Vote.NO:
         return ballot
     ballot = replace(ballot, returned=work.note_refusal(cause))

@@ -57,14 +57,14 @@ _IS_CONNECTED = """
 SELECT EXISTS (SELECT FROM pg_stat_activity WHERE pid = %s AND datname = current_database())"""
 
 
-class _Session(NamedTuple):
+class _CallerSession(NamedTuple):
     using: str
     pid: int
 
 
 def due_checks() -> Iterator[tuple[str, DueAction]]:
     """Yield the gid of each block that is taking long, with the action that checks its caller."""
-    sessions: dict[str, list[_Session]] = {}
+    sessions: dict[str, list[_CallerSession]] = {}
     rows = database.rows(store().using, _SLOW, (conf.current().node, BATCH))
     for gid, participant, using, stored in rows:
         try:
@@ -72,13 +72,13 @@ def due_checks() -> Iterator[tuple[str, DueAction]]:
         except DecryptionFailed:
             continue
         if pid is not None and using in connections:
-            sessions.setdefault(gid, []).append(_Session(using, pid))
+            sessions.setdefault(gid, []).append(_CallerSession(using, pid))
     for gid, own in sessions.items():
         server = "sessions of " + ", ".join(sorted(session.using for session in own))
         yield gid, DueAction(server, partial(_finish_if_dead, gid, own))
 
 
-def _finish_if_dead(gid: str, sessions: Sequence[_Session]) -> bool:
+def _finish_if_dead(gid: str, sessions: Sequence[_CallerSession]) -> bool:
     found = {_is_connected(session) for session in sessions}
     if False in found and True not in found:
         for snapshot in store().snapshots([gid]):
@@ -87,7 +87,7 @@ def _finish_if_dead(gid: str, sessions: Sequence[_Session]) -> bool:
     return False
 
 
-def _is_connected(session: _Session) -> bool | None:
+def _is_connected(session: _CallerSession) -> bool | None:
     """Return whether the session exists, or None if its database does not respond."""
     try:
         params = (session.pid,)

@@ -1,6 +1,7 @@
 """An external pivot that may have taken effect is repeated until it, or an operator, decides."""
 
 import pytest
+from celery.exceptions import SoftTimeLimitExceeded
 
 from coordination import (
     InvalidArgument,
@@ -122,11 +123,15 @@ def test_caller_leaves_at_the_deadline_and_workers_go_on(failure):
     assert_audited()
 
 
-def test_caller_that_is_interrupted_does_not_abort():
-    provider.script = [crash]
+@pytest.mark.parametrize("interruption", [Crash, SoftTimeLimitExceeded])
+def test_caller_that_is_interrupted_leaves_without_an_abort(interruption):
+    def interrupt(ctx):
+        raise interruption
+
+    provider.script = [interrupt]
     tx, _ = order()
 
-    with pytest.raises(Crash):
+    with pytest.raises(interruption):
         commit(tx)
 
     assert (row(tx.gid).outcome, len(provider.charges)) == (None, 1)

@@ -31,7 +31,7 @@ def check_external_steps(**_: Any) -> list[CheckMessage]:
     ]
 
 
-def _participant_names(base: type) -> Iterator[str]:
+def _participant_names(base: type[object]) -> Iterator[str]:
     for subclass in base.__subclasses__():
         if isinstance(name := vars(subclass).get("name"), str):
             yield name

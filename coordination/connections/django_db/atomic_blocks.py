@@ -24,6 +24,11 @@ _SPARE: Final = "concord_spare"
 """The attribute of a Django connection that caches a second, not yet opened connection to the same
 database. The second one is used while the first has a transaction open.
 """
+# A write to a foreign table gets no transaction id, but takes a lock.
+_HAS_WRITTEN = """
+SELECT pg_current_xact_id_if_assigned() IS NOT NULL OR EXISTS (
+    SELECT FROM pg_foreign_table f JOIN pg_locks l ON l.relation = f.ftrelid
+    WHERE l.pid = pg_backend_pid() AND l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock'))"""
 
 
 def open_aliases() -> list[str]:
@@ -228,7 +233,7 @@ def _has_written(connection: BaseDatabaseWrapper) -> bool:
         return bool(getattr(connection.connection, "in_transaction", False))
     try:
         with connection.cursor() as cursor:
-            cursor.execute("SELECT pg_current_xact_id_if_assigned() IS NOT NULL")
+            cursor.execute(_HAS_WRITTEN)
             return bool(cursor.fetchone()[0])
     except DatabaseError:  # the transaction failed, and the caller ignored the error
         return True

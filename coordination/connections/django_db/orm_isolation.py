@@ -14,6 +14,7 @@ from django.db import OperationalError, connections
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
+from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.errors import ConnectionLost, StatementError
 from coordination.connections.statements import Row, Statement
 from coordination.exceptions import StoreUnavailable
@@ -77,12 +78,15 @@ def run_in_transaction(
 
 
 def read_committed(using: str) -> AbstractContextManager[None]:
-    """Run the block in `atomic_with_deadline`, at READ COMMITTED on PostgreSQL.
+    """Run the block in `atomic_with_deadline`, at READ COMMITTED and durably on PostgreSQL.
 
-    If the caller already has a transaction open, its isolation level stays as it is.
+    If the caller already has a transaction open, its settings stay as they are.
     """
     return atomic_with_deadline(
-        using, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", is_own=True
+        using,
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
+        f"SELECT {MAKE_DURABLE}",
+        is_own=True,
     )
 
 

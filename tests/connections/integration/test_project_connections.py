@@ -17,6 +17,7 @@ from django.test import RequestFactory
 from coordination import counter, queue
 from coordination.caches.client import pending_deletions
 from coordination.connections.django_db import atomic_blocks, database, replicas
+from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.locks.continuations import repository as continuations
@@ -347,3 +348,13 @@ def test_sweeper_leaves_the_outbox_of_a_replica_alone(monkeypatch, caplog):
         assert relay.relay_all() + pending_deletions.sweep_all() == 0
 
     assert not [each for each in caplog.records if each.threadName == "MainThread"]
+
+
+def test_own_orm_transactions_commit_durably():
+    execute("default", "SET synchronous_commit = off")
+    try:
+        with read_committed("default"):
+            assert execute("default", "SHOW synchronous_commit") == [("on",)]
+        assert execute("default", "SHOW synchronous_commit") == [("off",)]
+    finally:
+        connection.close()

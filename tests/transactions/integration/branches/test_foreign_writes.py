@@ -4,6 +4,7 @@ import pytest
 from django.db import NotSupportedError, connections
 
 from coordination import Saga, distributed_transaction, participant
+from coordination.connections.django_db.atomic_blocks import drop_uncommitted
 from coordination.exceptions import TransactionAborted
 from coordination.transactions.branches import saga
 from coordination.transactions.core.types import BranchWork, Form, Mode
@@ -187,3 +188,11 @@ def test_step_that_is_not_prepared_commits_its_write_or_reports_the_failure(name
 
     book(INSERT)
     assert (entries(), notes()) == ([1, 2], 1)
+
+
+@pytest.mark.parametrize(("sql", "is_write"), [(INSERT, True), ("SELECT * FROM remote", False)])
+def test_write_that_a_handler_left_uncommitted_is_noticed(sql, is_write):
+    connections["bank_a"].set_autocommit(False)
+    execute("bank_a", sql)
+
+    assert drop_uncommitted(connections["bank_a"]) is is_write

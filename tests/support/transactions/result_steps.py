@@ -49,6 +49,7 @@ class Charge(Saga):
     name = "test.result.saga"
     using = "bank_b"
     retry_on = (ConnectionError,)
+    external = False
 
     def action(self, ctx, value=None, failures=0):
         return make(self.using, value, failures)
@@ -61,6 +62,7 @@ class Hold(TCC):
     name = "test.result.tcc"
     using = "bank_b"
     retry_on = (ConnectionError,)
+    external = False
     reserve = Charge.action
     cancel = Charge.compensate
 

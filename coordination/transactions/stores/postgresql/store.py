@@ -56,6 +56,8 @@ from coordination.transactions.stores.postgresql.rows import (
 logger = logging.getLogger(__name__)
 
 REASON_LENGTH_MAX, ACTOR_LENGTH_MAX = 2_000, 100
+USUAL_ATTEMPTS = 2
+"""A branch that never fails is claimed once to prepare, and once to finish."""
 FINISH_DEADLINE_MS = 3_000
 """The limit of `start_finish`. It is short, so that a caller has time left for its other steps."""
 
@@ -421,10 +423,15 @@ class CoordinatorStore:
         return [self.resolve(self._with_postponed_attempts(work)) for work in works]
 
     def _with_postponed_attempts(self, work: BranchWork) -> BranchWork:
-        if not work.seems_to_crash or work.outcome is not None:
+        """Keep the retries before a vote from counting as crashes, or as failures to finish."""
+        is_decided = work.outcome is not None
+        if not (work.attempt > USUAL_ATTEMPTS if is_decided else work.seems_to_crash):
             return work
-        rows = self._query(POSTPONED_ATTEMPTS, work.gid, work.seq)
-        return replace(work, postponed_attempts=rows[0][0]) if rows else work
+        for (count,) in self._query(POSTPONED_ATTEMPTS, work.gid, work.seq):
+            if is_decided:
+                return replace(work, attempt=max(1, work.attempt - count))
+            return replace(work, postponed_attempts=count)
+        return work
 
     def postpone(self, work: BranchWork, *, error: str, delay_ms: int, by: str) -> None:
         """Record that an attempt has failed before its vote, and when the sweeper must resend."""

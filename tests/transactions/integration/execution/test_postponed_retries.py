@@ -114,6 +114,19 @@ def test_only_attempts_without_a_recorded_failure_count_as_crashes(crashes):
     assert row(tx.gid).outcome == ("aborted" if crashes else "committed")
 
 
+def test_compensation_does_not_inherit_the_backoff_of_its_action():
+    with by_workers(participants="test.*"):
+        tx = submit(Charge, protocol="saga", failures=1_000)
+    for _ in range(4):
+        work()
+        sweep()
+    tx.cancel()
+
+    (claimed,) = store().claim(tx.gid, [1])
+
+    assert claimed.attempt == 1
+
+
 def test_sweeper_returns_when_a_retry_is_due():
     with by_workers(participants="test.*"):
         tx = submit(Charge)

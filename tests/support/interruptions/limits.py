@@ -34,6 +34,7 @@ GRACE_LIMITS = (
     "coordination.runtime.deadlines.CLEANUP_S",
     "coordination.runtime.shutdown.DRAIN_S",
     "coordination.transactions.branches.self_deadlock.SERVER_GRACE_MS",
+    "coordination.transactions.branches.tcc.DECIDED_IDLE_MS",
     "coordination.transactions.branches.xa_attempt.DECIDED_IDLE_MS",
     "coordination.runtime.waits.CLEANUP_MS",
     "coordination.runtime.waits.LAST_TRY_MS",

@@ -29,6 +29,7 @@ from tests.support.interruptions.rows.caches import cache_settings
 from tests.support.interruptions.rows.queues import task_settings
 from tests.support.interruptions.sqlite_statements import TIMEOUT_S, Statements
 from tests.support.transactions import ledger
+from tests.support.transactions.payments.provider import running_provider
 
 SQLITE = "interrupted"
 #: Threads keep their connection objects, so the alias keeps one dict for all of its files.
@@ -58,6 +59,8 @@ class World:
         self._proxy_databases()
         self._connect_broker()
         self.webhook = stack.enter_context(receiving(WebhookHandler))
+        self.provider = stack.enter_context(running_provider())
+        self.provider_port = self.network.proxy(self.provider.port, protocols.Protocol())
         stack.enter_context(modify_settings(INSTALLED_APPS={"append": "tests.support.guarded"}))
         stack.enter_context(
             override_settings(COORDINATION=self._coordination(), CACHES=cache_settings(self))

@@ -19,6 +19,8 @@ from tests.support.transactions.saga_steps import ALIASES, journal
 DUE = "UPDATE concord_transaction SET next_at = now() - interval '1 second' WHERE ended_at IS NULL"
 EXPIRED = f"{DUE} AND outcome IS NULL"
 EXPIRED = EXPIRED.replace("SET", "SET deadline_at = now() - interval '1 second',")
+EXPIRED_LEASES = "UPDATE concord_barrier SET at = at - interval '1 hour' WHERE reason = 'suspect'"
+"""Skips the time in which a suspected attempt of an external step could show that it is alive."""
 
 TASKS: dict[str, Callable[..., Any]] = {
     "bank.prepare": tasks.prepare_branches,
@@ -30,10 +32,10 @@ TASKS: dict[str, Callable[..., Any]] = {
 def by_workers(
     *, branches_per_message: int = 64, participants: str = "test.saga.*"
 ) -> Iterator[None]:
-    """Route every step to a worker."""
+    """Route the steps that match a space-separated pattern to a worker."""
     ours = django_settings.COORDINATION
     routes = {
-        "PARTICIPANTS": [(participants, ours["NODE"])],
+        "PARTICIPANTS": [(pattern, ours["NODE"]) for pattern in participants.split()],
         "TRANSACTIONS": ours["TRANSACTIONS"] | {"BRANCHES_PER_MESSAGE": branches_per_message},
     }
     with override_settings(COORDINATION=django_settings.COORDINATION | routes):

@@ -20,7 +20,7 @@ from coordination.consensus.stores.paxos.store import PaxosRegisters
 from coordination.observing.records import Verdict, Violation
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.observe.auditor import AtomicityAuditor
-from coordination.transactions.recovery import orphans
+from coordination.transactions.recovery import open_holds, orphans
 from coordination.transactions.stores.tables import Transaction
 from tests.support.consensus.fixtures import (
     ALIASES as NUMBERS,
@@ -41,9 +41,20 @@ from tests.support.locks.zookeeper_ensemble import Ensemble, _servers, ensemble
 from tests.support.transactions import broker
 from tests.support.transactions.crashes import grid
 from tests.support.transactions.crashes.grid import Death
-from tests.support.transactions.crashes.grid_participants import CENTS, REFUSED, Books, books, mails
+from tests.support.transactions.crashes.grid_participants import (
+    CENTS,
+    REFUSED,
+    Books,
+    books,
+    is_final,
+    mails,
+    own_counter,
+    own_queue,
+)
 from tests.support.transactions.crashes.grid_runner import Scene, Shape, all_ended, crash_postgresql
-from tests.support.transactions.ledger import prepared
+from tests.support.transactions.ledger import execute, prepared
+from tests.support.transactions.payments.provider import CHARGED, REFUNDED, running_provider
+from tests.support.transactions.saga_runs import EXPIRED
 
 __all__ = [
     "_quorum_servers",
@@ -92,7 +103,11 @@ def scene(
     last = "keeper" if "zookeeper leader" in request.node.name else "three"
     elect(servers_of_quorum.stores() | keeper, (*NUMBERS[:2], last))
     broker.clear()
-    with books(service), closing(Scene(tmp_path)) as scene:
+    with (
+        books(service),
+        running_provider() as provider,
+        closing(Scene(tmp_path, provider)) as scene,
+    ):
         yield scene
     broker.clear()
 
@@ -144,7 +159,12 @@ def assert_whole(scene: Scene, service: ExampleServiceProcess) -> None:
         posted += done and begun.shape.mode == "outbox"
         if held.of(begun.account) != (CENTS * done, 0, 0):
             wrong.append((gid, done, begun, held.of(begun.account)))
+        if not agrees_outside(scene, gid, is_committed=done):
+            wrong.append((gid, done, begun, scene.provider.states(gid)))
     assert wrong == []
+    assert scene.provider.overlaps == []
+    holds, _ = open_holds.list_holds()
+    assert [hold for hold in holds if hold.gid in scene.begun] == []
     assert [row.reason for row in rows.values() if "ResultUnavailable" in row.reason] == []
     assert {row.heuristic for row in rows.values()} == {""}
     assert [prepared(using) for using in ALIASES] == [[], [], []]
@@ -157,6 +177,18 @@ def assert_whole(scene: Scene, service: ExampleServiceProcess) -> None:
     assert list(Violation.objects.values_list("gid", "kind", "sentence")) == []
     verdict = Verdict.objects.get(name="atomicity")
     assert (verdict.state, verdict.checked) == ("HOLDS", len(rows))
+
+
+def agrees_outside(scene: Scene, gid: str, *, is_committed: bool) -> bool:
+    """Return whether the provider, or the transaction's own counter or queue, shows the outcome."""
+    mode = scene.begun[gid].shape.mode
+    if mode.startswith("external"):
+        return scene.provider.states(gid) in ([[CHARGED]] if is_committed else [[], [REFUNDED]])
+    if mode.startswith("counter hold"):
+        return own_counter(gid).get() == is_committed
+    if mode.startswith("queue hold"):
+        return own_queue(gid).stats().ready == is_committed
+    return True
 
 
 def test_grid_covers_every_failpoint_in_the_code(plan: Plan) -> None:
@@ -197,6 +229,28 @@ def test_result_survives_a_kill_at_every_step(
 
     assert_committed(scene)
     assert_whole(scene, service)
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("actor", ["caller", "worker"])
+@pytest.mark.parametrize("protocol", ["2pc", "saga"])
+def test_no_payment_is_forgotten_if_the_deadline_passes_after_a_kill_at_any_step(
+    protocol: str, actor: str, scene: Scene, service: ExampleServiceProcess
+) -> None:
+    """In the rest of the grid there is time to repeat the step, which hides a forgotten charge."""
+    for mode in ("external saga", "external tcc", "external pivot"):
+        shape = Shape(protocol, grid.ROW, mode)
+        for step in sorted(scene.steps(actor, shape)):
+            scene.kill(actor, shape, step)
+    execute("default", EXPIRED)
+    scene.settle()
+
+    assert_whole(scene, service)
+    for gid, begun in scene.begun.items():
+        if begun.step == "provider.paid":
+            assert scene.provider.states(gid) == [
+                CHARGED if is_final(begun.shape.mode) else REFUNDED
+            ]
 
 
 def batches(plan: Plan, victim: str) -> Iterator[list[Death]]:

@@ -1,15 +1,20 @@
 """Distributed transactions. The state is what has changed once recovery has finished them."""
 
+from contextlib import suppress
+
 from celery import signature
 
 import coordination as concord
 from coordination.connections.django_db import database
 from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.execution import worker
-from coordination.transactions.recovery import orphans, sweeper
+from coordination.transactions.recovery import open_holds, orphans, sweeper
 from coordination.transactions.stores.tables import Transaction
 from tests.support.interruptions.table import Scene, rows
 from tests.support.transactions import ledger, recovery
+from tests.support.transactions.payments import participants as payments
+from tests.support.transactions.payments.provider import REFUNDED
+from tests.support.transactions.saga_runs import EXPIRED_LEASES
 
 
 @concord.participant("interrupted.notify", using="bank_a")
@@ -183,6 +188,91 @@ class Effects(Transfer):
             tx.publish(self.queue, "new")
 
 
+class Holds(Effects):
+    """Capacity that is reserved in a store that cannot prepare, before the last resource votes."""
+
+    label, stores = "distributed_transaction.hold", ("redis", "sqlite")
+
+    def set_up(self):
+        super().set_up()
+        if self.using in self.stores:
+            self.queue = concord.queue(f"{self.name}.bounded", max_length=2, using=self.using)
+            self.queue.stats()
+
+    def state(self):
+        holds, unreachable = open_holds.list_holds()
+        is_held = any(hold.name.startswith(self.name) for hold in holds)
+        return super().state() + " held" * is_held + " unknown" * bool(unreachable)
+
+    def go_on(self):
+        """Use all the capacity, which a hold that is left would prevent."""
+        super().go_on()
+        if self.using in self.stores:
+            self.queue.purge()
+            self.queue.publish_many(["first", "second"])
+
+    def commit(self, cents=1):
+        with self.transaction() as tx:
+            tx.enlist("interrupted.last", cents=cents)
+            if self.using != "rabbitmq":
+                tx.add(self.counter, 1)
+            if self.using != "zookeeper":
+                tx.publish(self.queue, "new")
+
+    def abort(self):
+        with suppress(concord.TransactionAborted):
+            self.commit(cents=-101)
+
+
+class Payment(Transfer):
+    """An external step. A fault also strikes its requests to the provider."""
+
+    label = "distributed_transaction.external"
+
+    def set_up(self):
+        super().set_up()
+        self.provider = self.world.provider
+        self.terminal = self.provider.terminal(
+            self.name, port=self.world.provider_port, timeout_s=max(self.deadline_s, 0.5)
+        )
+
+    def state(self):
+        assert self.name not in self.provider.overlaps
+        kept = [state for state in self.provider.states(self.name) if state != REFUNDED]
+        return " ".join([*super().state().split(), *kept])
+
+    def recover(self):
+        ledger.execute("bank_b", EXPIRED_LEASES)
+        return super().recover()
+
+    def pay(self, tx, step, **options):
+        tx.enlist(step, terminal=self.terminal, account=1, cents=1, **options)
+
+    def checkout(self, step, protocol, *, is_sold_out=False):
+        with self.transaction(protocol=protocol) as tx:
+            self.pay(tx, step)
+            tx.enlist(payments.Order, account=1, cents=1, is_sold_out=is_sold_out)
+
+    def saga(self):
+        self.checkout(payments.Charge, "saga")
+
+    def tcc(self):
+        self.checkout(payments.Authorization, "2pc")
+
+    def compensate(self):
+        with suppress(concord.TransactionAborted):
+            self.checkout(payments.Charge, "saga", is_sold_out=True)
+
+
+class FinalPayment(Payment):
+    def is_undecided(self):
+        return False  # once the payment may have started, its caller can no longer abort
+
+    def pivot(self):
+        with self.transaction("test.a.add", protocol="saga") as tx:
+            self.pay(tx, payments.FinalCharge, pivot=True)
+
+
 class Submitted(Transfer):
     """A transaction whose branches wait for a worker."""
 
@@ -277,6 +367,11 @@ ROWS = [
     *rows(
         Effects, "publish", after="a published", only=("postgresql", "redis", "sqlite", "rabbitmq")
     ),
+    *rows(Holds, "commit", after="b added published"),
+    *rows(Holds, "abort", only=("redis", "sqlite", "zookeeper", "rabbitmq")),
+    *rows(Payment, "saga tcc", after="a b charged"),
+    *rows(Payment, "compensate"),
+    *rows(FinalPayment, "pivot", after="a b charged"),
     *rows(Submitted, "submit asubmit"),
     *rows(Pending, "cancel", after=""),
     *rows(Committed, "result aresult", "applied", wait, returns="committed"),

@@ -11,8 +11,9 @@ from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
 
-from tests.support.transactions.crashes.grid_participants import MODES
+from tests.support.transactions.crashes.grid_participants import MODES, is_final
 from tests.support.transactions.crashes.grid_runner import ACTORS, Scene, Shape
+from tests.support.transactions.payments import participants
 
 CODE = Path(__file__).resolve().parents[4] / "coordination"
 HIT = re.compile(r"\bhit\(\s*\"?([^)\"]*)")
@@ -27,6 +28,8 @@ SERVERS = {
     "acceptor": (QUORUM,),
 }
 """Maps each server to the registers that depend on it."""
+VARIANTS = ("external", "counter hold", "queue hold")
+"""The modes that vary `tcc`, `saga` or `outbox`, which cover every protocol and register."""
 VICTIMS = ("caller", "worker", "sweeper", *SERVERS)
 
 Steps = dict[tuple[str, Shape], frozenset[str]]
@@ -45,22 +48,25 @@ class Death:
 
 
 def declared() -> set[str]:
-    """Return the transaction failpoints that appear in the code."""
+    """Return the transaction failpoints that appear in the code and in the external steps."""
     files = [*(CODE / "transactions").rglob("*.py"), CODE / "queues" / "participants.py"]
+    files.append(Path(participants.__file__))
     names = {name for file in files for name in HIT.findall(file.read_text())}
     return {name for name in names if not name.startswith(ELSEWHERE)}
 
 
 def shapes() -> Iterator[Shape]:
-    """Yield every combination that the choosing guide allows."""
+    """Yield the combinations that the choosing guide allows."""
     for protocol, register, mode in product(PROTOCOLS, (ROW, KEEPER, QUORUM), MODES):
         if protocol == "paxos" and register != QUORUM:
             continue
-        if mode == "last" and protocol != "saga" and (protocol, register) != ("2pc", ROW):
+        if is_final(mode) and protocol != "saga" and (protocol, register) != ("2pc", ROW):
             continue
         if mode == "nested" and protocol in ("saga", "paxos"):
             continue
-        if mode.startswith("result") and protocol not in ("2pc", "saga"):
+        if mode.startswith(("result", *VARIANTS)) and protocol not in ("2pc", "saga"):
+            continue
+        if mode.startswith(VARIANTS) and register != ROW and mode != "external pivot":
             continue
         yield Shape(protocol, register, mode)
 

@@ -10,12 +10,15 @@ from contextlib import contextmanager
 from itertools import chain
 from typing import Any
 
-from coordination import TCC, Saga, distributed_transaction, participant, queue
+from coordination import TCC, Saga, counter, distributed_transaction, participant, queue
+from coordination.counters import api as counters
 from coordination.queues.api import Queue
 from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.participants.context import Context
 from tests.support.http.example_service import ExampleServiceProcess
 from tests.support.transactions.ledger import ALIASES, execute, ledgers, move
+from tests.support.transactions.payments.participants import Order
+from tests.support.transactions.payments.provider import Provider
 
 CENTS = 10
 MAILS = "grid:mails"
@@ -37,10 +40,21 @@ MODES: dict[str, tuple[str, dict[str, Any]] | None] = {
     "outbox refused": ("grid.b.move", {"refuse": True}),
     "result": ("grid.b.credit", {}),
     "result refused": ("grid.b.credit", {}),
+    "counter hold": ("grid.b.move", {}),
+    "counter hold refused": ("grid.b.last", {"refuse": True}),
+    "queue hold": ("grid.b.move", {}),
+    "queue hold refused": ("grid.b.last", {"refuse": True}),
+    "external saga": ("payments.charge", {}),
+    "external saga refused": ("payments.charge", {}),
+    "external tcc": ("payments.authorization", {}),
+    "external tcc refused": ("payments.authorization", {}),
+    "external pivot": ("payments.final_charge", {}),
     "one phase": None,
     "nested": None,
 }
 """Maps each mode to the receiving participant, or None if one participant does both sides."""
+FINAL = ("grid.b.last", "payments.final_charge")
+"""The participants that cannot be undone."""
 REFUSED = "refused"
 """The suffix of the modes that must abort."""
 
@@ -58,8 +72,8 @@ def move_b(ctx: Context, account: int, cents: int, refuse: bool = False) -> None
 
 
 @participant("grid.b.last", using="bank_b", mode="last")
-def move_last(ctx: Context, account: int, cents: int) -> None:
-    move("bank_b", account, cents)
+def move_last(ctx: Context, account: int, cents: int, refuse: bool = False) -> None:
+    move_b(ctx, account, cents, refuse)
 
 
 @participant("grid.home.move", using="default")
@@ -135,7 +149,23 @@ def mails() -> Queue:
     return queue(MAILS, using="redis")
 
 
-def enlist(tx: DistributedTransaction, mode: str, account: int, *, is_ordered: bool) -> None:
+def own_counter(gid: str) -> counters.Counter:
+    return counter(f"grid:{gid}", using="redis", maximum=1)
+
+
+def own_queue(gid: str) -> Queue:
+    return queue(f"grid:{gid}", using="redis", max_length=1)
+
+
+def is_final(mode: str) -> bool:
+    """Return whether the mode's receiving participant cannot be undone."""
+    other = MODES[mode]
+    return other is not None and other[0] in FINAL
+
+
+def enlist(
+    tx: DistributedTransaction, mode: str, account: int, provider: Provider, *, is_ordered: bool
+) -> None:
     """Enlist branches of this mode that move ten."""
     other = MODES[mode]
     if other is None:
@@ -149,11 +179,20 @@ def enlist(tx: DistributedTransaction, mode: str, account: int, *, is_ordered: b
         return
     place = str(account) if mode == "http" else account
     # A participant that cannot be undone is also allowed in a saga.
-    more = more | {"pivot": True} if is_ordered and mode == "last" else more
+    more = more | {"pivot": True} if is_ordered and is_final(mode) else more
+    if mode.startswith("external"):
+        # The payment is first, because a failpoint fires for the first branch that reaches it.
+        tx.enlist(name, terminal=provider.terminal(tx.gid), account=account, cents=CENTS, **more)
+        tx.enlist(Order, account=account, cents=CENTS, is_sold_out=mode.endswith(REFUSED))
+        return
     tx.enlist("grid.a.move", account=account, cents=-CENTS)
     tx.enlist(name, account=place, cents=CENTS, **more)
     if mode.startswith("outbox"):
         tx.publish(mails(), {"account": account})
+    if mode.startswith("counter hold"):
+        tx.add(own_counter(tx.gid))
+    if mode.startswith("queue hold"):
+        tx.publish(own_queue(tx.gid), {"account": account})
 
 
 class Books:

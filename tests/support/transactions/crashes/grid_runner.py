@@ -29,7 +29,15 @@ from coordination.transactions.stores.tables import Transaction
 from tests.support.runtime.forked_child import fork
 from tests.support.transactions.crashes.grid_participants import enlist
 from tests.support.transactions.ledger import execute
-from tests.support.transactions.saga_runs import DUE, EXPIRED, by_workers, deliver, taken
+from tests.support.transactions.payments.provider import Provider
+from tests.support.transactions.saga_runs import (
+    DUE,
+    EXPIRED,
+    EXPIRED_LEASES,
+    by_workers,
+    deliver,
+    taken,
+)
 from tests.support.waiting import until
 
 LIMIT_S = 100
@@ -50,13 +58,13 @@ class Shape:
     register: str
     mode: str
 
-    def begun(self, account: int) -> DistributedTransaction:
+    def begun(self, account: int, provider: Provider) -> DistributedTransaction:
         """Return a transaction that is enlisted but not submitted."""
         chosen = {} if self.protocol == "paxos" else {"register": self.register}
         tx = distributed_transaction(
             "grid", protocol=self.protocol, wait=False, deadline=3600, **chosen
         )
-        enlist(tx, self.mode, account, is_ordered=self.protocol == "saga")
+        enlist(tx, self.mode, account, provider, is_ordered=self.protocol == "saga")
         return tx
 
 
@@ -75,6 +83,7 @@ class Scene:
     """Runs and crashes the transactions of one test, each with its own account."""
 
     folder: Path
+    provider: Provider
     begun: dict[str, Begun] = field(default_factory=dict)
     late: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
     """The messages that a process received or sent before it died."""
@@ -134,10 +143,10 @@ class Scene:
         folder = self.folder / str(account)
         folder.mkdir()
         if actor in ("caller", "sweeper after votes"):
-            tx = shape.begun(account)
+            tx = shape.begun(account, self.provider)
         else:
-            with by_workers(participants="grid.*"):
-                tx = shape.begun(account)
+            with by_workers(participants="grid.* payments.*"):
+                tx = shape.begun(account, self.provider)
                 tx.submit()
         self.begun[tx.gid] = Begun(account, shape, actor, step)
         if actor == "caller":
@@ -213,6 +222,7 @@ def all_ended() -> bool:
     """Run the sweeper and the workers once, and return whether every transaction has ended."""
     execute("default", DUE)
     execute("default", "UPDATE concord_branch SET next_at = NULL")
+    execute("bank_b", EXPIRED_LEASES)
     breakers.clear()
     with suppress(CoordinationError):
         sweeper.sweep_once()

@@ -47,7 +47,8 @@ SELECT p.gid, extract(epoch FROM clock_timestamp() - p.prepared)::float8, age(p.
     (SELECT count(*) FROM held h WHERE h.gid = p.gid),
     (SELECT coalesce(array_agg(DISTINCT c.relname::text), '{}') FROM held h
         JOIN pg_class c ON c.oid = h.relation AND c.relkind IN ('r', 'p')
-        WHERE h.gid = p.gid AND c.relname NOT LIKE 'concord\\_%%'),
+        WHERE h.gid = p.gid AND c.relname NOT LIKE 'concord\\_%%'
+            AND c.relnamespace <> 'pg_catalog'::regnamespace),
     (SELECT coalesce(array_agg(s.pid ORDER BY s.waited_s DESC), '{}') FROM held_up s
         WHERE s.gid = p.gid),
     (SELECT coalesce(array_agg(s.waited_s ORDER BY s.waited_s DESC), '{}') FROM held_up s

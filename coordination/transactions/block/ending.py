@@ -120,7 +120,8 @@ class BlockEnding:
                 if status.is_written:
                     written[member] = status
         except BaseException:
-            deadlines.run(partial(_stop_inspections, used), until=self._due)
+            # Only the time for clean-up, also in a block that has no deadline.
+            deadlines.run(partial(_stop_inspections, used), until=clock.monotonic())
             raise
         return written
 

@@ -550,7 +550,7 @@ class XaAttempt:
 
 def _replies(request: StatementBatch) -> list[database.StatementResult]:
     """Return a seal's replies. A branch is prepared even if the copy of its result has failed."""
-    is_prepared = any(result.status == PREPARED_TAG for result in request.results)
+    is_prepared = PREPARED_TAG in [result.status for result in request.results]
     if is_prepared and isinstance(request.error, StatementError):
         return request.results
     return request.replies()

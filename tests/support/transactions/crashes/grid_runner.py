@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import psutil
-from django.db import connections
+from django.db import OperationalError, connections
 
 from config.servers import Servers
 from coordination import distributed_transaction, failpoints
@@ -222,7 +222,8 @@ def all_ended() -> bool:
     """Run the sweeper and the workers once, and return whether every transaction has ended."""
     execute("default", DUE)
     execute("default", "UPDATE concord_branch SET next_at = NULL")
-    execute("bank_b", EXPIRED_LEASES)
+    with suppress(OperationalError):  # a test may keep that database down
+        execute("bank_b", EXPIRED_LEASES)
     breakers.clear()
     with suppress(CoordinationError):
         sweeper.sweep_once()

@@ -237,6 +237,7 @@ def test_message_is_acked_only_after_the_watchdogs_votes(
 ) -> None:
     """The broker must keep the message until then, because this process may die."""
     monkeypatch.setattr(worker_batch.WorkerBatch, "vote_batch", VoteBatchSize(size=16))
+    monkeypatch.setattr(worker_batch, "HAND_OFF_AFTER_S", 60)  # no other worker would take it
     gids, done = ["b", "a"], threading.Event()
     while gids != sorted(gids):  # they are claimed in gid order, and gids are random
         gids = [

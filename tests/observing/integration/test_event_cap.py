@@ -140,7 +140,7 @@ def test_prepared_transaction_locks_no_old_rows(
     prepared.tpc_begin("test-event-cap")
     trigger(prepared)
     if as_branch:
-        check_deferred, _ = session_state.restore([])
+        check_deferred, _ = session_state.restore([""] * session_state.COUNT)
         prepared.execute(check_deferred.sql.encode())
     prepared.tpc_prepare()
     try:

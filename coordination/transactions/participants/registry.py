@@ -70,7 +70,7 @@ class Participant:
     retry_on: RetryOn = ()
     """The exceptions of `body` after which it is rolled back and run again."""
     external: bool | None = None
-    """Whether the project's steps have effects beyond their database. None if it has not said."""
+    """Whether the project's steps have effects beyond their database. None if not set."""
     external_store: bool = False
     """Whether Concord's own steps write to a store outside the Django database, such as Redis.
 

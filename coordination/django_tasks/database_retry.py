@@ -10,10 +10,11 @@ import threading
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from django.db import InterfaceError, OperationalError, connections
+from django.db import InterfaceError, OperationalError
 
+from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.connections.django_db.deadlines import statement_deadline
-from coordination.connections.django_db.lifecycle import return_pooled_connections
+from coordination.connections.django_db.lifecycle import reconnect_after, return_pooled_connections
 from coordination.connections.django_db.orm_isolation import retry_read_committed
 from coordination.runtime import clock
 
@@ -30,30 +31,32 @@ DATABASE_OUTAGES = (OperationalError, InterfaceError)
 def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
     """Call `write()`, which uses the ORM, and retry it while the database is unavailable.
 
-    After `RETRY_TIMEOUT_S`, the database error is re-raised.
+    After `RETRY_TIMEOUT_S`, the database error is re-raised. An error that a retry cannot cure,
+    such as a value that cannot be stored, is raised at once.
     """
 
     def attempt() -> T:
         try:
             with statement_deadline(using):
                 return retry_read_committed(write, using=using)
-        except DATABASE_OUTAGES:
-            connections[using].close()
+        except DATABASE_ERRORS as error:
+            reconnect_after(error, using=using)
             raise
 
-    result = retry(attempt, DATABASE_OUTAGES, using=using)
+    result = retry(attempt, using=using)
     return_pooled_connections()  # the task may run for a long time without a connection
     return result
 
 
-def retry(write: Callable[[], T], outages: tuple[type[Exception], ...], *, using: str) -> T:
-    """Call `write()` until it raises none of `outages`, but for at most `RETRY_TIMEOUT_S`."""
-    deadline, is_logged = clock.monotonic() + RETRY_TIMEOUT_S, False
+def retry(write: Callable[[], T], _outages: object = None, *, using: str) -> T:
+    """Call `write()`, and retry it after transient errors for at most `RETRY_TIMEOUT_S`."""
+    deadline = clock.monotonic() + RETRY_TIMEOUT_S
+    is_logged = False
     while True:
         try:
             return write()
-        except outages as error:
-            if clock.monotonic() > deadline:
+        except DATABASE_ERRORS as error:
+            if not is_transient(error) or clock.monotonic() > deadline:
                 raise
             if not is_logged:
                 logger.warning(

@@ -15,8 +15,9 @@ from django.db import connections
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
+from coordination.connections.database_errors import is_outage
 from coordination.connections.django_db import patches
-from coordination.connections.django_db.errors import close_if_standby
+from coordination.connections.django_db.errors import close_if_standby, discard
 from coordination.runtime import testmode
 
 POOLING_PACKAGES = ("dj_db_conn_pool.", "django_db_geventpool.")
@@ -98,6 +99,22 @@ def return_pooled_connections() -> None:
         if not connection.in_atomic_block and holds_pooled(connection):
             with suppress(django.db.Error):
                 connection.close_if_unusable_or_obsolete()  # with a pool, CONN_MAX_AGE is 0
+
+
+def reconnect_after(error: BaseException, *, using: str) -> None:
+    """Make this thread's next query use a new session if `error` reports an outage.
+
+    A session that began while its database was read-only stays read-only, and after a failover the
+    same address may lead to the new primary. A connection inside `atomic()` stays open.
+    """
+    connection = connections[using]
+    if connection.in_atomic_block or not is_outage(error):
+        return
+    with suppress(django.db.Error):
+        if connection.vendor == "postgresql":
+            discard(connection)
+        else:
+            connection.close()
 
 
 def holds_pooled(connection: BaseDatabaseWrapper) -> bool:

@@ -1,0 +1,28 @@
+"""The names of PostgreSQL's error codes (SQLSTATEs) that Concord reacts to.
+
+To decide whether to retry, use `database_errors.classify`. Compare a code only where one statement
+expects one particular error.
+"""
+
+from typing import Final
+
+FEATURE_NOT_SUPPORTED: Final = "0A000"
+DIVISION_BY_ZERO: Final = "22012"
+UNIQUE_VIOLATION: Final = "23505"
+SERIALIZATION_FAILURE: Final = "40001"
+INSUFFICIENT_PRIVILEGE: Final = "42501"
+UNDEFINED_COLUMN: Final = "42703"
+UNDEFINED_OBJECT: Final = "42704"
+UNDEFINED_FUNCTION: Final = "42883"
+UNDEFINED_TABLE: Final = "42P01"
+PROGRAM_LIMIT_EXCEEDED: Final = "54000"
+NOT_IN_PREREQUISITE_STATE: Final = "55000"
+LOCK_TIMEOUT: Final = "55P03"
+READ_ONLY: Final = "25006"
+
+TIMEOUTS: Final = ("57014", LOCK_TIMEOUT)
+"""A statement that timed out or was cancelled, and a lock timeout."""
+CONNECTION_FAILURES: Final = ("08", "57P01", "57P02", "57P03", "57P05", "25P03", "25P04")
+"""The prefixes after which the outcome of the running statement is unknown."""
+STALE_PREPARED_STATEMENT: Final = ("26000", FEATURE_NOT_SUPPORTED)
+"""The statement must be prepared again: DISCARD has removed it, or the schema has changed."""

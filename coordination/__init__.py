@@ -47,6 +47,7 @@ if TYPE_CHECKING:
         Unroutable,
     )
     from coordination.fencing.api import fenced_value
+    from coordination.kernel.handler_signals import Postpone, Reject
     from coordination.locks.api import lock
     from coordination.locks.barriers import barrier
     from coordination.locks.client.grant import Grant
@@ -87,9 +88,11 @@ __all__ = [
     "NotPermitted",
     "NotSupportedByStore",
     "OutcomeUnknown",
+    "Postpone",
     "QueueFull",
     "QueuePaused",
     "RegisterForgotten",
+    "Reject",
     "ResultUnavailable",
     "Saga",
     "StaleReceipt",
@@ -122,6 +125,8 @@ _MODULES = {
     "Delivery": "queues.api",
     "Grant": "locks.client.grant",
     "Message": "queues.client.message",
+    "Postpone": "kernel.handler_signals",
+    "Reject": "kernel.handler_signals",
     "Saga": "transactions.participants.registry",
     "TCC": "transactions.participants.registry",
     "aread_fence": "transactions.client.read_fence",

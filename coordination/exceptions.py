@@ -71,6 +71,9 @@ class InvalidArgument(CoordinationError, ValueError):
 class LockTimeout(CoordinationError, TimeoutError):
     """The lock was not granted within the `wait` time."""
 
+    _postpone_ms: int | None = None
+    """Set by `@locked(on_busy="retry")`: a consumer then treats this error like `Postpone`."""
+
 
 class LockLost(CoordinationError, RuntimeError):
     """The lease has expired or was revoked; another caller may hold the lock."""

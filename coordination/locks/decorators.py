@@ -54,7 +54,7 @@ class OnBusy(StrEnum):
     WAIT = "wait"
     """Wait for up to `wait` seconds, then raise LockTimeout."""
     RETRY = "retry"
-    """Have Celery retry the task shortly, with no limit on the number of retries."""
+    """Run the task or handler again shortly, without using an attempt. Elsewhere, like RAISE."""
 
 
 class SkippingDecorator(Protocol):
@@ -127,7 +127,8 @@ def locked(  # noqa: PLR0913
         name: The lock name. `{fields}` are replaced with the arguments of each call, as in
             `"order:{order_id}"` or `"doc:{self.pk}"`.
         on_busy: What to do if the lock is busy: "wait" for up to `wait` seconds, "raise"
-            LockTimeout, "skip" the call and return None, or "retry" the Celery task later.
+            LockTimeout, "skip" the call and return None, or "retry" later without using an
+            attempt, in a Django task, a Celery task or a consumer's handler.
         pass_as: The keyword argument through which the function receives its grant.
 
     The other options are those of `lock()`. Decorating raises InvalidArgument for bad options. A
@@ -354,19 +355,21 @@ def _handle_busy(choice: OnBusy, busy: LockTimeout) -> None:
     if choice is OnBusy.SKIP:
         return
     task: Any = current_task
-    if choice is OnBusy.RETRY and task and not task.request.called_directly:
-        raise _retry_later(task, busy)
+    if choice is OnBusy.RETRY:
+        pause_s = random.uniform(*RETRY_DELAY_S)  # noqa: S311
+        if task and not task.request.called_directly:
+            raise _retry_later(task, busy, pause_s)
+        busy._postpone_ms = round(pause_s * 1000)
     raise busy
 
 
-def _retry_later(task: Any, busy: LockTimeout) -> Exception:
+def _retry_later(task: Any, busy: LockTimeout, pause_s: Any) -> Exception:
     """Resend a Celery task whose lock is busy, and return the exception for the caller to raise.
 
     The task runs again after a short delay. `task.retry()` is avoided because it counts towards
     `max_retries`, after which the task would be dropped.
     """
     request = task.request
-    pause_s: Any = random.uniform(*RETRY_DELAY_S)  # noqa: S311
     if request.is_eager:
         return cast("Exception", task.retry(exc=busy, countdown=pause_s, throw=False))
     retry_signature = task.signature_from_request(

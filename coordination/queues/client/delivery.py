@@ -163,14 +163,14 @@ class Delivery:
         """Async version of `extend`."""
         await self.queue.aextend(self, seconds=seconds)
 
-    def _postpone(self, reason: str) -> None:
+    def _postpone(self, reason: str, *, delay_ms: int = POSTPONE_MS) -> None:
         """Have the consumer put the message back without counting the attempt.
 
         Health shows `reason` if this keeps happening.
         """
         # The further lines of a database's error may quote a row.
         shown = redact_text(reason.partition("\n")[0])
-        self._attempt.withdraw(Settlement(self.receipt, SettleAction.RELEASE, POSTPONE_MS, shown))
+        self._attempt.withdraw(Settlement(self.receipt, SettleAction.RELEASE, delay_ms, shown))
 
     def __repr__(self) -> str:
         return f"<Delivery {self.id} of {self.queue.name}, attempt {self.attempts}>"

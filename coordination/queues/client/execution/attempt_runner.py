@@ -7,11 +7,13 @@ from django.db import connections
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.lifecycle import reuse_connections
 from coordination.failpoints import hit
+from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.client import acknowledgements, exactly_once
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_call import call_handler
 from coordination.queues.client.handler_failures import capture_failure
 from coordination.queues.client.handlers import Handler
+from coordination.queues.client.postponement import postpone_for
 from coordination.queues.client.tracing import handler_span
 from coordination.queues.core.attempt_rules import AttemptAction, HandlerExit, outcome
 from coordination.queues.core.types import SettleAction, Settlement
@@ -45,8 +47,8 @@ class AttemptRunner:
         except BaseException as error:  # noqa: BLE001 - it fails the attempt
             # Catch SystemExit too: in a thread it would not end the process, and would go
             # unreported.
-            if not delivery._attempt.is_timed_out:
-                capture_failure(error, [delivery])
+            if postpone_for(delivery, error) is None and not delivery._attempt.is_timed_out:
+                capture_failure(error, [delivery], is_rejected=is_rejection(error))
             return _settlement(delivery, HandlerExit.RAISED, error)
         hit("queue.body.after")
         return _settlement(delivery, HandlerExit.RETURNED)
@@ -84,6 +86,8 @@ def _settlement(
             return Settlement(receipt, SettleAction.ACK)
         case AttemptAction.NACK:
             declared = delivery.queue.declared
+            if error is not None and is_rejection(error):
+                return acknowledgements.for_reject(declared, [receipt], error=error)[0]
             return acknowledgements.for_nack(declared, [receipt], delay=None, error=error)[0]
         case AttemptAction.AS_REQUESTED:
             return delivery._attempt.requested

@@ -47,6 +47,21 @@ def check_schedule_backends(settings: Settings) -> Iterator[CheckMessage]:
             )
 
 
+@register(TAG, deploy=True)
+@with_settings
+def check_skipped_modules(settings: Settings) -> Iterator[CheckMessage]:
+    """Check that each module with a periodic task or a consumer gets imported (W076)."""
+    from coordination.supervisor.skipped_modules import CHECK_ID, skipped_modules
+
+    for skipped in skipped_modules():
+        if skipped.is_certain:
+            yield checks.Warning(
+                f"The declarations in {skipped.module} do not run, because {skipped.reason}.",
+                hint="Fix the error." if skipped.error else "Import it there.",
+                id=CHECK_ID,
+            )
+
+
 @register(TAG)
 @with_settings
 def check_sqlite_transaction_mode(settings: Settings) -> Iterator[CheckMessage]:

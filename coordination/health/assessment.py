@@ -124,6 +124,7 @@ def _unknown_causes(facts: HealthFacts) -> set[Cause]:
     if process_problems.is_observer_starting(facts):
         unknown.add(Cause.VERDICT_OVERDUE)
     if facts.heartbeats is None and facts.needs.sends_heartbeats:
+        unknown.add(Cause.MODULE_SKIPPED)
         unknown |= PROCESS_CAUSES | {Cause.PARTICIPANT_WORKER_MISSING, Cause.QUEUE_STALLED}
     if facts.coordinator is None:
         unknown |= set(Cause) - SERVER_CAUSES

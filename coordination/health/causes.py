@@ -63,6 +63,8 @@ class Cause(StrEnum):
     """If other queues have a worker, the problem's subject is `<backend> <queue name>`."""
     CONSUMER_STOPPED = "consumer_stopped"
     """A declared consumer is not running. The subject is `<store> <queue name>`."""
+    MODULE_SKIPPED = "module_skipped"
+    """A module's periodic tasks or consumers are not loaded. The subject is its dotted name."""
     QUEUE_STALLED = "queue_stalled"
     """Messages keep being released without an attempt. The subject is `<store> <queue name>`."""
     CONSUMER_MISSING = "consumer_missing"

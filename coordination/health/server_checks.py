@@ -24,6 +24,7 @@ from coordination.health.probes.broker_check import BrokerConnection, WaitingTas
 from coordination.health.probes.database_inspection import OutboxInspection, PostgreSQLInspection
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.probes.key_inspection import KeyInspection
+from coordination.health.probes.module_inspection import ModuleInspection
 from coordination.health.probes.stall_inspection import StallInspection
 from coordination.health.probes.store_pings import address_of
 from coordination.kernel.settings.values import (
@@ -53,6 +54,7 @@ def configured_checks() -> list[ServerCheck]:
         checks.append(ServerCheck(None, inspection=KeyInspection()))
     if not sends_heartbeats():
         checks.append(ServerCheck(None, inspection=StallInspection()))
+        checks.append(ServerCheck(None, inspection=ModuleInspection()))
     return checks
 
 

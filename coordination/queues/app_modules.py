@@ -20,10 +20,12 @@ logger = logging.getLogger(__name__)
 class AppModules:
     """The module of each app in which one of Concord's decorators is used."""
 
-    def __init__(self, name: str, *, decorator: str) -> None:
+    def __init__(self, name: str, *, decorator: str, exported_by: Iterable[str]) -> None:
         """`decorator` is the dotted path at which the decorator is defined."""
-        self._name = name
+        self.name = name
         self._decorator_module, _, self._decorator = decorator.rpartition(".")
+        exported = [f"{package}.{self._decorator}" for package in exported_by]
+        self.decorator_paths = (decorator, *exported)
         self._failed: dict[str, Exception] = {}
 
     def load(self) -> None:
@@ -37,10 +39,14 @@ class AppModules:
                 logger.warning("Skipping %s, which cannot be imported: %r", module, error)
                 self._failed[module] = error
 
+    def failures(self) -> dict[str, Exception]:
+        """Import the modules, and return the errors by module."""
+        self.load()
+        return dict(self._failed)
+
     def load_errors(self) -> Iterator[tuple[str, Exception]]:
         """Import the modules, and yield the errors of those that use the decorator."""
-        self.load()
-        for module, error in self._failed.items():
+        for module, error in self.failures().items():
             failing = {frame.filename for frame in traceback.extract_tb(error.__traceback__)}
             files = [*_files_of(module), *map(Path, failing - {__file__})]
             if _mention_concord(files, f"{self._decorator}("):
@@ -71,14 +77,21 @@ class AppModules:
     def _names(self) -> list[str]:
         installed = apps.get_app_configs() if apps.models_ready else ()
         return [
-            f"{app.name}.{self._name}"
+            f"{app.name}.{self.name}"
             for app in installed
-            if app.name != "coordination" and module_has_submodule(app.module, self._name)
+            if app.name != "coordination" and module_has_submodule(app.module, self.name)
         ]
 
 
 CONSUMER_MODULES: Final = AppModules(
-    "consumers", decorator="coordination.queues.declared_consumers.consumer"
+    "consumers",
+    decorator="coordination.queues.declared_consumers.consumer",
+    exported_by=("coordination", "coordination.queues"),
+)
+TASK_MODULES: Final = AppModules(
+    "tasks",
+    decorator="coordination.django_tasks.schedule.declarations.periodic",
+    exported_by=("coordination.django_tasks",),
 )
 
 

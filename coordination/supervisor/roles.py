@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
-from coordination.workers.types import ProcessKind, ProcessStatus
+from coordination.workers.types import ProcessKind, ProcessStatus, SkippedModule
 
 
 class Role(StrEnum):
@@ -133,7 +133,7 @@ def why_not_needed(role: Role, facts: ProjectFacts) -> str | None:
     if role is Role.TASKS and not facts.task_queues:
         return "TASKS has no QueueBackend"
     if role is Role.CONSUME and not facts.consumers:
-        return "no app's consumers.py has a @consumer"
+        return "no imported module has a @consumer; put it in an app's consumers.py"
     return None
 
 
@@ -171,6 +171,7 @@ def plan(
     excluded: Collection[Role] = (),
     concurrency: Mapping[Role, int] | None = None,
     extra_queues: Sequence[str] = (),
+    skipped_modules: Sequence[SkippedModule] = (),
 ) -> RunPlan:
     """Decide which background processes `concord run` starts for this project.
 
@@ -204,6 +205,7 @@ def plan(
             processes += _consumers(facts, sizes.get(role))
         else:
             processes.append(ProcessSpec(name=role, role=role, arguments=(role,)))
+    skipped |= {f"module {found.module}": found.reason for found in skipped_modules}
     return RunPlan(processes=tuple(processes), skipped=skipped)
 
 

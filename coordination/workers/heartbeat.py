@@ -17,7 +17,7 @@ from coordination.runtime.retry import RetryBackoff
 from coordination.runtime.shutdown import wait_for_stop
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.key_fingerprints import current_keys, known_keys
-from coordination.workers.types import ProcessKind, ProcessStatus, QueueStall
+from coordination.workers.types import ProcessKind, ProcessStatus, QueueStall, SkippedModule
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ are longer, so that an unreachable server does not keep blocking the process.
 
 
 class HeartbeatState:
-    """What the consumers of this process share with its heartbeat."""
+    """What the consumers and loops of this process share with its heartbeat."""
 
     def __init__(self) -> None:
         self._reset()
@@ -39,6 +39,7 @@ class HeartbeatState:
 
     def _reset(self) -> None:
         self.is_sending = False
+        self.skipped_modules: tuple[SkippedModule, ...] = ()
         self.stalls: dict[str, QueueStall] = {}
 
 
@@ -120,6 +121,7 @@ def status_reader(
             up_ms=up_ms,
             consumes=consumes,
             task_queues=tuple(task_queues),
+            skipped_modules=local.skipped_modules,
             stalls=tuple(local.stalls.values()),
         )
 

@@ -51,6 +51,26 @@ class QueueStall:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SkippedModule:
+    """A module whose periodic tasks or consumers a process has not loaded."""
+
+    module: str
+    entry: str
+    """The module of each app from which Concord would reach it: `tasks` or `consumers`."""
+    error: str
+    """Why the import failed. Empty if nothing imports the module."""
+    is_certain: bool
+    """Whether the module is in an installed app, and is known to declare something."""
+
+    @property
+    def reason(self) -> str:
+        """Why the module was skipped, for a log."""
+        if self.error:
+            return f"it cannot be imported: {self.error}"
+        return f"no app's {self.entry} module imports it"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessStatus:
     """The status that a process sends with its heartbeat.
 
@@ -77,6 +97,8 @@ class ProcessStatus:
     jobs: tuple[RunningTask, ...] = ()
     """Some of the running tasks, longest first."""
     stalls: tuple[QueueStall, ...] = ()
+    skipped_modules: tuple[SkippedModule, ...] = ()
+    """Only the sweeper sends these."""
     current_keys: Mapping[str, str] = field(default_factory=dict)
     known_keys: Mapping[str, list[str]] = field(default_factory=dict)
     """See `key_fingerprints`. Both are empty in the heartbeats of earlier releases."""
@@ -97,6 +119,10 @@ class ProcessStatus:
             "queues": tuple(data.get("queues", ())),
             "task_queues": tuple(data.get("task_queues", ())),
             "jobs": jobs,
+            "skipped_modules": tuple(
+                SkippedModule(**_known_fields(SkippedModule, skipped))
+                for skipped in data.get("skipped_modules", ())
+            ),
             "stalls": tuple(map(QueueStall.from_json, data.get("stalls", ()))),
         }
         return cls(**_known_fields(cls, data) | rest)

@@ -13,7 +13,7 @@ from django.conf import settings
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
-from coordination.queues.app_modules import AppModules
+from coordination.queues.app_modules import TASK_MODULES as TASK_MODULES  # noqa: PLC0414
 
 if TYPE_CHECKING:
     from coordination.django_tasks.framework import Task
@@ -30,7 +30,6 @@ class PeriodicTask:
     timetable: Timetable
 
 
-TASK_MODULES: Final = AppModules("tasks", decorator=f"{__name__}.periodic")
 _declared: Final[dict[str, PeriodicTask]] = {}
 
 

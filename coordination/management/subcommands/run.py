@@ -27,6 +27,7 @@ from coordination.supervisor.output import LogRelay
 from coordination.supervisor.process_title import set_title
 from coordination.supervisor.reloading import add_reload_argument
 from coordination.supervisor.roles import Role, RunPlan
+from coordination.supervisor.skipped_modules import skipped_modules
 from coordination.supervisor.supervision import ProcessSupervisor, SupervisedProcess
 from coordination.workers import celery_worker
 
@@ -225,6 +226,7 @@ def _plan(options: Mapping[str, Any]) -> RunPlan:
         excluded=_parsed_roles(options["excluded"]),
         concurrency=dict(options["concurrency"] or ()),
         extra_queues=options["queues"] or (),
+        skipped_modules=skipped_modules(with_tasks=options["dry_run"]),
     )
     if not plan.processes:
         raise CommandError(

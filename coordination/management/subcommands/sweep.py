@@ -24,9 +24,9 @@ from coordination.queues.bulk import runner
 from coordination.queues.outbox import relay
 from coordination.runtime import clock, deadlines, shutdown
 from coordination.supervisor.project import task_queues
+from coordination.supervisor.skipped_modules import skipped_modules
 from coordination.transactions.recovery import orphans, retention_loop, sweeper
-from coordination.workers import local_workers
-from coordination.workers.heartbeat import send_heartbeats_until
+from coordination.workers import heartbeat, local_workers
 from coordination.workers.types import ProcessKind
 
 if TYPE_CHECKING:
@@ -50,6 +50,7 @@ def handle(options: Mapping[str, Any]) -> None:
     # Outboxes work on any database. The other loops need the coordinator's PostgreSQL tables.
     using = conf.current().transactions.using
     is_coordinator = database.is_postgresql(using)
+    _report_skipped_modules()
     if options["once"]:
         if is_coordinator:
             with local_workers.unless_broker(finish_queued=True):
@@ -82,6 +83,13 @@ def handle(options: Mapping[str, Any]) -> None:
         if busy := [thread.name for thread in threads if thread.is_alive()]:
             logger.warning("The sweeper exits while these loops are busy: %s", ", ".join(busy))
         deadlines.run(running.close, until=until)
+
+
+def _report_skipped_modules() -> None:
+    heartbeat.local.skipped_modules = skipped_modules()
+    for skipped in heartbeat.local.skipped_modules:
+        if not skipped.error:  # a failed import has been logged
+            logger.warning("The declarations in %s do not run: %s.", skipped.module, skipped.reason)
 
 
 def _make_pollers() -> dict[str, Poller | None]:
@@ -121,7 +129,7 @@ def _make_loops(
 ) -> dict[str, SweepLoop]:
     """Return the loops by name. Each database has its own, so a silent one delays no other."""
     loops: dict[str, SweepLoop] = {
-        "heartbeats": partial(send_heartbeats_until, kind=ProcessKind.SWEEP)
+        "heartbeats": partial(heartbeat.send_heartbeats_until, kind=ProcessKind.SWEEP)
     }
     for using, poller in pollers.items():
         loops[f"outbox of {using}"] = partial(relay.run, using=using, poller=poller)

@@ -1,0 +1,71 @@
+"""Reads the source of the project's modules, without importing them."""
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from django.apps import apps
+
+from coordination.kernel.decorator_uses import ModuleSource
+
+_LIBRARIES: Final = frozenset({"django", "coordination"})
+_INSTALL_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
+_IGNORED: Final = frozenset(
+    {
+        *("test", "tests", "conftest", "migrations", "management", "__pycache__"),
+        *("static", "templates", "locale", "media", "node_modules"),
+    }
+)
+_OTHER_CODE: Final = ("apps.py", "models.py", "manage.py")
+"""Outside the installed apps, these files mark an app that is not in use, or another project."""
+
+
+def read_sources() -> list[ModuleSource]:
+    """Return the modules of the installed apps, and of the project's packages beside them."""
+    files: dict[Path, str] = {}
+    roots = set()
+    for app in apps.get_app_configs():
+        parts = tuple(app.name.split("."))
+        folder = Path(app.path)
+        if parts[0] in _LIBRARIES:
+            continue
+        files.update(_walk(folder, parts, is_in_app=True))
+        if _INSTALL_FOLDERS.isdisjoint(folder.parts) and folder.parts[-len(parts) :] == parts:
+            roots.add(folder.parents[len(parts) - 1])
+    for root in sorted(roots):
+        for path, name in _walk(root, (), is_in_app=False):
+            files.setdefault(path, name)
+    sources = []
+    for path, name in files.items():
+        with suppress(OSError):
+            sources.append(ModuleSource(name, path.read_bytes(), path.stem == "__init__"))
+    return sources
+
+
+def _walk(folder: Path, package: tuple[str, ...], *, is_in_app: bool) -> Iterator[tuple[Path, str]]:
+    """Yield the path and the dotted name of each module below `folder`."""
+    try:
+        entries = list(os.scandir(folder))
+    except OSError:
+        return
+    for entry in entries:
+        name = entry.name.removesuffix(".py")
+        if not name.isidentifier() or name in _IGNORED or name.startswith(("test_", "tests_")):
+            continue
+        path = Path(entry.path)
+        if entry.name == "__init__.py":
+            yield path, ".".join(package)
+        elif path.suffix == ".py":
+            yield path, ".".join((*package, name))
+        elif entry.is_dir(follow_symlinks=False) and (is_in_app or _is_plain_package(path)):
+            yield from _walk(path, (*package, name), is_in_app=is_in_app)
+
+
+def _is_plain_package(folder: Path) -> bool:
+    try:
+        is_other = any((folder / name).exists() for name in _OTHER_CODE)
+        return not is_other and (folder / "__init__.py").exists()
+    except OSError:
+        return False

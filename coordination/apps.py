@@ -44,7 +44,12 @@ class CoordinationConfig(AppConfig):
         from coordination.queues.stores import loaddata  # noqa: F401
         from coordination.runtime import testmode
         from coordination.security import telemetry
-        from coordination.workers import celery_heartbeat, celery_worker, connection_reuse  # noqa: F401
+        from coordination.workers import (  # noqa: F401
+            celery_heartbeat,
+            celery_worker,
+            connection_reuse,
+            stall_reports,
+        )
 
         telemetry.install()
         patches.import_first_in_shell(self.name)

@@ -102,6 +102,8 @@ class Cause(StrEnum):
 
     The problem's subject is the queue in which the messages failed, as `<store> <queue name>`.
     """
+    LONG_POSTPONED = "long_postponed"
+    """A handler has postponed a message for very long. The subject is `<store> <queue name>`."""
     VACUUM_BLOCKED = "vacuum_blocked"
     """An old snapshot keeps dead rows. The subject is the database's alias in `DATABASES`."""
     EVENTS_DROPPED = "events_dropped"

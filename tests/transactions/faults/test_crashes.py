@@ -52,7 +52,6 @@ def check(run: CrashRun, kills: tuple[Kill, ...]) -> None:
     took_s = run.settle()
     ended = Transaction.objects.filter(ended_at__isnull=False).count()
     print(f"{len(kills)} kills, {ended} transactions, all ended {took_s:.1f} s after the last")
-    # Not a comparison with `ended`: a message that was still queued can begin another transaction.
     unaudited = Transaction.objects.filter(audited_at__isnull=True)
     until(lambda: not unaudited.exists(), "every transaction audited")
     # A restart of the database starts a re-audit, which takes several steps after a long run.

@@ -8,7 +8,6 @@ import json
 import random
 import sys
 import time
-from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,8 +23,9 @@ from tests.support.stack import COMMANDS, Stack
 from tests.support.transactions import receipt_participants
 from tests.support.waiting import until
 
-RATE, RATE_LEAST = 75, 50
-"""Transactions per second: the offered rate, and the minimum completion rate before a kill."""
+RATE = 75
+"""The transactions that are offered each second. They saturate a slow machine."""
+ENDED_BEFORE_KILL = 50
 # Each thread connects to every database, and the servers allow 200 connections. With 120 threads,
 # restarted workers could not connect.
 THREADS = 40
@@ -95,21 +95,9 @@ class CrashRun:
             print(f"{number}/{len(kills)} {kill} fired under load", file=sys.stderr)
 
     def _await_load(self) -> None:
-        """Wait until at least `RATE_LEAST` transactions have ended in the last second."""
-        seen: deque[tuple[float, int]] = deque()
-
-        def loaded() -> bool:
-            seen.append((time.monotonic(), self.ended()))
-            if not seen[-1][1]:
-                seen.clear()  # the database is down
-            if len(seen) < 2:
-                return False
-            while seen[-1][0] - seen[1][0] >= 1:
-                seen.popleft()
-            took_s = seen[-1][0] - seen[0][0]
-            return took_s >= 1 and seen[-1][1] - seen[0][1] >= RATE_LEAST * took_s
-
-        until(loaded, f"{RATE_LEAST} a second")
+        """Wait until the load flows again, at whatever rate this machine reaches."""
+        enough = until(self.ended, "the database answers") + ENDED_BEFORE_KILL
+        until(lambda: self.ended() >= enough, "the load flows")
 
     def _kill(self, kill: Kill) -> None:
         orders = self.orders[kill.by]
@@ -143,7 +131,8 @@ class CrashRun:
     def settle(self) -> float:
         """Stop the load, and return the seconds until every transaction has ended."""
         started = time.monotonic()
-        self.stack.halt("load", "trickle")
+        # A restarted `call` worker would begin the queued transactions during the assertions.
+        self.stack.halt("load", "trickle", "call")
         until(self.all_ended, "every transaction ended")
         return time.monotonic() - started
 

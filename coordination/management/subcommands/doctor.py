@@ -12,10 +12,12 @@ from django.utils import translation
 from coordination import conf
 from coordination.checks import TAG, shared_commits
 from coordination.checks.capabilities import with_capability_errors
+from coordination.checks.jobs import check_skipped_modules
 from coordination.doctor import Probe, health_messages, processes, report
 from coordination.doctor.runner import probe_all
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Health
+from coordination.supervisor import skipped_modules
 
 DEADLINE_MS = 8_000
 LEVELS = {"ERROR": ERROR, "WARNING": WARNING}
@@ -42,6 +44,7 @@ def handle(options: Mapping[str, Any]) -> None:
     # The probes below contact the servers. Since Django 6.1, run_checks() without `databases` would
     # contact every database too.
     messages = with_capability_errors(run_checks(tags=[TAG], databases=[]))
+    skipped = check_skipped_modules(None)  # before another check imports the URLconf
     probes = _run_probes()
     messages += [message for probe in probes for message in probe.messages]
     health = _read_health() if probes else None
@@ -53,6 +56,8 @@ def handle(options: Mapping[str, Any]) -> None:
         if health is not None:
             probes += processes.probes(health)
             messages += health_messages.messages(health)
+            if not any(message.id == skipped_modules.CHECK_ID for message in messages):
+                messages += skipped  # no sweeper has reported them
         messages = [message for message in messages if not message.is_silenced()]
         findings = report.DoctorFindings(probes, messages, health)
         sys.stdout.write(report.as_json(findings) if options["json"] else report.as_text(findings))

@@ -66,6 +66,7 @@ def test_health_names_a_module_that_only_the_web_process_imports(tmp_path):
     stores = {"NODE": f"n{secrets.token_hex(4)}", "STORES": {"redis": os.environ["REDIS_URL"]}}
     project = create(tmp_path, f"COORDINATION = {stores!r}")
     assert project.manage("migrate").returncode == 0
+    assert "orders.tasks.cleanup" in project.manage("concord", "doctor").stdout
     with project.run("--only=sweep") as supervisor:
         supervisor.wait_for("The declarations in orders.jobs do not run")
         until(lambda: str(SKIPPED) in project.shell(f"import orders.jobs\n{HEALTH}").stdout)

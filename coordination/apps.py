@@ -40,7 +40,7 @@ class CoordinationConfig(AppConfig):
         from coordination.connections.django_db import patches
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.locks.client import caller_context  # noqa: F401
-        from coordination.management import dump_and_flush_hooks
+        from coordination.management import abandoned_data_warning, dump_and_flush_hooks
         from coordination.queues.stores import loaddata  # noqa: F401
         from coordination.runtime import testmode
         from coordination.security import telemetry
@@ -55,6 +55,7 @@ class CoordinationConfig(AppConfig):
         patches.import_first_in_shell(self.name)
         dump_and_flush_hooks.install(self)
         post_migrate.connect(groups.create_permissions_and_groups, sender=self)
+        post_migrate.connect(abandoned_data_warning.warn_after_migrate, sender=self)
         testmode.remember_development_databases()
         _check_failpoints_are_allowed()
         application.install()

@@ -11,8 +11,12 @@ from django.core.signals import setting_changed
 from coordination.kernel.settings.parser import SettingsError, parse_settings
 from coordination.kernel.settings.values import Settings
 from coordination.kernel.suggestions import unknown_message
+from coordination.runtime import clock
 
 T = TypeVar("T")
+
+STARTED_MS = clock.time_ms()
+"""When this process, or the one that it was forked from, loaded its settings."""
 
 
 @lru_cache(maxsize=1)

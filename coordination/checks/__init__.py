@@ -16,6 +16,7 @@ from coordination.checks.celery_setup import (
 from coordination.checks.configuration import (
     check_ambiguous_values,
     check_caches,
+    check_default_store,
     check_misnamed_settings,
     check_no_failpoints,
     check_settings,
@@ -68,6 +69,7 @@ __all__ = [
     "check_consumers",
     "check_coordinator",
     "check_database_stores",
+    "check_default_store",
     "check_durable_databases",
     "check_encryption_is_on",
     "check_envelope_ttl",

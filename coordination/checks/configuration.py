@@ -83,6 +83,21 @@ def check_ambiguous_values(settings: Settings) -> Iterator[CheckMessage]:
         yield Warning(message, hint=ambiguities.HINT, id="concord.W021")
 
 
+@register(TAG)
+@with_settings
+def check_default_store(settings: Settings) -> Iterator[CheckMessage]:
+    """Warn if an edit of STORES alone can change the default store (W024)."""
+    if "STORES" in settings.given and "DEFAULT" not in settings.given:
+        yield Warning(
+            f"COORDINATION has STORES but no DEFAULT, so the default store {settings.default!r} "
+            "is only implied. Adding a store can change it, and no data moves along.",
+            hint=f"Add 'DEFAULT': {settings.default!r} to keep it. If the project has run without "
+            "STORES until now, its data is in the database: list 'database': {'BACKEND': "
+            "'database'} in STORES, and set 'DEFAULT': 'database'.",
+            id="concord.W024",
+        )
+
+
 @register(TAG, Tags.security, deploy=True)
 @with_settings
 def check_no_failpoints(settings: Settings) -> Iterator[CheckMessage]:

@@ -69,6 +69,8 @@ class Cause(StrEnum):
     """Messages keep being released without an attempt. The subject is `<store> <queue name>`."""
     CONSUMER_MISSING = "consumer_missing"
     """Messages wait in a queue that has no consumer. The subject is `<store> <queue name>`."""
+    DATA_ABANDONED = "data_abandoned"
+    """Changed settings no longer lead to a store's data. The subject is its former alias."""
     DATA_LOST = "data_lost"
     """A store forgot state or went back in time. The problem's subject is the store."""
     VERDICT_VIOLATED = "verdict_violated"

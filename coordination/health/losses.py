@@ -1,4 +1,4 @@
-"""Lists the losses of data for an operator, and acknowledges them."""
+"""Lists the lost and the abandoned data for an operator, and acknowledges it."""
 
 from __future__ import annotations
 
@@ -16,6 +16,9 @@ from coordination.audit.api import intervention
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import InvalidArgument
+from coordination.health.abandoned import review
+from coordination.health.abandoned.history import MOVE_ID_PREFIX
+from coordination.health.rules.abandoned_problems import abandoned_problem
 from coordination.health.rules.loss_problems import COLUMNS, summarize
 from coordination.health.sql import sql_ms
 from coordination.health.types import Cause, Problem
@@ -56,8 +59,15 @@ class StoreLoss:
     reports: Sequence[Mapping[str, Any]]
 
     @property
+    def is_move(self) -> bool:
+        """Whether changed settings have abandoned the data. Such a loss has no reports."""
+        return self.problem.cause is Cause.DATA_ABANDONED
+
+    @property
     def seen(self) -> str:
         """Identifies the unacknowledged reports for `acknowledge_loss`. Empty if there are none."""
+        if self.is_move:
+            return str(self.problem.params["id"])
         ids = [each["id"] for each in self.reports if each["acknowledged_ms"] is None]
         return f"{ids[-1]}-{len(ids)}" if ids else ""
 
@@ -74,8 +84,14 @@ def read_losses(*, incident: int | None = None) -> list[StoreLoss]:
     return [StoreLoss(Problem.from_raw(summarize(reports)), reports) for reports in groups]
 
 
+def read_moves(*, fresh: bool) -> list[StoreLoss]:
+    """Return the data that changed settings have abandoned. With `fresh`, count it again."""
+    found = review.find_abandoned(fresh=fresh, started_ms=conf.STARTED_MS)
+    return [StoreLoss(Problem.from_raw(abandoned_problem(data)), reports=()) for data in found]
+
+
 def acknowledge_loss(store: str, seen: str, *, actor: str, reason: str) -> int:
-    """Acknowledge the reports that `StoreLoss.seen` identified, and return their number.
+    """Acknowledge the reports or the move that `StoreLoss.seen` identified. Return their number.
 
     Later reports stay open. Return 0 if those reports have changed or are acknowledged already.
     Raises InvalidArgument for a malformed `seen`, actor or reason.
@@ -85,6 +101,14 @@ def acknowledge_loss(store: str, seen: str, *, actor: str, reason: str) -> int:
     ) as record:
         require_actor(actor)
         require_reason(reason)
+        if seen.startswith(MOVE_ID_PREFIX):
+            move = review.acknowledge_move(store, seen)
+            if move is None:
+                record.after = {"acknowledged": 0}
+                return 0
+            record.before = {"address": move.address, **move.counts}
+            record.after = {"acknowledged": 1}
+            return 1
         if not store.isprintable() or not re.fullmatch("[0-9]{1,18}-[0-9]{1,9}", seen):
             raise InvalidArgument(
                 f"{short_repr(seen)} does not identify a loss of {short_repr(store)}. Use the "

@@ -72,12 +72,23 @@ class HealthMonitor:
         return [thread for probe in self._probes if (thread := probe.close()) is not None]
 
     def _gather(self, wait_s: float, *, fresh: bool) -> HealthFacts:
+        followers = [
+            probe for probe in self._probes if probe.inspection and probe.inspection.follows_servers
+        ]
         for probe in self._probes:
             if fresh and probe.inspection:
                 probe.inspection.expire()
-            probe.request()
+            if probe not in followers:
+                probe.request()
         start = clock.monotonic()
         histories = {each.server: each.wait(start + wait_s) for each in self._probes if each.server}
+        for probe in followers:
+            probe.request()
+            # During an outage, it would only wait for the same server again.
+            if not any(history.is_down for history in histories.values()):
+                probe.wait(start + wait_s)
+            elif fresh:
+                probe.wait(clock.monotonic() + INSPECTION_WAIT_S)
         for probe in self._probes:
             if probe.server is None:
                 probe.wait(start + (wait_s if fresh else min(wait_s, INSPECTION_WAIT_S)))

@@ -17,6 +17,7 @@ from coordination.celery_support import application
 from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.connections.redis.address import is_redis
+from coordination.health.abandoned import review
 from coordination.health.causes import KEY_CHECK_ID, Cause
 from coordination.health.facts import ServerUse
 from coordination.health.probes import database_pings, store_pings
@@ -24,6 +25,7 @@ from coordination.health.probes.broker_check import BrokerConnection, WaitingTas
 from coordination.health.probes.database_inspection import OutboxInspection, PostgreSQLInspection
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.probes.key_inspection import KeyInspection
+from coordination.health.probes.layout_inspection import LayoutInspection
 from coordination.health.probes.module_inspection import ModuleInspection
 from coordination.health.probes.stall_inspection import StallInspection
 from coordination.health.probes.store_pings import address_of
@@ -55,6 +57,8 @@ def configured_checks() -> list[ServerCheck]:
     if not sends_heartbeats():
         checks.append(ServerCheck(None, inspection=StallInspection()))
         checks.append(ServerCheck(None, inspection=ModuleInspection()))
+    if review.is_enabled():
+        checks.append(ServerCheck(None, inspection=LayoutInspection()))
     return checks
 
 

@@ -12,7 +12,8 @@ from django.views.decorators.http import require_safe
 
 from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
 from coordination.audit.actions import Action
-from coordination.health.losses import acknowledge_loss, read_losses
+from coordination.health.abandoned.history import MOVE_ID_PREFIX
+from coordination.health.losses import acknowledge_loss, read_losses, read_moves
 from coordination.health.object_names import name_in
 from coordination.health.rules.loss_problems import KINDS, lost_text
 
@@ -43,10 +44,11 @@ def loss_list(request: HttpRequest) -> HttpResponse:
 
 def loss_context(request: HttpRequest, incident: int | None = None) -> dict[str, Any]:
     """Return what `_losses.html` shows: the unacknowledged losses, or the loss of one incident."""
+    moves = read_moves(fresh=False) if incident is None else []
     return {
         "losses": [
             (loss, [_report_row(each) for each in reversed(loss.reports[-REPORT_ROWS:])])
-            for loss in read_losses(incident=incident)
+            for loss in (*moves, *read_losses(incident=incident))
         ],
         "disabled_reason": disabled_reason(request, Action.ACKNOWLEDGE_LOSS),
     }
@@ -66,6 +68,7 @@ def _report_row(report: Mapping[str, Any]) -> dict[str, Any]:
 def acknowledge(attempt: ActionAttempt, seen: str) -> ActionResult:
     """Acknowledge the findings that the page displayed. Newer findings stay open."""
     if acknowledge_loss(attempt.name, seen, **attempt.audit):
-        return ActionResult(_("Acknowledged the loss."))
+        is_move = seen.startswith(MOVE_ID_PREFIX)
+        return ActionResult(_("Acknowledged the move.") if is_move else _("Acknowledged the loss."))
     text = _("Nothing was acknowledged, because the loss changed after the page was opened.")
     return ActionResult(text, level=messages.ERROR)

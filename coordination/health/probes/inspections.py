@@ -21,6 +21,8 @@ class Inspection(ABC):
     causes: frozenset[Cause] = frozenset()
     """The causes that are unknown until the first run has ended."""
     every_s = 5.0
+    follows_servers = False
+    """Whether it starts after the servers' checks, so that it can reuse a pooled connection."""
 
     def __init__(self, *, first_after_s: float = 0.0) -> None:
         self.findings: tuple[Finding, ...] = ()

@@ -6,6 +6,7 @@ from typing import Final
 from coordination.health.facts import CoordinatorFacts, HealthFacts
 from coordination.health.findings import RawProblem
 from coordination.health.rules import (
+    abandoned_problems,
     abort_problems,
     cache_problems,
     database_problems,
@@ -31,6 +32,7 @@ RULE_SETS: Final = (
     process_problems.RULES,
     module_problems.RULES,
     stall_problems.RULES,
+    abandoned_problems.RULES,
     loss_problems.RULES,
     verdict_problems.RULES,
     orphan_problems.RULES,

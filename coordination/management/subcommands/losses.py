@@ -1,4 +1,4 @@
-"""List the stores that have lost data, or acknowledge a loss."""
+"""List the data that stores have lost or changed settings have abandoned, or acknowledge it."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
+from coordination import conf
 from coordination.audit.api import system_user
+from coordination.connections.django_db import database
 from coordination.exceptions import InvalidArgument
-from coordination.health.losses import acknowledge_loss, read_losses
+from coordination.health.losses import acknowledge_loss, read_losses, read_moves
 from coordination.health.rules.text_parts import concord_command
 from coordination.management.command_origin import command_origin
 
@@ -20,7 +22,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--acknowledge",
         nargs=2,
         metavar=("STORE", "ID"),
-        help="Acknowledge a loss as it was listed. Later findings stay open.",
+        help="Acknowledge a loss or a move as it was listed. Later findings stay open.",
     )
     parser.add_argument("--reason", default="", help="Reason to record in the audit log.")
 
@@ -36,7 +38,10 @@ def handle(options: Mapping[str, Any]) -> int:
                 f"{store!r} has no unacknowledged loss {seen}. Run `concord losses` again."
             )
         sys.stdout.write(f"Acknowledged the loss {seen} of {store}.\n")
-    losses = read_losses()
+    losses = read_moves(fresh=True)
+    # Only an observer finds other losses, and it needs PostgreSQL.
+    if database.is_postgresql(conf.current().transactions.using):
+        losses += read_losses()
     for loss in losses:
         problem = loss.problem
         command = concord_command("losses", "--acknowledge", problem.subject, loss.seen)

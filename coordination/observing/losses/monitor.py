@@ -268,8 +268,13 @@ def store_address(alias: str) -> str:
     """Return a value that changes when a store's settings name another server, prefix or file."""
     store = registry.settings_of(alias)
     if store.using:
-        return _digest(database_address(store.using), store.options.get("location"))
+        return database_store_address(store.using, store.options.get("location"))
     return url_address(store.location) + store.prefix
+
+
+def database_store_address(using: str, lock_file: object = None) -> str:
+    """Return the `store_address` that a store in this database has, or would have."""
+    return _digest(database_address(using), lock_file)
 
 
 def url_address(location: str) -> str:

@@ -10,4 +10,5 @@ COORDINATION = {
     "NODE": "shop",
     # The warehouse's store, which has the queue.
     "STORES": {"redis": shop.REDIS_SERVER._replace(path="/1").geturl()},
+    "DEFAULT": "redis",
 }

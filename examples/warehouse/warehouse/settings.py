@@ -23,6 +23,7 @@ COORDINATION = {
     "STORES": {
         "redis": {"BACKEND": "redis", "LOCATION": REDIS_SERVER._replace(path="/1").geturl()}
     },
+    "DEFAULT": "redis",
     # These participants run in the workers that `concord run` starts.
     "PARTICIPANTS": [("stock.*", "warehouse"), ("billing.*", "warehouse")],
     # The only task that a caller may name as the callback of a transaction.

@@ -30,7 +30,8 @@ def _check_ids(check: Callable[..., list[CheckMessage]], **options: Any) -> list
 
 
 def _with_store(location: str) -> dict[str, Any]:
-    return {"NODE": "bank", "STORES": {"redis": {"BACKEND": "redis", "LOCATION": location}}}
+    store = {"BACKEND": "redis", "LOCATION": location}
+    return {"NODE": "bank", "STORES": {"redis": store}, "DEFAULT": "redis"}
 
 
 @pytest.fixture
@@ -71,6 +72,13 @@ def set_celery() -> Iterator[Any]:
 
 def test_the_project_itself_is_clean() -> None:
     assert run_checks(tags=[checks.TAG], databases=[]) == []
+
+
+def test_w024_the_default_store_is_only_implied(settings: Settings) -> None:
+    stores = {"STORES": {"redis": "redis://h/1"}}
+    for typed, ids in (({}, []), (stores, ["W024"]), (stores | {"DEFAULT": "redis"}, [])):
+        settings.COORDINATION = typed
+        assert _check_ids(checks.check_default_store) == ids
 
 
 def test_e001_settings_are_wrong_and_every_other_check_stays_silent(

@@ -312,7 +312,7 @@ def first_use(typed):
 @pytest.mark.slow
 @pytest.mark.parametrize(("typed", "expected"), CASES)
 def test_setting_works_or_check_names_the_cause(settings, with_addresses, typed, expected):
-    settings.SILENCED_SYSTEM_CHECKS = ["concord.W001", "concord.W014"]
+    settings.SILENCED_SYSTEM_CHECKS = ["concord.W001", "concord.W014", "concord.W024"]
     for name, value in with_addresses(typed).items():
         setattr(settings, name, value)
 

@@ -30,7 +30,8 @@ __all__ = ["own_redis"]
 
 
 def _store_at(location: str) -> dict[str, object]:
-    return {"NODE": "bank", "STORES": {"redis": {"BACKEND": "redis", "LOCATION": location}}}
+    store = {"BACKEND": "redis", "LOCATION": location}
+    return {"NODE": "bank", "STORES": {"redis": store}, "DEFAULT": "redis"}
 
 
 def _beside_redis(store: dict[str, object]) -> dict[str, object]:

@@ -1,0 +1,1 @@
+"""Finds the counters, locks and messages to which changed settings no longer lead."""

@@ -28,6 +28,9 @@ _RENEW_HEARTBEATS: Final = """
 UPDATE concord_task SET heard_until = now() + make_interval(secs => %(timeout_s)s)
 WHERE id = ANY (ARRAY(SELECT value FROM jsonb_each_text(%(receipts)s::jsonb)))
     AND status = 'RUNNING' AND %(receipts)s::jsonb ? receipt"""
+_SAVE_VALUE: Final = """
+UPDATE concord_task SET value = nullif(%s::jsonb, 'null')
+WHERE id = %s AND receipt = %s AND status = 'RUNNING' RETURNING 1"""
 # Skip locked rows, because all workers prune concurrently.
 _PRUNE: Final = """
 DELETE FROM concord_task WHERE ctid = ANY (ARRAY(
@@ -85,6 +88,12 @@ def finish_with_settle(successes: Mapping[str, Success], releases: Mapping[str, 
 def finish_separately(call: Companion, *, using: str) -> None:
     """Run a call from `finish_with_settle` by itself, because the queue is in another store."""
     _pool(using).rows(f"SELECT {call.function}(%s)", [call.argument], deadline_ms=DEADLINE_MS)
+
+
+def save_value(row: TaskRow, *, using: str) -> bool:
+    """Commit a running task's value through the pool. Return False if it is superseded."""
+    params = (json.dumps(converted(row, "value", with_current_key)), row.pk, row.receipt)
+    return bool(_pool(using).rows(_SAVE_VALUE, params, deadline_ms=DEADLINE_MS))
 
 
 def renew_heartbeats(receipts: Mapping[str, str], *, using: str) -> None:

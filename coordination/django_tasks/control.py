@@ -5,6 +5,7 @@ either call has made obsolete is harmless: a worker drops it, or the sweeper del
 """
 
 import logging
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -17,7 +18,10 @@ from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import result_changes
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.configured_backends import task_backends
-from coordination.django_tasks.errors import TaskCancelled
+from coordination.django_tasks.core.transitions import (
+    TaskEvent,
+)
+from coordination.django_tasks.reconciliation.redrives import waiting_messages
 from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError, InvalidArgument
@@ -74,8 +78,10 @@ def cancel_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) 
     """Cancel tasks in one transaction on `using`, and return the ids of those that were waiting."""
     why = storable(f"Cancelled by {metadata['actor']}: {metadata['reason']}")
     with translate_connection_errors(using), read_committed(using):
-        rows = result_changes.lock(ids, result_changes.is_waiting(using), using=using)
-        result_changes.end(rows, TaskCancelled, why, using=using)
+        rows = result_changes.lock(ids, TaskEvent.CANCEL, using=using)
+        others = set(ids).difference(row.pk for row in rows)
+        rows += result_changes.lock(_reopen_redriven(others, using), TaskEvent.CANCEL, using=using)
+        result_changes.end(rows, TaskEvent.CANCEL, why, using=using)
         _delete_messages_on_commit(rows, is_retry=False, metadata=metadata, using=using)
     return [row.pk for row in rows]
 
@@ -83,13 +89,27 @@ def cancel_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) 
 def retry_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -> list[str]:
     """Retry tasks in one transaction on `using`, and return the ids of those that had failed."""
     with translate_connection_errors(using), read_committed(using):
-        rows = result_changes.lock(ids, result_changes.is_failed(using), using=using)
+        rows = result_changes.lock(ids, TaskEvent.RETRY, using=using)
         for row in sorted(rows, key=lambda row: row.enqueued_at):
             call = converted(row, "call", decrypt_json)
             _backend_of(row, using).publish_again(resent(row.pk, row.retries + 1), call)
-            result_changes.reopen(row, using=using)
+        result_changes.reopen(rows, TaskEvent.RETRY, using=using)
         _delete_messages_on_commit(rows, is_retry=True, metadata=metadata, using=using)
     return [row.pk for row in rows]
+
+
+def _reopen_redriven(ids: set[str], using: str) -> list[str]:
+    """Reopen those failed tasks whose redrive their rows do not show yet, and return their ids."""
+    rows_by_queue: dict[tuple[str, str], dict[str, TaskRow]] = defaultdict(dict)
+    for row in result_changes.lock(ids, TaskEvent.REDRIVE, using=using):
+        rows_by_queue[row.call["backend"], row.call["queue"]][row.message_id] = row
+    redriven: list[TaskRow] = []
+    for (alias, name), rows in rows_by_queue.items():
+        backend = task_backends().named(alias)
+        if backend is not None:
+            redriven += [rows[id_] for id_ in waiting_messages(backend.queue(name), rows.keys())]
+    result_changes.reopen(redriven, TaskEvent.REDRIVE, using=using)
+    return [row.pk for row in redriven]
 
 
 def _checked(result_id: object) -> str:

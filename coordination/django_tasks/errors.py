@@ -9,8 +9,13 @@ class TaskCancelled(Exception):
 
 
 class TaskDiscarded(Exception):
-    """The task's message is gone: it was purged, has expired, or was lost with its store."""
+    """The task's message was purged, has expired or was lost before the task ran."""
 
 
 class TaskDeadLettered(Exception):
     """The task's message became a dead letter before a worker could start its last attempt."""
+
+
+def path_of(kind: type[BaseException]) -> str:
+    """Return the dotted path under which a row stores an exception's class."""
+    return f"{kind.__module__}.{kind.__qualname__}"

@@ -5,11 +5,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Final
 
 from coordination import runtime
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import batched_results, results
+from coordination.django_tasks.outages import outlast_outage
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.shutdown import background_thread
 
@@ -23,6 +25,8 @@ class ResultMaintainer:
     def __init__(self, using: str) -> None:
         """Create a maintainer for the task results in the database alias `using`."""
         self.using = using
+        self.shutdown = threading.Event()
+        """Once this is set, the worker no longer waits for the end of an outage."""
         self._mutex = runtime.mutex()
         self._running: dict[str, str] = {}
         self._stopped = threading.Event()
@@ -61,4 +65,6 @@ class ResultMaintainer:
         if not self._stopped.wait(INTERVAL_S):
             intervals = PollIntervals(busy_s=INTERVAL_S, idle_s=INTERVAL_S)
             name = "Saving task heartbeats and pruning results"
-            run_loop(name, self.step, intervals=intervals, stop=self._stopped)
+            # The loop's own backoff would leave heartbeats expired for a while after an outage.
+            step = partial(outlast_outage, self.step, using=self.using, stop=self._stopped)
+            run_loop(name, step, intervals=intervals, stop=self._stopped)

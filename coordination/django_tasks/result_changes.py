@@ -3,6 +3,7 @@
 import json
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
+from typing import Any, Final
 
 from django.db import connections
 from django.db.models import F, Q, Value
@@ -10,68 +11,53 @@ from django.db.models.functions import Greatest
 from django.utils import timezone
 
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.django_tasks import results
-from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered
+from coordination.django_tasks import results, row_states
+from coordination.django_tasks.core.transitions import (
+    TaskEvent,
+    allows,
+)
+from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
 from coordination.django_tasks.row_encryption import converted, with_current_key
-from coordination.django_tasks.tables import TaskRow, has_lost_worker
+from coordination.django_tasks.tables import TaskRow
 
 RowVersion = tuple[int, bool]
 """A row's `retries` and `is_cancelled`. Each cancel or retry changes one of them."""
 
-
-def is_waiting(using: str) -> Q:
-    """Return the condition for the tasks that `get_result()` reports as READY."""
-    return Q(status=results.READY) | (has_lost_worker(using) & Q(is_last=False))
-
-
-def is_failed(using: str) -> Q:
-    """Return the condition for the tasks that `get_result()` reports as FAILED."""
-    return Q(status=results.FAILED) | (has_lost_worker(using) & Q(is_last=True))
+_ERRORS: Final[Mapping[TaskEvent, type[Exception]]] = {
+    TaskEvent.CANCEL: TaskCancelled,
+    TaskEvent.DISCARD: TaskDiscarded,
+    TaskEvent.DEAD_LETTER: TaskDeadLettered,
+}
 
 
-def lock(ids: Collection[str], condition: Q, *, using: str) -> list[TaskRow]:
-    """Lock and return those of the rows that match `condition`, in the open transaction."""
-    matching = TaskRow.objects.using(using).filter(condition, pk__in=ids)
-    if not connections[using].features.has_select_for_update:
-        # SQLite waits for the write lock only in a transaction that has not read yet.
-        matching.update(retries=F("retries"))
-    rows = list(matching.select_for_update().order_by("pk"))
-    for row in rows:
-        results.fail_if_worker_lost(row)
+def lock(ids: Collection[str], event: TaskEvent, *, using: str) -> list[TaskRow]:
+    """Lock and return those of the rows to which `event` applies, in the open transaction."""
+    rows = []
+    for row in _lock(ids, row_states.allowing(event, using=using), using):
+        state = row_states.state_of(row)
+        if allows(state, event):
+            results.fail_if_worker_lost(row, state)
+            rows.append(row)
     return rows
 
 
-def end(rows: Sequence[TaskRow], kind: type[Exception], why: str, *, using: str) -> None:
-    """Finish locked rows with an error. Rows with the same errors share a statement."""
-    ids_by_errors = defaultdict(list)
+def end(rows: Sequence[TaskRow], event: TaskEvent, why: str, *, using: str) -> None:
+    """Finish locked rows, with the event's error if it has one."""
+    if event in _ERRORS:
+        for row in rows:
+            results.add_error(row, _ERRORS[event], why)
+    more = {"has_obsolete_message": True} if event is TaskEvent.CANCEL else {}
+    _update(rows, event, more, using)
+
+
+def reopen(rows: Sequence[TaskRow], event: TaskEvent, *, using: str) -> None:
+    """Let locked rows wait: after RETRY for a new message, and after REDRIVE for the same one."""
+    if event is TaskEvent.RETRY:
+        _update(rows, event, {"retries": F("retries") + 1, "has_obsolete_message": True}, using)
+        return
     for row in rows:
-        results.add_error(row, kind, why)
-        ids_by_errors[json.dumps(converted(row, "errors", with_current_key))].append(row.pk)
-    for errors, ids in ids_by_errors.items():
-        TaskRow.objects.using(using).filter(pk__in=ids).update(
-            status=results.FAILED,
-            errors=json.loads(errors),
-            finished_at=timezone.now(),
-            receipt="",  # so that an earlier attempt cannot record a failure
-            is_cancelled=kind is not TaskDeadLettered,
-            has_obsolete_message=True if kind is TaskCancelled else F("has_obsolete_message"),
-            forget_at=Greatest("forget_at", Value(results.prune_at())),
-        )
-
-
-def reopen(row: TaskRow, *, using: str) -> None:
-    """Make a locked row READY for its next message."""
-    TaskRow.objects.using(using).filter(pk=row.pk).update(
-        status=results.READY,
-        errors=converted(row, "errors", with_current_key),
-        finished_at=None,
-        receipt="",
-        is_last=False,
-        is_cancelled=False,
-        retries=row.retries + 1,
-        has_obsolete_message=True,
-        forget_at=results.first_prune_at(row.call),
-    )
+        results.withdraw_discard(row)
+    _update(rows, event, {}, using)
 
 
 def clear_obsolete(versions: Mapping[str, RowVersion], *, using: str) -> None:
@@ -79,6 +65,29 @@ def clear_obsolete(versions: Mapping[str, RowVersion], *, using: str) -> None:
     if not versions:
         return
     with read_committed(using):
-        rows = lock(list(versions), Q(has_obsolete_message=True), using=using)
+        rows = _lock(list(versions), Q(has_obsolete_message=True), using)
         ids = [row.pk for row in rows if (row.retries, row.is_cancelled) == versions[row.pk]]
         TaskRow.objects.using(using).filter(pk__in=ids).update(has_obsolete_message=False)
+
+
+def _lock(ids: Collection[str], condition: Q, using: str) -> list[TaskRow]:
+    matching = TaskRow.objects.using(using).filter(condition, pk__in=ids)
+    if not connections[using].features.has_select_for_update:
+        # SQLite waits for the write lock only in a transaction that has not read yet.
+        matching.update(retries=F("retries"))
+    return list(matching.select_for_update().order_by("pk"))
+
+
+def _update(rows: Sequence[TaskRow], event: TaskEvent, more: Mapping[str, Any], using: str) -> None:
+    """Apply `event` to locked rows. Rows with the same errors share a statement."""
+    changes = {
+        **row_states.columns_after(event, timezone.now()),
+        "receipt": "",  # so that an earlier attempt cannot record a failure
+        "forget_at": Greatest("forget_at", Value(results.prune_at())),
+        **more,
+    }
+    ids_by_errors = defaultdict(list)
+    for row in rows:
+        ids_by_errors[json.dumps(converted(row, "errors", with_current_key))].append(row.pk)
+    for errors, ids in ids_by_errors.items():
+        TaskRow.objects.using(using).filter(pk__in=ids).update(errors=json.loads(errors), **changes)

@@ -1,29 +1,37 @@
 """Reads and writes task results. The enqueuing process and the worker write the rows.
 
-enqueue ─▶ READY ─ start ─▶ RUNNING ─ succeed ─▶ SUCCESSFUL (final)
-             ▲                 │ fail, or the worker's heartbeats stop
-             └─ attempts left ─┴─ none left ─▶ FAILED ─ redrive ─▶ RUNNING …
-
-`result_changes` also turns READY into FAILED for a cancel, and FAILED into READY for a retry.
+`core.transitions` defines the states. `result_changes` has the events that need no worker.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from copy import copy
 from datetime import datetime, timedelta
 from typing import Any, Final, ParamSpec, TypeVar
 
 from django.db import IntegrityError
-from django.db.models import QuerySet
+from django.db.models import Q
 from django.utils import timezone
 
 from coordination import conf
-from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.database_errors import (
+    DATABASE_ERRORS,
+    is_transient,
+)
 from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
-from coordination.django_tasks import value_encoding
+from coordination.django_tasks import row_states, value_encoding
+from coordination.django_tasks.core.attempt_rules import was_released
+from coordination.django_tasks.core.transitions import (
+    IMPLIED_FAILURES,
+    TRANSITIONS,
+    TaskEvent,
+    TaskState,
+    allows,
+)
 from coordination.django_tasks.database_retry import retry_during_outage
-from coordination.django_tasks.errors import TaskCancelled
+from coordination.django_tasks.errors import path_of
 from coordination.django_tasks.framework import (
     Task,
     TaskError,
@@ -38,7 +46,7 @@ from coordination.django_tasks.row_encryption import (
     converted_call,
     with_current_key,
 )
-from coordination.django_tasks.tables import TaskRow, has_lost_worker, shared_now
+from coordination.django_tasks.tables import TaskRow, shared_now
 from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core.resent_ids import number_of, original_of
 from coordination.runtime.datetimes import for_orm
@@ -52,8 +60,12 @@ T = TypeVar("T")
 HEARTBEAT_TIMEOUT: Final = timedelta(seconds=60)
 """A running task without a heartbeat for this long is considered to have lost its worker."""
 ERRORS_MAX = 10
-RUNNING, READY = TaskResultStatus.RUNNING, TaskResultStatus.READY
-FAILED, SUCCESSFUL = TaskResultStatus.FAILED, TaskResultStatus.SUCCESSFUL
+READY: Final = TaskResultStatus.READY
+UNSTORABLE_TRACEBACK: Final = "The database refused this error's text. See the worker's log."
+_START_FIELDS: Final = (
+    *("status", "receipt", "is_last", "started_at", "last_attempted_at", "finished_at"),
+    *("workers", "errors", "retries", "is_cancelled"),
+)
 
 
 class WorkerVanished(Exception):
@@ -130,14 +142,23 @@ def start_attempt(
         row = retry_during_outage(
             lambda: rows.first() or insert(new_row(id_, call), using=using), using=using
         )
-        if row.status == SUCCESSFUL or is_obsolete(row, retries):
+        state = row_states.state_of(row, is_silent=False)
+        if retries > row.retries and allows(state, TaskEvent.RETRY):
+            state = TRANSITIONS[TaskEvent.RETRY].target  # the row is older than the message
+        if retries < row.retries or not allows(state, TaskEvent.START):
             return None
-        unchanged = rows.filter(retries=row.retries, is_cancelled=row.is_cancelled)
+        unchanged = Q(status=row.status, retries=row.retries, is_cancelled=row.is_cancelled)
         row.retries = retries
-        row.is_cancelled = False
         # Take the arguments from the message, so that the task runs even if the row's key is gone.
         row.call = {**row.call, "args": call["args"], "kwargs": call["kwargs"]}
-        if _mark_running(row, unchanged, receipt=receipt, is_last=is_last):
+        if state is not TaskState.RUNNING or row.receipt != receipt:  # else its batch has marked it
+            _close_previous(row, state, receipt)
+            mark_started(
+                row, receipt=receipt, is_last=is_last, at=timezone.now(), worker=identity()
+            )
+        changes = {field: getattr(row, field) for field in _START_FIELDS}
+        changes["heard_until"] = shared_now(using) + HEARTBEAT_TIMEOUT
+        if _save(row, unchanged, changes, using):
             return row
 
 
@@ -145,37 +166,32 @@ def is_obsolete(row: TaskRow, retries: int) -> bool:
     """Return whether the task's message from after this many retries must not run."""
     if retries != row.retries:
         return retries < row.retries
-    return row.is_cancelled and row.errors[-1]["exception_class_path"] == _path_of(TaskCancelled)
+    return row_states.state_of(row, is_silent=False) is TaskState.CANCELLED
 
 
-def succeed(row: TaskRow, value: Any, *, using: str) -> bool:
+def is_unstarted(result_id: str, *, using: str) -> bool:
+    """Return whether a task waits to start, other than after a failed attempt."""
+    is_waiting = row_states.in_any({TaskState.WAITING}, using=using)
+    return TaskRow.objects.using(using).filter(is_waiting, pk=result_id).exists()
+
+
+def succeed(row: TaskRow, value: Any, *, using: str, **columns: Any) -> bool:
     """Record a task's success, even if its worker was presumed dead.
 
     Return False if another attempt has already succeeded.
     """
-    mark_successful(row, value)
-    row.forget_at = prune_at()
-    rows = TaskRow.objects.using(using).filter(pk=row.pk)
-    return _save_fields(row, rows, "status", "value", "finished_at", "forget_at", "is_cancelled")
+    return _record(row, TaskEvent.SUCCEED, Q(), {"value": value, **columns}, using)
 
 
-def mark_successful(row: TaskRow, value: Any) -> None:
+def mark_successful(row: TaskRow) -> None:
     """Change the row in memory as `succeed` does."""
-    row.status, row.value, row.finished_at = SUCCESSFUL, value, timezone.now()
-
-
-def save_value(row: TaskRow, value: Any, *, using: str) -> None:
-    """Save an atomic task's return value before its commit, which no later attempt can repeat."""
-    if value is not None or row.value is not None:
-        row.value = value
-        with statement_deadline(using):
-            rows = TaskRow.objects.using(using).filter(pk=row.pk)
-            rows.update(value=converted(row, "value", with_current_key))
+    _assign(row, row_states.columns_after(TaskEvent.SUCCEED, timezone.now()))
 
 
 def running_row(id_: str, *, receipt: str, using: str) -> TaskRow | None:
     """Return a task's row if it shows the attempt `receipt` as running."""
-    rows = TaskRow.objects.using(using).filter(pk=id_, receipt=receipt, status=RUNNING)
+    is_running = row_states.allowing(TaskEvent.FAIL, using=using)
+    rows = TaskRow.objects.using(using).filter(is_running, pk=id_, receipt=receipt)
     return retry_during_outage(rows.first, using=using)
 
 
@@ -185,11 +201,26 @@ def fail(row: TaskRow, error: BaseException, *, is_final: bool, using: str) -> b
     The task becomes FAILED if `is_final`, and otherwise READY for a retry. The row is not updated
     if a later attempt has started, the task has succeeded, or the row was deleted.
     """
-    add_error(row, type(error), traceback_text(error))
-    _end_attempt(row, timezone.now(), is_final=is_final)
-    row.forget_at = prune_at()
-    rows = TaskRow.objects.using(using).filter(pk=row.pk, receipt=row.receipt)
-    return _save_fields(row, rows, "status", "errors", "finished_at", "forget_at")
+    event = TaskEvent.FAIL_FINALLY if is_final else TaskEvent.FAIL
+
+    def record(path: str, traceback: str) -> bool:
+        changes = {"errors": _errors_with(row, path, traceback)}
+        return _record(row, event, Q(receipt=row.receipt), changes, using)
+
+    path = path_of(type(error))
+    traceback = traceback_text(error)
+    for entry in ((path, traceback), (_escaped(path), _escaped(traceback))):
+        try:
+            return record(*entry)
+        except DATABASE_ERRORS as refusal:
+            if is_transient(refusal):
+                raise
+    return record(_escaped(path), UNSTORABLE_TRACEBACK)
+
+
+def postpone(row: TaskRow, *, using: str) -> bool:
+    """Undo the start of the row's attempt. Return whether the row was updated, as `fail` does."""
+    return _record(row, TaskEvent.POSTPONE, Q(receipt=row.receipt), _without_attempt(row), using)
 
 
 def find(id_: str, *, using: str) -> TaskResult[..., Any]:
@@ -241,7 +272,8 @@ def renew_heartbeats(receipts: Mapping[str, str], *, using: str) -> None:
     id.
     """
     rows = TaskRow.objects.using(using).filter(pk__in=receipts.values(), receipt__in=receipts)
-    running, until = rows.filter(status=RUNNING), shared_now(using) + HEARTBEAT_TIMEOUT
+    running = rows.filter(row_states.allowing(TaskEvent.HEARTBEAT, using=using))
+    until = shared_now(using) + HEARTBEAT_TIMEOUT
     retry_read_committed(lambda: running.update(heard_until=until), using=using)
 
 
@@ -250,7 +282,7 @@ def prune(*, using: str, at_most: int) -> int:
     old = TaskRow.objects.using(using).filter(
         forget_at__lt=timezone.now(), has_obsolete_message=False
     )
-    old = old.exclude(status=RUNNING, heard_until__gt=shared_now(using))
+    old = old.exclude(status=TaskResultStatus.RUNNING, heard_until__gt=shared_now(using))
     with read_committed(using):
         # Skip locked rows, because all workers prune concurrently.
         locked = old.select_for_update(skip_locked=True).order_by("forget_at")
@@ -260,70 +292,90 @@ def prune(*, using: str, at_most: int) -> int:
 
 def mark_started(row: TaskRow, *, receipt: str, is_last: bool, at: datetime, worker: str) -> None:
     """Change the row in memory as `start_attempt` does."""
-    row.status, row.receipt, row.is_last = RUNNING, receipt, is_last
-    row.started_at, row.last_attempted_at, row.finished_at = row.started_at or at, at, None
+    _assign(row, row_states.columns_after(TaskEvent.START, at))
+    row.receipt = receipt
+    row.is_last = is_last
+    row.started_at = row.started_at or at
+    row.last_attempted_at = at
     row.workers.append(worker)
 
 
-def _mark_running(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_last: bool) -> bool:
-    is_marked = row.status == RUNNING and row.receipt == receipt  # with its batch
-    if not is_marked:
-        fail_if_worker_lost(row, redelivered=True)
-        mark_started(row, receipt=receipt, is_last=is_last, at=timezone.now(), worker=identity())
-    row.heard_until = shared_now(rows.db) + HEARTBEAT_TIMEOUT
-    return _save_fields(
-        row,
-        rows,
-        *("status", "receipt", "is_last", "started_at", "last_attempted_at", "finished_at"),
-        *("heard_until", "workers", "errors", "retries", "is_cancelled"),
-    )
-
-
-def _has_missed_heartbeats(row: TaskRow) -> bool:
-    rows = TaskRow.objects.using(row._state.db)
-    return rows.filter(has_lost_worker(rows.db), pk=row.pk).exists()
-
-
-def fail_if_worker_lost(row: TaskRow, *, redelivered: bool = False) -> None:
-    """Mark a running task's attempt as failed if its worker appears to have died.
-
-    The worker counts as dead if its heartbeat has expired, or if `redelivered` is true (the queue
-    has delivered the task's message again). `row` is changed in memory only, and not saved.
-    """
-    if row.status != RUNNING or row.heard_until is None:
-        return
-    if redelivered or _has_missed_heartbeats(row):
-        # Workers mark a whole batch as running. An exact record would cost a write for each task.
-        why = (
-            f"Worker {row.workers[-1]} stopped sending heartbeats after it had reserved the task. "
-            "The task may not have started, or may have run in part or in full."
-        )
-        add_error(row, WorkerVanished, why)
-        _end_attempt(row, row.heard_until, is_final=row.is_last)
-
-
-def _end_attempt(row: TaskRow, at: datetime, *, is_final: bool) -> None:
-    row.status, row.finished_at = (FAILED, at) if is_final else (READY, None)
+def fail_if_worker_lost(row: TaskRow, state: TaskState | None = None) -> None:
+    """Mark the attempt of a task whose heartbeats have stopped as failed, in memory only."""
+    event = IMPLIED_FAILURES.get(state or row_states.state_of(row))
+    if event is not None and row.heard_until is not None:
+        _add_vanished_worker(row)
+        _assign(row, row_states.columns_after(event, row.heard_until))
 
 
 def add_error(row: TaskRow, kind: type[BaseException], traceback: str) -> None:
     """Append an error to the row in memory."""
-    error = {"exception_class_path": _path_of(kind), "traceback": traceback}
-    row.errors = [*row.errors, error][-ERRORS_MAX:]
+    row.errors = _errors_with(row, path_of(kind), traceback)
 
 
-def _path_of(kind: type[BaseException]) -> str:
-    return f"{kind.__module__}.{kind.__qualname__}"
+def withdraw_discard(row: TaskRow) -> None:
+    """Remove `TaskDiscarded` from the row in memory, because the task's message has returned."""
+    if row_states.state_of(row, is_silent=False) is TaskState.DISCARDED:
+        row.errors = row.errors[:-1]
 
 
-def _save_fields(row: TaskRow, rows: QuerySet[TaskRow], *fields: str) -> bool:
-    """Save `fields` of the task's row, retrying during a database outage.
+def _close_previous(row: TaskRow, state: TaskState, receipt: str) -> None:
+    """Correct the row in memory, now that its message was delivered again with `receipt`."""
+    if state is TaskState.DISCARDED:
+        withdraw_discard(row)
+    elif state is TaskState.RUNNING:
+        if was_released(earlier_receipt=row.receipt, receipt=receipt, was_last=row.is_last):
+            _assign(row, _without_attempt(row))
+        else:
+            _add_vanished_worker(row)
 
-    Return False, and save nothing, if the task has meanwhile succeeded or its row was deleted.
-    """
-    changes = {field: converted(row, field, with_current_key) for field in fields}
-    unfinished = rows.exclude(status=SUCCESSFUL)
-    return retry_during_outage(lambda: unfinished.update(**changes), using=rows.db) == 1
+
+def _without_attempt(row: TaskRow) -> dict[str, Any]:
+    if len(row.workers) > 1:
+        return {"workers": row.workers[:-1]}
+    return {"workers": [], "started_at": None, "last_attempted_at": None}
+
+
+def _add_vanished_worker(row: TaskRow) -> None:
+    # Workers mark a whole batch as running. An exact record would cost a write for each task.
+    why = (
+        f"Worker {row.workers[-1]} stopped sending heartbeats after it had reserved the task. "
+        "The task may not have started, or may have run in part or in full."
+    )
+    add_error(row, WorkerVanished, why)
+
+
+def _errors_with(row: TaskRow, path: str, traceback: str) -> list[dict[str, Any]]:
+    return [*row.errors, {"exception_class_path": path, "traceback": traceback}][-ERRORS_MAX:]
+
+
+def _escaped(text: str) -> str:
+    return text.encode("ascii", "backslashreplace").decode()
+
+
+def _assign(row: TaskRow, columns: Mapping[str, Any]) -> None:
+    vars(row).update(columns)
+
+
+def _record(row: TaskRow, event: TaskEvent, condition: Q, more: dict[str, Any], using: str) -> bool:
+    """Apply `event` to the row if its state allows that, and if it meets `condition`."""
+    now = timezone.now()
+    changes = row_states.columns_after(event, now) | more | {"forget_at": prune_at()}
+    # After a lost reply the write finds its own effect, and `task_finished` is still due.
+    is_allowed = row_states.allowing(event, using=using) | Q(finished_at=now)
+    return _save(row, condition & is_allowed, changes, using)
+
+
+def _save(row: TaskRow, condition: Q, changes: Mapping[str, Any], using: str) -> bool:
+    """Update the task's row if it meets `condition`, and only then the row in memory."""
+    changed = copy(row)
+    _assign(changed, changes)
+    stored = {field: converted(changed, field, with_current_key) for field in changes}
+    rows = TaskRow.objects.using(using).filter(condition, pk=row.pk)
+    if not retry_during_outage(lambda: rows.update(**stored), using=using):
+        return False
+    _assign(row, changes)
+    return True
 
 
 def prune_at(due: datetime | None = None) -> datetime:

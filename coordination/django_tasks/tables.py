@@ -31,11 +31,6 @@ def shared_now(using: str) -> Any:
     return for_database(datetime.now(UTC), using=using)
 
 
-def has_lost_worker(using: str) -> models.Q:
-    """Return the condition for the running tasks whose heartbeats have stopped."""
-    return models.Q(status="RUNNING", heard_until__lt=shared_now(using))
-
-
 class TaskRow(models.Model):
     """The status and result of one task, from which Django's `TaskResult` is built.
 

@@ -5,50 +5,69 @@ from __future__ import annotations
 import json
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
 from coordination import conf
+from coordination.connections.database_errors import (
+    DATABASE_ERRORS,
+    ErrorKind,
+    classify,
+)
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.database import is_postgresql
-from coordination.django_tasks import batched_results, results, value_encoding
+from coordination.django_tasks import (
+    batched_results,
+    remote_results,
+    results,
+    return_values,
+)
+from coordination.django_tasks.attempt_recorder import AttemptRecorder, UnstorableResult
 from coordination.django_tasks.batched_results import Start, Success
-from coordination.django_tasks.database_retry import DATABASE_OUTAGES, retry
+from coordination.django_tasks.core.attempt_rules import other_worker_delay_ms
+from coordination.django_tasks.database_retry import retry
 from coordination.django_tasks.framework import (
     InvalidTask,
     Task,
     TaskContext,
     TaskResult,
     has_own_receivers,
-    normalize_json,
     task_finished,
     task_started,
 )
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
-from coordination.django_tasks.message_body import TENANTS_HEADER, is_call, task_of
+from coordination.django_tasks.message_body import (
+    ENCODED,
+    TENANTS_HEADER,
+    TaskCall,
+    is_call,
+    task_of,
+)
+from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.tables import TaskRow
-from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
-from coordination.kernel.json_values import BODY_SETTING, json_value
+from coordination.exceptions import CoordinationError
+from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.api import Delivery
+from coordination.queues.client import acknowledgements
 from coordination.queues.client.exactly_once import (
     RUNNING_ELSEWHERE,
     is_running_elsewhere,
     run_once,
 )
 from coordination.queues.client.handler_call import call_eagerly, call_handler
-from coordination.queues.client.handler_failures import capture_after_success
 from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
+from coordination.queues.client.postponement import postpone_for
 from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.protocol import QueueStore
-from coordination.security import encryption
-from coordination.security.project_identity import HEADER, own_identity
+from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
 from coordination.security.tracebacks import error_text
 
 logger = logging.getLogger(__name__)
@@ -56,7 +75,7 @@ logger = logging.getLogger(__name__)
 UNKNOWN_TASK_DELAY_S: Final = 60
 """The seconds, multiplied by the attempt number, before retrying a task that cannot be imported.
 
-The task's code may be missing only because a deployment is in progress.
+This applies once the task has waited in vain for another worker.
 """
 FOREIGN_TASK_DELAY_S: Final = 10
 """The same for a task of another project, whose own worker may receive the next attempt."""
@@ -71,10 +90,6 @@ class _BatchState:
 
     started: Start | None = None
     success: Success | None = None
-
-
-class _UnstorableValue(Exception):
-    """The task has returned a value that cannot be stored. The cause says why."""
 
 
 class TaskHandler(Handler):
@@ -95,6 +110,9 @@ class TaskHandler(Handler):
         self._maintainer, self._using = maintainer, maintainer.using
         self._accepted, self.atomic = accepted_nodes, atomic
         self._is_batched = is_postgresql(self._using)
+
+    def label(self, delivery: Delivery) -> str:
+        return str(delivery.body["task"]).removesuffix(ENCODED) if is_call(delivery.body) else ""
 
     def before_reserve(self, store: QueueStore, declared: Declaration) -> Companion | None:
         if not self._shares_statements(store):
@@ -140,23 +158,31 @@ class TaskHandler(Handler):
         if is_shared:
             return call
         finish = partial(batched_results.finish_separately, call, using=self._using)
+        shutdown = self._maintainer.shutdown
         if successes:
-            retry(finish, (StoreUnavailable, OutcomeUnknown), using=self._using)
+            # Even a shutdown waits for a short outage, or these tasks would run again.
+            patiently = partial(retry, finish, using=self._using)
+            outlast_outage(patiently, using=self._using, stop=shutdown)
+        elif any(map(_is_started_by_batch, deliveries)):
+            with suppress(CoordinationError):  # the next attempt then corrects the row
+                outlast_outage(finish, using=self._using, stop=shutdown)
         else:
-            with suppress(CoordinationError):  # the next attempt then reports a vanished worker
+            with suppress(CoordinationError):  # only a start whose reply was lost needs this
                 finish()
         return None
 
+    def after_companion_error(
+        self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement], error: Exception
+    ) -> Sequence[Settlement]:
+        pairs = zip(deliveries, outcomes, strict=True)
+        return [self._finish_alone(delivery, outcome) for delivery, outcome in pairs]
+
     def after_abort(self, delivery: Delivery, error: BaseException) -> None:
-        with suppress(*DATABASE_OUTAGES, InvalidTask):
-            row = results.running_row(
-                original_of(delivery.id), receipt=delivery.receipt, using=self._using
-            )
+        recorder = self._recorder(delivery)
+        with suppress(*DATABASE_ERRORS):
+            row = recorder.running_row()
             if row is not None:
-                try:
-                    raise error  # Django's receiver logs the exception that is being handled
-                except CoordinationError:
-                    self._fail(delivery, row, error, is_final=row.is_last, task=task_of(row.call))
+                recorder.fail(row, error, is_final=row.is_last)
 
     def after_settle(self, deliveries: Sequence[Delivery]) -> None:
         self._maintainer.remove(each.receipt for each in deliveries)
@@ -174,13 +200,17 @@ class TaskHandler(Handler):
             return
         try:
             row = self._start(delivery)
-        except DATABASE_OUTAGES as error:
-            # The task has not started, so do not count an attempt: an outage must not dead-letter
-            # every task.
-            delivery._postpone(f"The task's result cannot be saved: {error_text(error)}")
+        except DATABASE_ERRORS as error:
+            if classify(error) is ErrorKind.BAD_VALUE:
+                delivery.reject(error=error)  # its arguments can never be saved
+            else:
+                _postpone_unsaved(delivery, error)
             return
         if row is not None:
             self._run_task(delivery, row)
+
+    def _recorder(self, delivery: Delivery) -> AttemptRecorder:
+        return AttemptRecorder(delivery, self._maintainer)
 
     def _shares_statements(self, store: QueueStore) -> bool:
         return self._is_batched and store.database == self._using
@@ -215,7 +245,11 @@ class TaskHandler(Handler):
             delivery._postpone(RUNNING_ELSEWHERE)
             return None
         found = results.start_attempt(
-            delivery.id, call, receipt=receipt, is_last=is_last, using=self._using
+            delivery.id,
+            _call_to_store(delivery),
+            receipt=receipt,
+            is_last=is_last,
+            using=self._using,
         )
         if found is None:
             logger.info("%r has succeeded, or was cancelled or retried; skipping it", delivery)
@@ -225,32 +259,42 @@ class TaskHandler(Handler):
         try:
             task = task_of(delivery.body)
         except InvalidTask as error:
-            # The enqueuing process may run newer code than this worker, so allow a retry.
+            # The enqueuing process may run newer code than this worker.
+            if _leave_to_another_worker(delivery, str(error)):
+                self._undo_start(delivery, row)
+                return
             logger.warning("%r: %s", delivery, error)
-            self._fail(delivery, row, error, is_final=row.is_last, task=None)
+            self._recorder(delivery).fail(row, error, is_final=row.is_last)
             delivery.nack(delay=UNKNOWN_TASK_DELAY_S * delivery.attempts, error=error)
             return
         try:
             result = results.to_task_result(row, task)
             run = partial(self._run_or_skip, delivery, row, result)
-            if not call_handler(run, what=f"task {task.module_path}"):
-                return
-        except _UnstorableValue as failure:
-            # A retry would repeat the task's work, and return the same.
-            cause = failure.__cause__ or failure
-            is_dead_lettered = delivery.queue.declared.dead_letter is not None
-            try:
-                raise cause from None
-            except (TypeError, ValueError):
-                self._fail(delivery, row, cause, is_final=is_dead_lettered, task=task)
-            delivery.reject(error=cause)
-            return
+            has_succeeded = call_handler(run, what=f"task {task.module_path}")
         except BaseException as error:
-            if not delivery._attempt.is_timed_out:
-                self._fail(delivery, row, error, is_final=row.is_last, task=task)
-            raise
-        if not delivery._attempt.is_timed_out:
+            if delivery._attempt.is_timed_out:
+                raise
+            self._handle_error(delivery, row, error)
+            return
+        if delivery._attempt.is_timed_out:
+            return
+        if has_succeeded:
             self._succeed(delivery, row, result)
+        else:
+            self._undo_start(delivery, row)
+
+    def _handle_error(self, delivery: Delivery, row: TaskRow, error: BaseException) -> None:
+        """Update the row of a task that has raised. Re-raise if the consumer must nack it."""
+        if isinstance(error, UnstorableResult):
+            self._reject(delivery, row, error.reason)  # a retry would return the same
+        elif postpone_for(delivery, error) is not None:
+            self._undo_start(delivery, row)
+        elif is_rejection(error):
+            if self._fail_at_once(delivery, row, error):
+                raise error
+        else:
+            self._recorder(delivery).fail(row, error, is_final=row.is_last)
+            raise error
 
     def _run_or_skip(self, delivery: Delivery, row: TaskRow, result: TaskResult[..., Any]) -> bool:
         """Run the task and set `row.value`. Return False if it was postponed instead."""
@@ -261,66 +305,130 @@ class TaskHandler(Handler):
             task_started.send(sender=type(task.get_backend()), task_result=result)
             call = partial(_call_task, task, result, delivery.headers.get(TENANTS_HEADER))
             returned = call_eagerly(call, what=f"task {task.module_path}")
-            try:
-                return _storable_return_value(returned, task)
-            except (TypeError, ValueError) as error:
-                raise _UnstorableValue from error
-
-        def run_and_save() -> None:
-            results.save_value(row, run(), using=self._using)
+            return return_values.to_stored(returned, task)
 
         try:
             if self.atomic is not None:
-                return run_once(delivery, run_and_save, using=self.atomic, name=task.name)
+                return self._run_atomically(delivery, row, run, name=task.name)
             row.value = run()
             return True
         finally:
             delivery._attempt.restart_timeout(BOOKKEEPING_S)
 
+    def _run_atomically(
+        self, delivery: Delivery, row: TaskRow, run: Callable[[], Any], *, name: str
+    ) -> bool:
+        assert self.atomic is not None
+        has_run = False
+
+        def run_and_save() -> None:
+            nonlocal has_run
+            has_run = True
+            value = run()
+            try:
+                if not return_values.save_before_commit(row, value, using=self._using):
+                    delivery._postpone("Another attempt or an operator has taken the task over.")
+            except DATABASE_ERRORS as error:
+                # A lost session may be the task's own doing, so `postpone_for` judges an outage.
+                if classify(error) in (ErrorKind.CONFLICT, ErrorKind.TIMEOUT):
+                    _postpone_unsaved(delivery, error)
+                raise
+
+        has_taken_effect = run_once(delivery, run_and_save, using=self.atomic, name=name)
+        if has_taken_effect and not has_run:
+            return_values.load(row, using=self._using)
+        return has_taken_effect
+
     def _succeed(self, delivery: Delivery, row: TaskRow, result: TaskResult[..., Any]) -> None:
         state = delivery._attempt.attachment
-        is_small = row.value is None or len(json.dumps(row.value)) <= BATCHED_VALUE_CHARS_MAX
-        # A receiver of the project may expect the result to be saved.
-        if state is not None and is_small and not has_own_receivers(task_finished):
-            results.mark_successful(row, row.value)
+        recorder = self._recorder(delivery)
+        if state is not None and _may_save_with_batch(row):
+            results.mark_successful(row)
             state.success = batched_results.success_of(row)
             results.copy_outcome(row, result)
-        elif results.succeed(row, row.value, using=self._using):
-            result = results.to_task_result(row, result.task)
-        else:
+            recorder.announce(result)
             return
         try:
-            _send_finished(result)
-        except Exception as error:  # noqa: BLE001 - the task has succeeded all the same
-            capture_after_success(error, delivery, step="task_finished receiver")
+            if recorder.succeed(row):
+                recorder.announce(results.to_task_result(row, result.task))
+        except UnstorableResult as error:
+            self._reject(delivery, row, error.reason)
+        except DATABASE_ERRORS as error:  # the worker is shutting down during an outage
+            _postpone_unsaved(delivery, error)
 
-    def _fail(
-        self,
-        delivery: Delivery,
-        row: TaskRow,
-        error: BaseException,
-        *,
-        is_final: bool,
-        task: Task[..., Any] | None,
-    ) -> None:
-        """Record a failed attempt. A database outage is only logged, so that it does not hide
-        `error`.
+    def _finish_alone(self, delivery: Delivery, outcome: Settlement) -> Settlement:
+        """Write one row of a batch that the database has refused. Return the message's outcome."""
+        state = delivery._attempt.attachment
+        recorder = self._recorder(delivery)
+        row = recorder.running_row()
+        if row is None:
+            return outcome  # another attempt or an operator has taken the task over
+        if outcome.action is SettleAction.RELEASE:
+            recorder.postpone(row)
+        elif state is not None and state.success is not None:
+            row.value, _ = state.success
+            try:
+                recorder.succeed(row)
+            except UnstorableResult as error:
+                if self._fail_at_once(delivery, row, error.reason):
+                    declared = delivery.queue.declared
+                    receipts = [delivery.receipt]
+                    return acknowledgements.for_reject(declared, receipts, error=error.reason)[0]
+        return outcome
+
+    def _undo_start(self, delivery: Delivery, row: TaskRow) -> None:
+        if not _is_started_by_batch(delivery):  # or `before_settle` does it
+            self._recorder(delivery).postpone(row)
+
+    def _reject(self, delivery: Delivery, row: TaskRow, error: Exception) -> None:
+        if self._fail_at_once(delivery, row, error):
+            delivery.reject(error=error)
+
+    def _fail_at_once(self, delivery: Delivery, row: TaskRow, error: BaseException) -> bool:
+        """Record a final failure. Return whether to reject the message, rather than ack it.
+
+        Without a dead-letter queue, a rejected message would return. `retry()` needs only the row.
         """
-        try:
-            recorded = results.fail(row, error, is_final=is_final, using=self._using)
-        except DATABASE_OUTAGES as outage:
-            logger.warning("Could not record the failure of task %s: %s", row.pk, outage)
-            return
-        if not recorded or not is_final or task is None:
-            return
-        delivery._attempt.has_logged_error = True  # by Django's receiver of the signal
-        if (logged := encryption.for_logging(error)) is error:
-            _send_finished(results.to_task_result(row, task))
-            return
-        try:
-            raise logged
-        except RuntimeError:  # Django's receiver logs the exception that is being handled
-            _send_finished(results.to_task_result(row, task))
+        is_recorded = self._recorder(delivery).fail(row, error, is_final=True)
+        return delivery.queue.declared.dead_letter is not None or not is_recorded
+
+
+def _is_started_by_batch(delivery: Delivery) -> bool:
+    state = delivery._attempt.attachment
+    return state is not None and state.started is not None
+
+
+def _may_save_with_batch(row: TaskRow) -> bool:
+    if row.value is not None and len(json.dumps(row.value)) > BATCHED_VALUE_CHARS_MAX:
+        return False
+    # A receiver of the project may expect the result to be saved.
+    return remote_results.REPLY_TO not in row.call and not has_own_receivers(task_finished)
+
+
+def _postpone_unsaved(delivery: Delivery, error: BaseException) -> None:
+    delivery._postpone(f"The task's result cannot be saved: {error_text(error)}")
+
+
+def _call_to_store(delivery: Delivery) -> TaskCall:
+    """Return the call for a row that is missing, which it is if the sender has another database."""
+    call: TaskCall = delivery.body
+    if delivery.queue.store.database is not None:
+        return call
+    sender = ProjectIdentity.read(delivery.headers.get(HEADER))
+    if not sender.node or sender.shares_database(own_identity()):
+        return call
+    return {**call, remote_results.REPLY_TO: remote_results.queue_name(sender)}
+
+
+def _leave_to_another_worker(delivery: Delivery, reason: str) -> bool:
+    """Postpone a task that this worker cannot run. Return False if it has waited for too long."""
+    due_s = delivery.published_at.timestamp()
+    with suppress(TypeError, ValueError):  # no `run_after`, or not one that `enqueue` wrote
+        due_s = max(due_s, datetime.fromisoformat(delivery.body["run_after"]).timestamp())
+    delay_ms = other_worker_delay_ms(time.time() - due_s)
+    if delay_ms is not None:
+        delivery._postpone(reason, delay_ms=delay_ms)
+    return delay_ms is not None
 
 
 def _is_recent(started: Start) -> bool:
@@ -335,6 +443,8 @@ def _hand_back(delivery: Delivery, sender: str) -> None:
         f"{sender}. Give each project its own store or PREFIX, or list the sender in the option "
         "ACCEPT_FROM in TASKS."
     )
+    if _leave_to_another_worker(delivery, error):
+        return
     logger.warning("%r: %s", delivery, error)
     delivery.nack(delay=FOREIGN_TASK_DELAY_S * delivery.attempts, error=error)
 
@@ -345,21 +455,3 @@ def _call_task(
     context = [TaskContext(task_result=result)] if task.takes_context else []
     with tenants.activated(tenants.resolve(schemas) if schemas else tenants.current()):
         return task.call(*context, *result.args, **result.kwargs)
-
-
-def _storable_return_value(returned: Any, task: Task[..., Any]) -> Any:
-    """Return the task's return value in storable form. Raises TypeError or ValueError."""
-    if returned is None:
-        return None
-    value = normalize_json(returned)
-    limit = conf.current().queues.body_bytes_max
-    encoded = value_encoding.encode(value)
-    what = f"the return value of task {task.module_path}"
-    json_value(encoded, what=what, bytes_max=limit, setting=BODY_SETTING)
-    # Older Concord releases cannot decode encoded values, so encode only if the JSON column needs
-    # it.
-    return value if value_encoding.is_plain(value, large_integers=True) else encoded
-
-
-def _send_finished(result: TaskResult[..., Any]) -> None:
-    task_finished.send(sender=type(result.task.get_backend()), task_result=result)

@@ -28,6 +28,7 @@ def run_worker(backend: QueueBackend, names: Sequence[str], options: ConsumerOpt
             for name in names
         ]
         stop = stack.enter_context(stop_on_signal())
+        maintainer.shutdown = stop
         stack.enter_context(maintainer.running())
         pool = stack.enter_context(ThreadPoolExecutor(len(names)))
         running = [pool.submit(run, stop) for run in consumers]

@@ -12,7 +12,15 @@ from django.db.models.functions import Cast, Lower, Replace
 from django.utils import timezone
 from django.utils.translation import pgettext_lazy
 
-from coordination.django_tasks.tables import TaskRow, has_lost_worker
+from coordination.django_tasks import row_states
+from coordination.django_tasks.core.transitions import (
+    DEFINITIONS,
+    TRANSITIONS,
+    TaskEvent,
+    TaskState,
+    reported,
+)
+from coordination.django_tasks.tables import TaskRow
 from coordination.translatable import Text
 
 STATE_LABELS: Final[dict[str, Text]] = {
@@ -24,9 +32,25 @@ STATE_LABELS: Final[dict[str, Text]] = {
     "cancelled": pgettext_lazy("task status", "Cancelled"),
     "successful": pgettext_lazy("task status", "Successful"),
 }
-READY_STATES: Final = ("scheduled", "waiting", "retrying")
+_SHOWN_STATES: Final = {
+    "scheduled": {TaskState.WAITING},
+    "waiting": {TaskState.WAITING},
+    "running": {TaskState.RUNNING},
+    "retrying": {TaskState.RETRYING},
+    "failed": {TaskState.FAILED},
+    "cancelled": {TaskState.CANCELLED, TaskState.DISCARDED},
+    "successful": {TaskState.SUCCESSFUL},
+}
+
+
+def _allowing(event: TaskEvent) -> tuple[str, ...]:
+    sources = TRANSITIONS[event].sources
+    return tuple(name for name, states in _SHOWN_STATES.items() if states <= sources)
+
+
+READY_STATES: Final = _allowing(TaskEvent.CANCEL)
 """The states of a task whose result is READY. Such a task can be cancelled."""
-FAILED_STATES: Final = ("failed", "cancelled")
+FAILED_STATES: Final = _allowing(TaskEvent.RETRY)
 """The states of a task whose result is FAILED. Such a task can be retried."""
 
 
@@ -49,7 +73,7 @@ def in_states(states: Collection[str], *, using: str) -> Q:
 
 def with_status(status: str) -> Q:
     """Return the condition for a stored status, in the form that its partial index requires."""
-    if status in ("READY", "RUNNING"):
+    if status in row_states.OPEN_STATUSES:
         return Q(status=status, finished_at=None)
     return Q(status=status)
 
@@ -61,19 +85,18 @@ def call_text(key: str) -> Cast:
 
 def _conditions(using: str) -> dict[str, Q]:
     """Return each state's condition. As in `get_result()`, an attempt fails with its heartbeat."""
-    is_silent = has_lost_worker(using)
-    is_lost = with_status("RUNNING") & is_silent
-    is_unstarted = with_status("READY") & Q(receipt="")
+    conditions = {}
+    for name, shown in _SHOWN_STATES.items():
+        alternatives = dict.fromkeys(
+            with_status(facts.status) & row_states.in_any({state}, using=using)
+            for state, facts in DEFINITIONS.items()
+            if reported(state) in shown
+        )
+        conditions[name] = Q(*alternatives, _connector=Q.OR)
     is_deferred = Q(_IsFuture(call_text("run_after")))
-    return {
-        "scheduled": is_unstarted & is_deferred,
-        "waiting": is_unstarted & ~is_deferred,
-        "running": with_status("RUNNING") & ~is_silent,
-        "retrying": (with_status("READY") & ~Q(receipt="")) | (is_lost & Q(is_last=False)),
-        "failed": Q(status="FAILED", is_cancelled=False) | (is_lost & Q(is_last=True)),
-        "cancelled": Q(status="FAILED", is_cancelled=True),
-        "successful": Q(status="SUCCESSFUL"),
-    }
+    conditions["scheduled"] &= is_deferred
+    conditions["waiting"] &= ~is_deferred
+    return conditions
 
 
 class _IsFuture(Func):

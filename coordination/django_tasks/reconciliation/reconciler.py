@@ -14,9 +14,12 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.django_tasks import result_changes, results
+from coordination.django_tasks import remote_results, result_changes, results, row_states
 from coordination.django_tasks.backend import QueueBackend
-from coordination.django_tasks.errors import TaskDeadLettered, TaskDiscarded
+from coordination.django_tasks.core.transitions import (
+    QUEUED,
+    TaskEvent,
+)
 from coordination.django_tasks.operator.states import call_text
 from coordination.django_tasks.reconciliation.message_search import MessageSearch, Whereabouts
 from coordination.django_tasks.tables import IS_OPEN, TaskRow
@@ -90,13 +93,14 @@ class _QueueReconciler:
         self._searched: QueueStats | None = None
 
     def step(self) -> None:
+        self._receive_results()
         self._keep_waiting_rows()
         stats = self._queue.stats()
         flagged = self._rows.filter(has_obsolete_message=True)
-        changed = list(flagged.only("retries", "is_cancelled", "errors"))
+        changed = list(flagged.defer("call", "value", "workers"))
         if not (changed or _may_have_lost_messages(self._searched, stats)):
             return
-        waiting = self._rows.filter(result_changes.is_waiting(self._using))
+        waiting = self._rows.filter(row_states.in_any(QUEUED, using=self._using))
         receipts = {
             resent(id_, retries): receipt
             for id_, retries, receipt in waiting.values_list("pk", "retries", "receipt")
@@ -106,6 +110,8 @@ class _QueueReconciler:
         whereabouts = self._search.find(
             receipts.keys(), cancelled=cancelled, replaced=obsolete - cancelled
         )
+        if whereabouts.gone and not self._receive_results():
+            return
         self._end_tasks(receipts, whereabouts)
         gone = whereabouts.gone | self._delete_messages(obsolete, whereabouts)
         cleared = [row for row in changed if gone.issuperset(_obsolete_ids(row))]
@@ -114,6 +120,13 @@ class _QueueReconciler:
             versions = {row.pk: (row.retries, row.is_cancelled) for row in batch}
             result_changes.clear_obsolete(versions, using=self._using)
         self._searched = stats
+
+    def _receive_results(self) -> bool:
+        """Save the results from other projects' workers, and return whether none is left."""
+        store = self._queue.store
+        if store.database is not None:
+            return True  # every worker writes the rows in that database
+        return remote_results.receive(store.alias, using=self._using)
 
     def _keep_waiting_rows(self) -> None:
         """Postpone the pruning of tasks that wait for long, so that they can still be cancelled."""
@@ -128,17 +141,18 @@ class _QueueReconciler:
 
     def _end_tasks(self, receipts: Mapping[str, str], whereabouts: Whereabouts) -> None:
         why = (
-            f"Its message has left queue {self._queue.name!r}: it was purged, has expired, was "
-            "lost, or was taken by another project."
+            f"Its message has left queue {self._queue.name!r}: it was purged, has expired or was "
+            "lost."
         )
-        self._end(whereabouts.gone, receipts, TaskDiscarded, why)
+        self._end(whereabouts.gone, receipts, TaskEvent.DISCARD, why)
+        self._end(whereabouts.gone, receipts, TaskEvent.ABANDON, why)
         dead_letters = self._queue.declared.dead_letter or ""
         dead = {message.id for message in whereabouts.found.get(dead_letters, ())}
-        why = f"No worker could start it. Its dead letter in queue {dead_letters!r} has the error."
-        self._end(dead, receipts, TaskDeadLettered, why)
+        why = f"Its message became a dead letter in queue {dead_letters!r}, which has the error."
+        self._end(dead, receipts, TaskEvent.DEAD_LETTER, why)
 
     def _end(
-        self, messages: Set[str], receipts: Mapping[str, str], kind: type[Exception], why: str
+        self, messages: Set[str], receipts: Mapping[str, str], event: TaskEvent, why: str
     ) -> None:
         ids = [original_of(message) for message in messages if message in receipts]
         using = self._using
@@ -146,12 +160,14 @@ class _QueueReconciler:
         for start in range(0, len(ids), BATCH):
             with read_committed(using):
                 batch = ids[start : start + BATCH]
-                rows = result_changes.lock(batch, result_changes.is_waiting(using), using=using)
+                rows = result_changes.lock(batch, event, using=using)
+                if event is TaskEvent.DISCARD:
+                    rows = [row for row in rows if not _has_failed_attempt(row)]
                 unchanged = [row for row in rows if receipts.get(row.message_id) == row.receipt]
-                result_changes.end(unchanged, kind, why, using=using)
+                result_changes.end(unchanged, event, why, using=using)
             ended += len(unchanged)
         if ended:
-            logger.warning("%s: %s tasks ended as %s.", self._queue, ended, kind.__name__)
+            logger.warning("%s: %s tasks have ended. For each: %s", self._queue, ended, why)
 
     def _delete_messages(self, obsolete: Set[str], whereabouts: Whereabouts) -> set[str]:
         deleted: set[str] = set()
@@ -189,6 +205,10 @@ class _QueueReconciler:
 def _open_rows(backend: QueueBackend) -> QuerySet[Any]:
     rows = TaskRow.objects.using(backend.database).filter(IS_OPEN, call__backend=backend.alias)
     return rows.annotate(queue_name=call_text("queue"))
+
+
+def _has_failed_attempt(row: TaskRow) -> bool:
+    return bool(row.workers and row.errors)
 
 
 def _obsolete_ids(row: TaskRow) -> Iterator[str]:

@@ -34,6 +34,7 @@ from coordination.kernel.text_sanitizer import note_text
 from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.queues.bulk.auditing import record_end
+from coordination.queues.bulk.signals import messages_moved
 from coordination.queues.bulk.steps import STEP_SIZE
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.client.op_ids import for_step
@@ -142,7 +143,11 @@ def _step(op: str) -> _BulkStepOutcome | None:
         if row.state in {BulkState.DONE, BulkState.FAILED}:
             row.chosen = None
         row.save(using=using)
-    return _BulkStepOutcome(row, error)
+    outcome = _BulkStepOutcome(row, error)
+    if outcome.finished and row.done and row.verb != BulkAction.PURGE:
+        to = row.queue if row.verb == BulkAction.REDRIVE else row.to
+        messages_moved.send(None, store=row.store, to=to, only=None)
+    return outcome
 
 
 def _apply_step(row: QueueSweep, *, repeatable: bool) -> CoordinationError | None:

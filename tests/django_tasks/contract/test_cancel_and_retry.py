@@ -18,11 +18,13 @@ from coordination.django_tasks import (
     task_handler,
 )
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
+from coordination.django_tasks.reconciliation import redrives
 from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
 from coordination.django_tasks.results import WorkerVanished
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import InvalidArgument, QueueFull
 from coordination.models import Event
+from coordination.queues.bulk.signals import messages_moved
 from coordination.queues.observe.projection import intervention_row
 from coordination.queues.outbox import relay
 from tests.support.databases import ALIASES
@@ -317,6 +319,7 @@ def test_discarded_task_runs_if_its_message_returns(database, name, add):
     run(database, one(q))
     assert finished(result).return_value == 1
     assert not rows(database).get().is_cancelled
+    assert not result.errors
 
 
 @pytest.mark.parametrize("store", ["redis", "rabbitmq"])
@@ -339,3 +342,51 @@ def test_task_in_the_outbox_or_in_flight_is_not_discarded(
     for _ in range(3):
         reconciler.step()
     assert state(unsent) == ["READY"]
+
+
+def dead_lettered(backend, name):
+    q = backend.queue(name)
+    q.redeclare(max_attempts=1)
+    dead = q.stats().dead
+    result = task_bodies.third_time.using(queue_name=name).enqueue("export")
+    run(backend, one(q))
+    until(lambda: q.stats().dead > dead)
+    return result
+
+
+def test_redriven_task_is_cancelled_although_its_row_missed_the_redrive(
+    every_store, name, monkeypatch
+):
+    monkeypatch.setattr(messages_moved, "receivers", [])
+    redriven = dead_lettered(every_store, name)
+    dead = dead_lettered(every_store, name)
+    assert every_store.queue(name).redrive(limit=1) == 1
+    until(lambda: every_store.queue(name).stats().ready)
+
+    assert not cancel(dead.id)
+    assert cancel(redriven.id)
+    for delivery in every_store.queue(name).reserve():
+        run(every_store, delivery)
+    assert state(redriven) == ["FAILED", ValueError, TaskCancelled]
+
+
+@pytest.mark.parametrize("lookups_max", [0, 20])
+def test_redriven_task_waits_again(anywhere, name, monkeypatch, lookups_max):
+    monkeypatch.setattr(redrives, "LOOKUPS_MAX", lookups_max)
+    redriven = dead_lettered(anywhere, name)
+    dead = dead_lettered(anywhere, name)
+    anywhere.queue(name).redrive(limit=1)
+
+    assert state(redriven) == ["READY", ValueError]
+    assert state(dead) == ["FAILED", ValueError]
+    assert cancel(redriven.id)
+    assert anywhere.queue(name).stats().held == 0
+
+
+def test_purged_task_that_has_run_ends_with_its_own_error(database, name):
+    result = task_bodies.third_time.using(queue_name=name).enqueue("export")
+    run(database, one(database.queue(name)))
+    database.queue(name).purge()
+    TaskReconciler(database).step()
+
+    assert state(result) == ["FAILED", ValueError]

@@ -16,6 +16,7 @@ from pytest_django import Settings
 
 from coordination import distributed_transaction, participant, queue
 from coordination.django_tasks.backend import QueueBackend, message_priority
+from coordination.django_tasks.core import attempt_rules
 from coordination.django_tasks.framework import (
     InvalidTask,
     TaskResult,
@@ -173,7 +174,10 @@ def test_unrunnable_task_is_rejected_before_enqueueing(database: QueueBackend, n
 
 
 @pytest.mark.slow
-def test_task_that_cannot_be_imported_is_delayed(database: QueueBackend, name: str) -> None:
+def test_task_that_cannot_be_imported_for_long_uses_attempts(
+    database: QueueBackend, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempt_rules, "OTHER_WORKER_WAIT_S", 0)
     q = database.queue(name)
     task_bodies.add.using(queue_name=name).enqueue()
     message = one(q)

@@ -10,9 +10,11 @@ from coordination import counter
 from coordination.celery_support import senders
 from coordination.counters import tasks as counter_tasks
 from coordination.django_tasks import ownership, task_handler
+from coordination.django_tasks.core import attempt_rules
 from coordination.django_tasks.framework import task_backends
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import serialize_call
+from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
 from coordination.django_tasks.tables import TaskRow
 from coordination.doctor import neighbours
 from coordination.security.project_identity import HEADER, ProjectIdentity
@@ -21,7 +23,7 @@ from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.django_tasks.task_bodies import add
-from tests.support.django_tasks.task_queues import backend
+from tests.support.django_tasks.task_queues import attempt_next, backend
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import sqlite_queues
 
@@ -36,6 +38,7 @@ QUEUE_STORES = ["redis", "rabbitmq", "postgresql", "sqlite"]
 def become(request, settings, backend, own_redis, monkeypatch):
     """Yield a function that makes this process a project that uses the store "shared"."""
     monkeypatch.setattr(task_handler, "FOREIGN_TASK_DELAY_S", 0)
+    monkeypatch.setattr(attempt_rules, "OTHER_WORKER_WAIT_S", 0)
     monkeypatch.setattr(ownership, "ROW_PAUSES_S", (0,))
     kind, fixture = getattr(request, "param", "redis"), request.getfixturevalue
     if kind in ("postgresql", "sqlite"):
@@ -90,6 +93,28 @@ def test_an_unclaimed_task_is_a_dead_letter_that_can_be_accepted(become):
     assert not runs_next_task("other")
     assert queue.redrive() == 1
     assert runs_next_task("prod*")
+
+
+def test_another_projects_worker_uses_no_attempt_at_first(become, monkeypatch):
+    monkeypatch.setattr(attempt_rules, "OTHER_WORKER_WAIT_S", 600)
+    become("production").queue("default").redeclare(max_attempts=1)
+    add.enqueue(1)
+    attempt_next(become("staging", "bank_a"), "default")
+
+    become("production")
+    assert runs_next_task()
+
+
+@pytest.mark.parametrize("become", ["redis", "rabbitmq"], indirect=True)
+def test_the_sender_gets_the_result_of_an_accepted_task(become):
+    become("production")
+    result = add.enqueue(2**70)
+    become("staging", "bank_a")
+    assert runs_next_task("production")
+
+    TaskReconciler(become("production")).step()
+    result.refresh()
+    assert (result.return_value, result.attempts, result.errors) == (2**70, 1, [])
 
 
 def test_a_restored_database_keeps_its_tasks_unless_the_node_differs_too(become):

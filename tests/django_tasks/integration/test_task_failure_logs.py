@@ -2,6 +2,7 @@
 
 import pytest
 
+from coordination.django_tasks.core import attempt_rules
 from coordination.django_tasks.framework import task_finished
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.task_handler import TaskHandler
@@ -48,6 +49,7 @@ def test_exception_is_logged_once(last_attempt, handler, caplog):
 
 def test_task_that_cannot_be_imported_is_logged(last_attempt, handler, caplog, monkeypatch):
     delivery = last_attempt(task_bodies.add)
+    monkeypatch.setattr(attempt_rules, "OTHER_WORKER_WAIT_S", 0)
     monkeypatch.delattr(task_bodies, "add")
     run(handler, delivery)
     (error,) = logged_errors(caplog)

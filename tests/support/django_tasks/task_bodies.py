@@ -9,6 +9,7 @@ from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.db import transaction
 
+from coordination import Postpone, Reject
 from coordination.django_tasks.framework import TaskContext, task
 from coordination.testing.child_processes import die
 from tests.support.queues.handlers import write
@@ -75,3 +76,25 @@ def endless() -> None:
 def noted(path, line):
     with Path(path).open("a") as file:
         file.write(f"{line}\n")
+
+
+@task(takes_context=True)
+def scripted(context, path, steps):
+    """Create a group, and then take the next of `steps`. The file counts the calls."""
+    noted.call(path, context.attempt)
+    calls = len(Path(path).read_text().split())
+    Group.objects.create(name=f"{Path(path).name} {calls}")
+    match steps[calls - 1]:
+        case "reject":
+            raise Reject("no such customer")
+        case "fail":
+            raise ValueError("café")
+        case "return":
+            return context.attempt
+        case delay:
+            raise Postpone(delay)
+
+
+@task(takes_context=True)
+async def ascripted(context, path, steps):
+    return await sync_to_async(scripted.func)(context, path, steps)

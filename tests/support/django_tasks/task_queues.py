@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import secrets
 import signal
+import threading
 from collections.abc import Callable
 
 import pytest
@@ -19,6 +20,9 @@ from coordination.django_tasks.task_handler import TaskHandler
 from coordination.django_tasks.worker import run_worker
 from coordination.queues.api import Queue
 from coordination.queues.client.consumer_options import ConsumerOptions
+from coordination.queues.client.execution.attempt_runner import AttemptRunner
+from coordination.queues.client.execution.settler import MessageSettler
+from coordination.queues.client.lease_renewal import MessageLeaseRenewer
 from tests.support.queues import agents
 from tests.support.queues.consumption import balanced, one
 from tests.support.waiting import until
@@ -115,3 +119,22 @@ def run_all_tasks(backend: QueueBackend, q: Queue) -> None:
             if not delivery.settled:
                 delivery.ack()
     balanced(q)
+
+
+def attempt_next(backend, name, *, count=1, **options):
+    """Run the next tasks in this thread, and settle them as one batch."""
+    q = backend.queue(name)
+    handler = TaskHandler(ResultMaintainer(backend.database), **options)
+    deliveries = [one(q) for _ in range(count)]
+    handler.before_dispatch(deliveries)
+    outcomes = {delivery: AttemptRunner(handler).run(delivery) for delivery in deliveries}
+    unsettled = {delivery: outcome for delivery, outcome in outcomes.items() if outcome}
+    if unsettled:
+        settler = MessageSettler(q, handler, MessageLeaseRenewer(q), None, threading.Event())
+        settler.settle(list(unsettled), list(unsettled.values()))
+
+
+def summary(result):
+    """Return a task's status, its number of attempts, and the classes of its errors."""
+    result.refresh()
+    return [result.status, result.attempts, *(error.exception_class for error in result.errors)]

@@ -1,0 +1,115 @@
+"""Saves how an attempt at a task has ended, and sends `task_finished`.
+
+Each write outlasts an outage, while the consumer holds the message. If the worker gave up instead,
+a finished task would run again, and its next attempt would report that the worker had vanished.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
+from coordination.django_tasks import remote_results, results
+from coordination.django_tasks.framework import InvalidTask, TaskResult, task_finished
+from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
+from coordination.django_tasks.message_body import task_of
+from coordination.django_tasks.outages import outlast_outage
+from coordination.django_tasks.tables import TaskRow
+from coordination.exceptions import InvalidArgument
+from coordination.queues.api import Delivery
+from coordination.queues.client.handler_failures import capture_after_success
+from coordination.queues.client.handlers import BOOKKEEPING_S
+from coordination.queues.core.resent_ids import original_of
+from coordination.security import encryption
+
+T = TypeVar("T")
+
+logger = logging.getLogger(__name__)
+
+
+class UnstorableResult(Exception):
+    """The task has returned a value that can never be saved."""
+
+    def __init__(self, reason: Exception) -> None:
+        super().__init__(reason)
+        self.reason = reason
+
+
+class AttemptRecorder:
+    """Writes the row of one delivery's task, outside any batch."""
+
+    def __init__(self, delivery: Delivery, maintainer: ResultMaintainer) -> None:
+        self._delivery = delivery
+        self._using = maintainer.using
+        self._shutdown = maintainer.shutdown
+
+    def running_row(self) -> TaskRow | None:
+        """Return the task's row if it shows this attempt as running."""
+        id_ = original_of(self._delivery.id)
+        receipt = self._delivery.receipt
+        return self._persist(partial(results.running_row, id_, receipt=receipt, using=self._using))
+
+    def succeed(self, row: TaskRow) -> bool:
+        """Save `row.value`. Return False if another attempt has succeeded first.
+
+        Raises UnstorableResult, or during a shutdown the error of an outage.
+        """
+        try:
+            if remote_results.REPLY_TO in row.call:
+                self._persist(partial(remote_results.send, row, self._delivery.queue.store.alias))
+            return self._persist(partial(results.succeed, row, row.value, using=self._using))
+        except Exception as error:
+            if is_transient(error) or not isinstance(error, (*DATABASE_ERRORS, InvalidArgument)):
+                raise
+            row.value = None
+            raise UnstorableResult(error) from error
+
+    def postpone(self, row: TaskRow) -> None:
+        """Undo the attempt's start."""
+        self._persist_or_log(partial(results.postpone, row, using=self._using))
+
+    def fail(self, row: TaskRow, error: BaseException, *, is_final: bool) -> bool:
+        """Record a failed attempt, and return whether the row was updated."""
+        write = partial(results.fail, row, error, is_final=is_final, using=self._using)
+        is_recorded = self._persist_or_log(write)
+        if is_recorded and is_final:
+            with suppress(InvalidTask):  # the consumer then logs the error
+                self._announce_failure(results.to_task_result(row, task_of(row.call)), error)
+        return is_recorded
+
+    def announce(self, result: TaskResult[..., Any]) -> None:
+        """Send `task_finished`. A receiver's error is logged, and changes no outcome."""
+        try:
+            task_finished.send(sender=type(result.task.get_backend()), task_result=result)
+        except Exception as error:  # noqa: BLE001 - the task has finished all the same
+            capture_after_success(error, self._delivery, step="task_finished receiver")
+
+    def _announce_failure(self, result: TaskResult[..., Any], error: BaseException) -> None:
+        self._delivery._attempt.has_logged_error = True
+        try:
+            raise encryption.for_logging(error)
+        except BaseException:  # noqa: BLE001 - Django's receiver logs the current exception
+            self.announce(result)
+
+    def _persist_or_log(self, write: Callable[[], bool]) -> bool:
+        """Like `_persist`, but do not let the database's error hide the task's own."""
+        try:
+            return self._persist(write)
+        except DATABASE_ERRORS as error:
+            logged = encryption.for_logging(error)
+            logger.warning("Could not record the end of %r: %s", self._delivery, logged)
+            return False
+
+    def _persist(self, call: Callable[[], T]) -> T:
+        attempt = self._delivery._attempt
+
+        def without_timeout() -> T:
+            if not attempt.is_timed_out:
+                attempt.restart_timeout(BOOKKEEPING_S)
+            return call()
+
+        return outlast_outage(without_timeout, using=self._using, stop=self._shutdown)

@@ -1,0 +1,1 @@
+"""The pure rules for the state of a task."""

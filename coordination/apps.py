@@ -38,6 +38,7 @@ class CoordinationConfig(AppConfig):
         from coordination.celery_support import application
         from coordination.connections import fork_resets  # noqa: F401
         from coordination.connections.django_db import patches
+        from coordination.django_tasks import receivers  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.locks.client import caller_context  # noqa: F401
         from coordination.management import abandoned_data_warning, dump_and_flush_hooks

@@ -7,19 +7,20 @@ from coordination.exceptions import InvalidArgument, LockTimeout
 from coordination.kernel.durations import Seconds, to_ms
 from coordination.kernel.reprs import short_repr
 
-POSTPONE_MS_MAX = 366 * 86_400_000
+POSTPONE_MS_MAX = 30 * 86_400_000
+"""Every store can delay a message for this long."""
 
 
 class Postpone(Exception):
     """Raise this in a task or a handler to run it again after `delay`, without using an attempt."""
 
     def __init__(self, delay: Seconds) -> None:
-        """Raises InvalidArgument unless `delay` is seconds or a timedelta, from 0 to 366 days."""
+        """Raises InvalidArgument unless `delay` is seconds or a timedelta, from 0 to 30 days."""
         super().__init__(delay)
         delay_ms = to_ms(delay, what="Postpone's delay", zero=True)
         if delay_ms > POSTPONE_MS_MAX:
             raise InvalidArgument(
-                f"Postpone's delay must be at most 366 days, not {short_repr(delay, 40)}. Pass the "
+                f"Postpone's delay must be at most 30 days, not {short_repr(delay, 40)}. Pass the "
                 "seconds to wait, not a timestamp."
             )
         self.delay = delay_ms / 1000

@@ -3,7 +3,6 @@
 import asyncio
 import functools
 import inspect
-import random
 import string
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
@@ -22,7 +21,7 @@ from coordination.kernel.names import Name, name_text
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice
 from coordination.locks.api import Lock, lock
-from coordination.locks.client import deferred_results
+from coordination.locks.client import deferred_results, retry_pacing
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.options import (
     DEFAULT,
@@ -36,8 +35,6 @@ from coordination.transactions.participants.registry import registered
 P = ParamSpec("P")
 R = TypeVar("R")
 
-RETRY_DELAY_S = (1.0, 3.0)
-"""Range of the random delay before a task is retried. The jitter spreads out competing tasks."""
 # All functions that one of contextlib's decorators returns share a code object.
 _CONTEXT_MANAGERS: dict[object, deferred_results.Wrapper] = {
     wrapper.__code__: wrapper for wrapper in (deferred_results.enter, deferred_results.aenter)
@@ -356,20 +353,20 @@ def _handle_busy(choice: OnBusy, busy: LockTimeout) -> None:
         return
     task: Any = current_task
     if choice is OnBusy.RETRY:
-        pause_s = random.uniform(*RETRY_DELAY_S)  # noqa: S311
         if task and not task.request.called_directly:
-            raise _retry_later(task, busy, pause_s)
-        busy._postpone_ms = round(pause_s * 1000)
+            raise _retry_later(task, busy)
+        busy._postpone_ms = retry_pacing.postponement_ms(busy.name or "")
     raise busy
 
 
-def _retry_later(task: Any, busy: LockTimeout, pause_s: Any) -> Exception:
+def _retry_later(task: Any, busy: LockTimeout) -> Exception:
     """Resend a Celery task whose lock is busy, and return the exception for the caller to raise.
 
     The task runs again after a short delay. `task.retry()` is avoided because it counts towards
     `max_retries`, after which the task would be dropped.
     """
     request = task.request
+    pause_s: Any = retry_pacing.retry_delay_s()
     if request.is_eager:
         return cast("Exception", task.retry(exc=busy, countdown=pause_s, throw=False))
     retry_signature = task.signature_from_request(

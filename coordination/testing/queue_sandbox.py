@@ -13,9 +13,11 @@ from coordination.connections.per_test_namespace import Namespace
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
 from coordination.kernel.callables import require_eager_result, require_sync_function
+from coordination.kernel.handler_signals import is_rejection
 from coordination.kernel.reprs import short_repr
 from coordination.queues.api import Delivery, Queue
 from coordination.queues.api import queue as queue_named
+from coordination.queues.client.postponement import requested_release
 from coordination.queues.core.encrypted_formats import parse_body
 from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.outbox import relay
@@ -83,7 +85,8 @@ class Sandbox:
 
         As in `Queue.run`, the message is acked if the handler returns. If the handler raises, the
         attempt fails and the message is ready for a retry at once. This call does not wait for
-        messages that were published with a delay.
+        messages that were published with a delay. `Postpone` delays the message, `Reject`
+        dead-letters it, and neither ends the call.
 
         Args:
             queue: a queue or its name.
@@ -126,10 +129,17 @@ def _handle(
     try:
         require_eager_result(handler(delivery), what="handler")
     except Exception as error:
-        if not delivery.settled:
+        if delivery.settled:
+            if raise_errors:
+                raise
+        elif (release := requested_release(delivery, error)) is not None:
+            delivery.queue._settle([delivery], [release])
+        elif is_rejection(error):
+            delivery.reject(error=error)
+        else:
             delivery.nack(delay=0, error=error)
-        if raise_errors:
-            raise
+            if raise_errors:
+                raise
     else:
         if not delivery.settled:
             delivery.ack()

@@ -11,13 +11,14 @@ from typing import Final
 
 from coordination import runtime
 from coordination.exceptions import CoordinationError
+from coordination.queues.core.stall_rules import QueueStall
 from coordination.runtime import clock
 from coordination.runtime.process_identity import identity
 from coordination.runtime.retry import RetryBackoff
 from coordination.runtime.shutdown import wait_for_stop
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.key_fingerprints import current_keys, known_keys
-from coordination.workers.types import ProcessKind, ProcessStatus, QueueStall, SkippedModule
+from coordination.workers.types import ProcessKind, ProcessStatus, SkippedModule
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +41,7 @@ class HeartbeatState:
     def _reset(self) -> None:
         self.is_sending = False
         self.skipped_modules: tuple[SkippedModule, ...] = ()
-        self.stalls: dict[str, QueueStall] = {}
+        self.stalls: dict[str, Sequence[QueueStall]] = {}
 
 
 local: Final = HeartbeatState()
@@ -114,6 +115,7 @@ def status_reader(
 
     def report() -> ProcessStatus:
         up_ms = round((clock.monotonic() - started_at) * 1000)
+        stalls = [stall for of_queue in local.stalls.copy().values() for stall in of_queue]
         return ProcessStatus(
             kind=kind,
             host=host(),
@@ -122,7 +124,8 @@ def status_reader(
             consumes=consumes,
             task_queues=tuple(task_queues),
             skipped_modules=local.skipped_modules,
-            stalls=tuple(local.stalls.values()),
+            stalls=tuple(stall for stall in stalls if not stall.postponed),
+            postponed=tuple(stall for stall in stalls if stall.postponed),
         )
 
     return report

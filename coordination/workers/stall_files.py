@@ -17,8 +17,9 @@ from django.db import connections
 from coordination import conf, registry
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import DATABASE
+from coordination.queues.core.stall_rules import QueueStall
 from coordination.runtime import clock
-from coordination.workers.types import SILENT_MS, QueueStall
+from coordination.workers.types import SILENT_MS
 
 logger = logging.getLogger(__name__)
 

@@ -8,6 +8,8 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
+from coordination.queues.core.stall_rules import QueueStall
+
 SILENT_MS: Final = 10_000
 """A process without a heartbeat for this long may be dead."""
 
@@ -32,22 +34,6 @@ class RunningTask:
     """The id of the distributed transaction that the task belongs to, if any."""
     ms: int = 0
     """How long the task has been running."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QueueStall:
-    """A queue whose messages a consumer keeps releasing, because it cannot start them."""
-
-    queue: str
-    """The queue, as `<store> <queue name>`."""
-    error: str
-    ms: int
-    """How long the stall has lasted."""
-
-    @classmethod
-    def from_json(cls, data: Mapping[str, Any]) -> QueueStall:
-        """Build a stall from its JSON object, ignoring fields that newer versions added."""
-        return cls(**_known_fields(cls, data))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,6 +83,8 @@ class ProcessStatus:
     jobs: tuple[RunningTask, ...] = ()
     """Some of the running tasks, longest first."""
     stalls: tuple[QueueStall, ...] = ()
+    postponed: tuple[QueueStall, ...] = ()
+    """Apart from `stalls`, because earlier releases would report these as stalled queues."""
     skipped_modules: tuple[SkippedModule, ...] = ()
     """Only the sweeper sends these."""
     current_keys: Mapping[str, str] = field(default_factory=dict)
@@ -124,6 +112,7 @@ class ProcessStatus:
                 for skipped in data.get("skipped_modules", ())
             ),
             "stalls": tuple(map(QueueStall.from_json, data.get("stalls", ()))),
+            "postponed": tuple(map(QueueStall.from_json, data.get("postponed", ()))),
         }
         return cls(**_known_fields(cls, data) | rest)
 

@@ -13,7 +13,7 @@ from coordination.workers import stall_files
 class StallInspection(Inspection):
     """Reads the files in which consumers report their stalls."""
 
-    causes = frozenset({Cause.QUEUE_STALLED})
+    causes = frozenset({Cause.QUEUE_STALLED, Cause.LONG_POSTPONED})
 
     def _find(self) -> Iterator[RawProblem]:
         return stalled_queues(stall_files.read(), clock.time_ms())

@@ -11,8 +11,8 @@ from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import HealthFacts
 from coordination.health.findings import AffectedObject, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
-from coordination.health.rules.text_parts import queue_name, with_error
-from coordination.workers.types import QueueStall
+from coordination.health.rules.text_parts import is_task_queue, queue_name, with_error
+from coordination.queues.core.stall_rules import QueueStall
 
 
 def _find(facts: HealthFacts) -> Iterator[RawProblem]:
@@ -21,21 +21,22 @@ def _find(facts: HealthFacts) -> Iterator[RawProblem]:
         replace(stall, ms=stall.ms + last.ago_ms)
         for last in facts.heartbeats or ()
         if not last.is_silent
-        for stall in last.report.stalls
+        for stall in (*last.report.stalls, *last.report.postponed)
     ]
     return stalled_queues(stalls, facts.now_ms)
 
 
 def stalled_queues(stalls: Iterable[QueueStall], now_ms: int) -> Iterator[RawProblem]:
-    """Yield one problem for each queue, with the error of its longest stall."""
-    longest = {stall.queue: stall for stall in sorted(stalls, key=lambda stall: stall.ms)}
-    for key, stall in longest.items():
+    """Yield one problem for each queue and cause, from its worst and longest stall."""
+    ordered = sorted(stalls, key=lambda stall: (not stall.is_notice, stall.ms))
+    worst = {(stall.queue, bool(stall.postponed)): stall for stall in ordered}
+    for (key, is_postponed), stall in worst.items():
         affected = [AffectedObject("queue", key, queue_name(key))]
         yield RawProblem(
-            cause=Cause.QUEUE_STALLED,
+            cause=Cause.LONG_POSTPONED if is_postponed else Cause.QUEUE_STALLED,
             subject=key,
-            status=HealthStatus.DEGRADED,
-            params={"error": stall.error, "affected": affected},
+            status=HealthStatus.OK if stall.is_notice else HealthStatus.DEGRADED,
+            params={"error": stall.error, "message": stall.postponed, "affected": affected},
             since_ms=now_ms - stall.ms,
         )
 
@@ -49,4 +50,22 @@ def _describe_stall(queue: str, params: Params) -> ProblemDescription:
     )
 
 
-RULES: Final = RuleSet(find=_find, causes={Cause.QUEUE_STALLED: CauseDefinition(_describe_stall)})
+def _describe_postponed(queue: str, params: Params) -> ProblemDescription:
+    title = _("A message of the queue {name} is postponed for very long")
+    if is_task_queue(queue):
+        title = _("A task of the queue {name} is postponed for very long")
+    effect = _("{message} waits for an hour or more, because its code postpones it.")
+    return ProblemDescription(
+        format_lazy(title, name=queue_name(queue)),
+        format_lazy(effect, message=params.get("message", "")),
+        _("If that is not intended, find what it waits for, such as a lock that is still held."),
+    )
+
+
+RULES: Final = RuleSet(
+    find=_find,
+    causes={
+        Cause.QUEUE_STALLED: CauseDefinition(_describe_stall),
+        Cause.LONG_POSTPONED: CauseDefinition(_describe_postponed),
+    },
+)

@@ -11,9 +11,10 @@ for a worker or for its ack. `suspect_gate` has the rules for a message that may
 from __future__ import annotations
 
 import logging
+import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import takewhile
 from typing import Any
 
@@ -53,7 +54,14 @@ from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
-BACKOFF_MS, BACKOFF_MS_MAX = 250, 5_000
+BACKOFF_MS = 250
+BACKOFF_MS_MAX = 1_000
+WARN_EVERY = 5
+"""During an outage, one in this many failed calls is logged."""
+GRACE_S = 2.0
+"""How long other consumers get to renew or settle after an outage. It exceeds their backoff."""
+LAST_RECOVERY_MS = 1_000
+"""How long a stopping consumer waits for a store that may still be down."""
 
 
 @contextmanager
@@ -115,6 +123,7 @@ class QueueConsumer:
         self._companion: Companion | None = None
         """The handler's part of the latest `reserve` call."""
         self._is_starting = True
+        self._failing_since = math.inf
         self._prefetch = 0
         self._peak_prefetch = 0
         """The largest prefetch since the store last requeued what it had fetched ahead."""
@@ -136,6 +145,7 @@ class QueueConsumer:
             stack.enter_context(self._workers.running())
             try:
                 self._reserve_loop()
+                self._release_unconfirmed()
             finally:
                 self._stop_prefetching(self._buffer.close())
                 self._workers.send_acks()
@@ -148,33 +158,61 @@ class QueueConsumer:
         return with_companion(self._queue.store, self._companion)
 
     def _reserve_loop(self) -> None:
-        buffer, failures = self._buffer, 0
+        buffer = self._buffer
+        failures = 0
         while not (buffer.is_closed() or self._workers.failure):
             idle_workers = self._wait_for_idle_workers()
             if idle_workers == 0 or buffer.is_closed():
                 continue
+            started = clock.monotonic()
             try:
                 deliveries = self._reserve(idle_workers)
             except (InvalidArgument, NotSupportedByStore, ImproperlyConfigured):
                 raise  # retrying cannot fix these
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - it is logged
                 failures += 1
-                pause_ms = backoff_ms(
-                    failures, base_ms=BACKOFF_MS, cap_ms=BACKOFF_MS_MAX, uniform=1
-                )
-                unexpected = not isinstance(error, CoordinationError)
-                logger.warning(
-                    "%s: could not reserve messages; will retry: %s",
-                    self._queue,
-                    error,
-                    exc_info=unexpected,
-                )
-                self._stop.wait(pause_ms / 1000)
+                self._failing_since = min(self._failing_since, started)
+                self._back_off(error, failures)
                 continue
             failures = 0
+            self._failing_since = math.inf
             self._renewer.add(deliveries)
             if deliveries := self._admit(deliveries):
                 self._dispatch(deliveries, max(idle_workers, buffer.demand()))
+
+    def _back_off(self, error: Exception, failures: int) -> None:
+        if failures % WARN_EVERY == 1:
+            logger.warning(
+                "%s: could not reserve messages; will retry: %s",
+                self._queue,
+                error,
+                exc_info=not isinstance(error, CoordinationError),
+            )
+        pause_ms = backoff_ms(failures, base_ms=BACKOFF_MS, cap_ms=BACKOFF_MS_MAX, uniform=1)
+        self._stop.wait(pause_ms / 1000)
+
+    def _recover(self) -> None:
+        """After an outage, keep the next reserve from expiring leases that live consumers hold."""
+        failed_s = clock.monotonic() - self._failing_since
+        was_long = failed_s >= min(GRACE_S, self._declared.visibility_ms / 2000)
+        if not (was_long or self._renewer.may_have_expired):
+            return
+        is_replay = self._queue.store.recover_reserve(self._declared, op=self._op)
+        if is_replay:
+            self._op_reused = True
+        else:
+            self._stop.wait(GRACE_S)
+        # A replay expires no lease, so the grace period follows it.
+        self._renewer.may_have_expired = is_replay
+
+    def _release_unconfirmed(self) -> None:
+        """On shutdown, release the messages of a reserve call whose reply was lost."""
+        if not self._op_reused:
+            return
+        store = self._queue.store
+        with suppress(CoordinationError):
+            if store.recover_reserve(self._declared, op=self._op, deadline_ms=LAST_RECOVERY_MS):
+                self._settler.release(self._fetch(count=1))
 
     def _wait_for_idle_workers(self) -> int:
         """Wait briefly until a worker thread needs a message, and return how many threads do.
@@ -199,15 +237,24 @@ class QueueConsumer:
         if gate.suspect is not None and is_last_attempt(declared, 1):
             self._stop.wait(HOLD_S)  # every message would be postponed
             return []
+        self._recover()
+        if self._stop.is_set():
+            return []
         self._adapt_prefetch()
         count = prefetch_rules.batch_size(idle_threads=idle_workers, prefetch=self._prefetch)
+        return self._fetch(count)
+
+    def _fetch(self, count: int) -> list[Delivery]:
+        queue = self._queue
+        declared = self._declared
         deliveries: list[Delivery] = []
         try:
             batch = _GatedReservation(
                 self, queue.store, declared, op=self._op, count=count, wait_s=STOP_CHECK_S
             ).run()
             found = [Delivery(queue, m, trusted_until=batch.trusted_until) for m in batch.messages]
-            deliveries = confirm_leases(queue, found) if self._op_reused else found
+            is_late = batch.trusted_until - clock.monotonic() < declared.visibility_ms / 2000
+            deliveries = confirm_leases(queue, found) if self._op_reused or is_late else found
         except OutcomeUnknown:
             self._op_reused = True
             raise  # a retry with the same op id, however late, finds any reserved messages

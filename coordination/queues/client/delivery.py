@@ -163,13 +163,14 @@ class Delivery:
         """Async version of `extend`."""
         await self.queue.aextend(self, seconds=seconds)
 
-    def _postpone(self, reason: str, *, delay_ms: int = POSTPONE_MS) -> None:
+    def _postpone(self, reason: str, *, delay_ms: int | None = None) -> None:
         """Have the consumer put the message back without counting the attempt.
 
         Health shows `reason` if this keeps happening.
         """
         # The further lines of a database's error may quote a row.
         shown = redact_text(reason.partition("\n")[0])
+        delay_ms = delay_ms or POSTPONE_MS
         self._attempt.withdraw(Settlement(self.receipt, SettleAction.RELEASE, delay_ms, shown))
 
     def __repr__(self) -> str:

@@ -17,6 +17,7 @@ from coordination import conf
 from coordination.connections.django_db import atomic_blocks, transaction_events
 from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
 from coordination.connections.django_db.introspection import has_table
+from coordination.connections.django_db.lifecycle import reconnect_after
 from coordination.connections.sqlite.revocable_transaction import RevocableTransaction
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.failpoints import hit
@@ -24,6 +25,7 @@ from coordination.kernel.timestamps import to_us
 from coordination.queues.client import op_ids
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_failures import capture_after_success
+from coordination.queues.client.postponement import postpone_for
 from coordination.queues.core.attempt_rules import may_commit
 from coordination.queues.core.resent_ids import original_of
 from coordination.queues.inbox import repository
@@ -93,10 +95,12 @@ def run_once(delivery: Delivery, work: Callable[[], object], *, using: str, name
     except Exception as error:
         if claim is None:
             delivery._postpone(f"The inbox of database {using!r} failed: {error_text(error)}")
+            reconnect_after(error, using=using)
             connections[using].close()
         elif is_committed:
             capture_after_success(error, delivery, step="on_commit hook")
         else:
+            postpone_for(delivery, error, written=using)
             raise
     if is_committed:
         hit("queue.atomic.after")

@@ -49,6 +49,19 @@ class Handler:
         Return a call that must commit together with them, if any.
         """
 
+    def after_companion_error(
+        self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement], error: Exception
+    ) -> Sequence[Settlement]:
+        """Do `before_settle`'s work in another way, because the database has rejected it.
+
+        Return the outcomes to send, without a companion. If this raises, none are sent.
+        """
+        return outcomes
+
+    def label(self, delivery: Delivery) -> str:
+        """Return the name of the code that the message runs, for health. This must not raise."""
+        return ""
+
     def after_abort(self, delivery: Delivery, error: BaseException) -> None:
         """React to a call that timed out or crashed."""
 

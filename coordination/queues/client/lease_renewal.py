@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 RENEWALS_PER_LEASE = 3
 """How many times a lease is renewed within one visibility timeout."""
 RETRY_S = 0.25
-"""Seconds between attempts to fetch the visibility timeout while the store is unreachable."""
+"""Seconds between attempts while the store is unreachable."""
 
 
 class MessageLeaseRenewer:
@@ -34,6 +34,8 @@ class MessageLeaseRenewer:
         self._mutex = runtime.mutex()
         self._deliveries: set[Delivery] = set()
         self._stop = threading.Event()
+        self.may_have_expired = False
+        """Set when renewals have failed until a lease was nearly over. The consumer resets it."""
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -55,15 +57,27 @@ class MessageLeaseRenewer:
             self._deliveries.difference_update(deliveries)
 
     def _run(self) -> None:
-        while not self._stop.wait(self._interval_s()):
+        is_failing = False
+        # A lease that expires during an outage must be renewed before a reserve call finds it.
+        while not self._stop.wait(RETRY_S if is_failing else self._interval_s()):
+            was_failing = is_failing
+            is_failing = False
             try:
                 self._renew_all()
             except CoordinationError as error:
-                # The next attempt comes before the lease expires.
-                logger.warning("%s: could not renew leases; will retry: %s", self._queue, error)
+                is_failing = True
+                self._note_expiry()
+                if not was_failing:
+                    logger.warning("%s: could not renew leases; will retry: %s", self._queue, error)
             except Exception:
                 logger.exception("unexpected error while renewing message leases; will retry")
         connections.close_all()  # a SQLite store uses Django's connection
+
+    def _note_expiry(self) -> None:
+        next_result_at = clock.monotonic() + RETRY_S + self._queue.store.deadline_ms / 1000
+        with self._mutex:
+            if any(delivery.trusted_until <= next_result_at for delivery in self._deliveries):
+                self.may_have_expired = True
 
     def _interval_s(self) -> float:
         try:
@@ -99,7 +113,7 @@ def renew(queue: QueueHandle, deliveries: Sequence[Delivery]) -> None:
 
 
 def confirm_leases(queue: QueueHandle, deliveries: Sequence[Delivery]) -> list[Delivery]:
-    """Renew the leases of messages that a retried `reserve` call returned.
+    """Renew the leases of messages that a retried or late `reserve` call returned.
 
     Renewal is needed because the leases started with the original call, so their remaining time is
     unknown. Return the deliveries whose lease is not known to be lost.

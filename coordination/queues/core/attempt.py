@@ -5,6 +5,7 @@ from contextlib import suppress
 from typing import Any
 
 from coordination.queues.core.attempt_rules import AttemptState
+from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.types import SettleAction, Settlement
 
 
@@ -23,6 +24,10 @@ class HandlerAttempt:
     """Whether the handler has raised, nacked or rejected."""
     has_logged_error = False
     """Whether the attempt's final failure is in the log."""
+    is_error_examined = False
+    """Whether it is decided if the handler's exception uses the attempt."""
+    outage: OutageRecord | None = None
+    """The consumer keeps this between deliveries. It is copied to a child process and back."""
     _is_atomic = False
     _requested: Settlement | None = None
     _is_timed_out = False
@@ -76,7 +81,7 @@ class HandlerAttempt:
         return True
 
     def withdraw(self, release: Settlement) -> None:
-        """Have the consumer send `release`, because the handler's work cannot start."""
+        """Have the consumer send `release`, so that the attempt does not count."""
         self._requested = release
         self.is_settled = True
 

@@ -3,9 +3,9 @@
 Times are seconds on the consumer's monotonic clock.
 """
 
-from collections.abc import Collection
-from dataclasses import dataclass, replace
-from typing import Final
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, fields, replace
+from typing import Any, Final, Self
 
 STALL_S = 30.0
 """How long the releases must go on. A failover or a restart takes less."""
@@ -13,6 +13,26 @@ QUIET_S: Final = 10.0
 """A streak ends once the next release is this late."""
 HELD_S_MAX: Final = 60.0
 """The longest that a consumer tries to start a message. Any further time, it was frozen."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueStall:
+    """A consumer's report of messages that it keeps releasing."""
+
+    queue: str
+    """The queue, as `<store> <queue name>`."""
+    error: str
+    """Why the messages cannot start."""
+    ms: int
+    """How long the stall has lasted."""
+    postponed: str = ""
+    """Instead of an error: the message that its handler has postponed for longest."""
+    is_notice: bool = False
+
+    @classmethod
+    def from_json(cls, data: Mapping[str, Any]) -> Self:
+        """Build a stall from its JSON object, ignoring fields that newer versions added."""
+        return cls(**{field.name: data[field.name] for field in fields(cls) if field.name in data})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,11 +53,18 @@ class ReleaseStreak:
 
 
 def after_release(
-    streak: ReleaseStreak | None, message: str, error: str, *, reserved_at: float, now: float
+    streak: ReleaseStreak | None,
+    message: str,
+    error: str,
+    *,
+    reserved_at: float,
+    now: float,
+    delay_s: float = 0,
 ) -> ReleaseStreak:
     """Return the streak after the consumer has failed to start the message with this id."""
     held_s = min(now - reserved_at, HELD_S_MAX)
-    ends_at = now + held_s + QUIET_S  # the next try may take as long to fail
+    # RabbitMQ may lengthen a delay by half.
+    ends_at = now + 1.5 * delay_s + held_s + QUIET_S  # the next try may take as long to fail
     if streak is None or now - held_s >= streak.ends_at:
         return ReleaseStreak(
             first_message=message,

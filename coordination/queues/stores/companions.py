@@ -1,7 +1,8 @@
 """SQL functions that run in the statement of a PostgreSQL queue operation, and commit with it."""
 
 from dataclasses import dataclass
-from typing import Literal
+from functools import partial
+from typing import Any, Literal
 
 from coordination.queues.stores.protocol import QueueStore
 
@@ -24,10 +25,20 @@ class Companion:
     """What the function returned after a publish or a reserve."""
 
 
+class CompanionStore:
+    """Forwards every call to a PostgreSQL store, and adds `companion=` to one operation."""
+
+    def __init__(self, store: QueueStore, companion: Companion) -> None:
+        self._store = store
+        self._companion = companion
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(self._store, name)
+        if name == self._companion.operation:
+            return partial(member, companion=self._companion)
+        return member
+
+
 def with_companion(store: QueueStore, companion: Companion | None) -> QueueStore:
     """Return a view of a PostgreSQL store that also runs `companion`, or without one, `store`."""
-    if companion is None:
-        return store
-    view = object.__new__(type(store))
-    vars(view).update(vars(store), companions={companion.operation: companion})
-    return view
+    return store if companion is None else CompanionStore(store, companion)

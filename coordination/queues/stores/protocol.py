@@ -113,6 +113,15 @@ class QueueStore(PermitStore, Protocol):
         long, and is notified through `wakeup` when a message is published.
         """
 
+    def recover_reserve(
+        self, queue: Declaration, *, op: str, deadline_ms: int | None = None
+    ) -> bool:
+        """Recover the messages of the `reserve` call `op`, whose saved result may have expired.
+
+        Return True if a retry of that call now returns them, and False if there are none or they
+        were released instead. This expires no lease, and fails while the store cannot write.
+        """
+
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
         """Stop notifying a consumer of new messages. `op` is the id of its `reserve` call.
 

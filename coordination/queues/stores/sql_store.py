@@ -21,6 +21,7 @@ from coordination.queues.core.types import (
     ScannedMessage,
 )
 from coordination.queues.stores import move_permits, result_codes, sql_codec
+from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.option_resolution import DeclaringStore
 
@@ -87,9 +88,10 @@ class SqlQueues(DeclaringStore):
         result_ttl_ms: int,
         digest: str = "",
         deadline_ms: int | None = None,
+        companion: Companion | None = None,
     ) -> list[PublishResult]:
         suffix = op_id_digests.result_suffix(digest)
-        saved = self._publish(queue, batch, op, result_ttl_ms, suffix, deadline_ms)
+        saved = self._publish(queue, batch, op, result_ttl_ms, suffix, deadline_ms, companion)
         result = op_id_digests.check_result(saved, digest, queue=queue.name, store=self.alias)
         return result_codes.parse_publish_result(result, batch, queue=queue, store=self.alias)
 
@@ -225,6 +227,7 @@ class SqlQueues(DeclaringStore):
         result_ttl_ms: int,
         suffix: str,
         deadline_ms: int | None,
+        companion: Companion | None = None,
     ) -> str:
         """Insert the messages, and save the result under `op` with `suffix` appended."""
 

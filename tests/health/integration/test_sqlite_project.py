@@ -17,7 +17,7 @@ from django.db.models.functions import Now
 from coordination.health.api import read_health, reset_health
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.workers import stall_files
-from coordination.workers.types import QueueStall
+from coordination.queues.core.stall_rules import QueueStall
 
 def report():
     print(json.dumps([str(each.title) for each in read_health(fresh=True).problems]))

@@ -11,6 +11,8 @@ from django.test import TestCase, override_settings
 from django.utils.functional import lazy
 
 from coordination import (
+    Postpone,
+    Reject,
     counter,
     distributed_transaction,
     fenced_value,
@@ -181,3 +183,13 @@ def test_mixin_after_testcase_is_rejected():
 
         class Wrong(TestCase, ConcordTestMixin):
             pass
+
+
+def test_drain_postpones_and_rejects(concord, mail):
+    mail.publish_many(["later", "never"])
+
+    def handle(message):
+        raise Postpone(600) if message.body == "later" else Reject("no address")
+
+    assert len(concord.drain(mail, handle)) == 2
+    assert (mail.stats().delayed, mail.stats().dead) == (1, 1)

@@ -13,7 +13,7 @@ from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_call import call_handler
 from coordination.queues.client.handler_failures import capture_failure
 from coordination.queues.client.handlers import Handler
-from coordination.queues.client.postponement import postpone_for
+from coordination.queues.client.postponement import postpone_during_outage, postpone_for
 from coordination.queues.client.tracing import handler_span
 from coordination.queues.core.attempt_rules import AttemptAction, HandlerExit, outcome
 from coordination.queues.core.types import SettleAction, Settlement
@@ -36,22 +36,33 @@ class AttemptRunner:
     def _run(self, delivery: Delivery) -> Settlement | None:
         hit("queue.body.before")
         delivery._attempt.start(is_atomic=self._handler.atomic is not None)
+        outage = delivery._attempt.outage
         try:
+            if outage is not None and postpone_during_outage(delivery, outage):
+                return _settlement(delivery, HandlerExit.RETURNED)
             # A tenant that one handler selects must not apply to the next message.
             with tenants.activated(self._tenants), handler_span(delivery.queue.name, delivery):
                 call_handler(
-                    lambda: self._handler(delivery),
+                    lambda: self._call(delivery),
                     what="handler",
                     after_database_use=self.check_connections,
                 )
         except BaseException as error:  # noqa: BLE001 - it fails the attempt
             # Catch SystemExit too: in a thread it would not end the process, and would go
             # unreported.
-            if postpone_for(delivery, error) is None and not delivery._attempt.is_timed_out:
+            if not delivery._attempt.is_timed_out:
                 capture_failure(error, [delivery], is_rejected=is_rejection(error))
             return _settlement(delivery, HandlerExit.RAISED, error)
         hit("queue.body.after")
         return _settlement(delivery, HandlerExit.RETURNED)
+
+    def _call(self, delivery: Delivery) -> None:
+        try:
+            self._handler(delivery)
+        except Exception as error:
+            # Inside the span, which must record no error, and before the connections are reset.
+            if postpone_for(delivery, error) is None:
+                raise
 
     def check_connections(self) -> None:
         """Close the database connections that the next handler should not use."""

@@ -166,8 +166,9 @@ class _Child:
     def run(self, delivery: Delivery, timeout_s: float | None) -> Settlement | None:
         """Raises TimeoutError, and EOFError or OSError if the child has died."""
         timed_from = clock.monotonic() + BOOKKEEPING_S
+        attempt = delivery._attempt
         self._channel.send(
-            (delivery._message, delivery.trusted_until, delivery._attempt.attachment)
+            (delivery._message, delivery.trusted_until, attempt.attachment, attempt.outage)
         )
         while self._channel.poll(
             None if timeout_s is None else max(0, timed_from + timeout_s - clock.monotonic())
@@ -179,8 +180,9 @@ class _Child:
                     _warn_once(warning)
                 case "settle", outcome:
                     self._channel.send(_settle_for_child(delivery, outcome))
-                case "done", outcome, attachment:
-                    delivery._attempt.attachment = attachment
+                case "done", outcome, attachment, outage:
+                    attempt.attachment = attachment
+                    attempt.outage = outage
                     return outcome  # type: ignore[no-any-return]
         raise TimeoutError
 
@@ -293,10 +295,11 @@ def _serve(queue: QueueHandle, handler: Handler, channel: Connection[Any, Any]) 
                 break
             delivery = Delivery(queue, request[0], trusted_until=request[1])
             delivery._attempt.attachment = request[2]
+            delivery._attempt.outage = request[3]
             delivery._attempt.settle_through(settle)
             delivery._attempt.use_timer(lambda extra_s: channel.send(("restart timeout", extra_s)))
             runner.check_connections()
             outcome = runner.run(delivery)
             flush_output()
-            channel.send(("done", outcome, delivery._attempt.attachment))
+            channel.send(("done", outcome, delivery._attempt.attachment, delivery._attempt.outage))
     runner.close()

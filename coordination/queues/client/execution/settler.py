@@ -5,6 +5,7 @@ import logging
 import threading
 from collections.abc import Sequence
 
+from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.queues.client import acknowledgements, exactly_once, op_ids
@@ -16,13 +17,15 @@ from coordination.queues.client.lease_renewal import MessageLeaseRenewer
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.types import BATCH_MAX, SettleAction, Settlement
 from coordination.queues.inbox.retention import InboxRetention
-from coordination.queues.stores.companions import with_companion
+from coordination.queues.stores.companions import Companion, with_companion
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
 SETTLE_RETRY_S = 0.25
 """Seconds between retries of a call that did not reach the store."""
+_REFUSALS = (ErrorKind.BAD_VALUE, ErrorKind.CONSTRAINT, ErrorKind.MISTAKE)
+"""The errors that are due to the statement. An operator can still add a missing grant or table."""
 
 
 class MessageSettler:
@@ -43,7 +46,7 @@ class MessageSettler:
     ) -> None:
         self._queue, self._handler, self._stop = queue, handler, stop
         self._renewer, self._inbox = renewer, inbox
-        self._stalls = StallTracker(queue, stop)
+        self._stalls = StallTracker(queue, handler, stop)
 
     def ack(self, deliveries: Sequence[Delivery]) -> None:
         """Ack messages whose handlers returned."""
@@ -113,17 +116,41 @@ class MessageSettler:
     ) -> list[str]:
         """Send acks, nacks or releases, and return the receipts that the store rejected as stale.
 
-        Retry while the store is down. During shutdown, raise instead once `retry_until` has passed.
+        Retry while the store is down. During shutdown, or if the database rejects the statement
+        itself, raise instead once `retry_until` has passed.
         """
+        try:
+            companion = self._handler.before_settle(deliveries, settlements)
+            if companion is not None:
+                return self._retry(settlements, companion, retry_until=retry_until)
+        except DATABASE_ERRORS as error:
+            if classify(error) not in _REFUSALS:
+                raise
+            settlements = self._handler.after_companion_error(deliveries, settlements, error)
+        try:
+            return self._retry(settlements, None, retry_until=retry_until)
+        except DATABASE_ERRORS as error:
+            if classify(error) is not ErrorKind.BAD_VALUE:
+                raise
+        escaped = [_with_ascii_error(settlement) for settlement in settlements]
+        return self._retry(escaped, None, retry_until=retry_until)
+
+    def _retry(
+        self, settlements: Sequence[Settlement], companion: Companion | None, *, retry_until: float
+    ) -> list[str]:
         queue = self._queue
-        store = with_companion(queue.store, self._handler.before_settle(deliveries, settlements))
+        store = with_companion(queue.store, companion)
         op = op_ids.new()
         failures = itertools.count()
         while True:
             try:
                 return acknowledgements.try_settle(store, queue.declared, settlements, op=op)
             except (StoreUnavailable, OutcomeUnknown) as error:
-                if self._stop.is_set() and clock.monotonic() > retry_until:
+                kind = classify(error)
+                is_refused = kind in _REFUSALS
+                if is_refused and (companion is not None or kind is ErrorKind.BAD_VALUE):
+                    raise  # the caller has another statement to try
+                if (is_refused or self._stop.is_set()) and clock.monotonic() > retry_until:
                     raise
                 if next(failures) == 0:  # log once, because an outage may be long
                     logger.warning(
@@ -133,3 +160,8 @@ class MessageSettler:
                         error,
                     )
                 threading.Event().wait(SETTLE_RETRY_S)
+
+
+def _with_ascii_error(settlement: Settlement) -> Settlement:
+    """Escape the characters that the database's encoding may lack."""
+    return settlement._replace(error=settlement.error.encode("ascii", "backslashreplace").decode())

@@ -16,7 +16,8 @@ All consumers of a process share one gate, and follow two rules:
 2. The process never holds a fragile message while a suspect runs. The consumer postpones one of the
    two instead, which costs no attempt.
 
-Suspects together therefore cost a healthy message one attempt at most, and never its last.
+Suspects together therefore cost a healthy message one attempt at most, and never its last. The
+first crash of a message is not covered, because the message is no suspect yet.
 """
 
 import math

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -21,6 +22,7 @@ from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
+from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.runtime import clock
@@ -31,6 +33,7 @@ logger = logging.getLogger(__name__)
 STUCK_THREADS_MAX: Final = 16
 """How many more threads than `concurrency` may be stuck in handlers that have timed out."""
 JOIN_S: Final = 0.1
+OUTAGE_RECORDS_MAX: Final = 10_000
 
 RunAttempt = Callable[[], Settlement | None]
 
@@ -58,6 +61,8 @@ class Workers:
         self._buffer, self._settler = buffer, settler
         self._threads: set[threading.Thread] = set()
         self._stuck: list[threading.Thread] = []
+        self._outages = OrderedDict[str, OutageRecord]()
+        """By id, the messages whose handlers have met an outage, until they return."""
         self._numbers = count()
         self._watchdog = None
         if options.timeout is not None and server is None:
@@ -146,11 +151,19 @@ class Workers:
             if not self._watchdog.end(delivery):
                 raise _Replaced
 
+    def _remember_outage(self, message_id: str, outage: OutageRecord, outcome: Settlement) -> None:
+        if outcome.action in (SettleAction.RELEASE, SettleAction.RETRY):
+            self._outages[message_id] = outage
+        if len(self._outages) > OUTAGE_RECORDS_MAX:
+            self._outages.popitem(last=False)
+
     def _conclude(
         self, delivery: Delivery, attempt: RunAttempt, *, is_timed: bool = True
     ) -> Delivery | None:
         """Settle a message as `attempt` decides. Return this worker's next message, if any."""
         is_last, started = is_last_attempt(self.declared, delivery.attempts), clock.monotonic()
+        if self._outages and is_timed:
+            delivery._attempt.outage = self._outages.pop(delivery.id, None)
         try:
             outcome = attempt()
         except _Replaced:
@@ -162,6 +175,8 @@ class Workers:
                 "%r could not be acked or nacked and will be delivered again", delivery
             )
             outcome = None
+        if delivery._attempt.outage is not None and outcome is not None:
+            self._remember_outage(delivery.id, delivery._attempt.outage, outcome)
         waits = outcome is not None and outcome.action is SettleAction.ACK and not is_last
         if outcome is None:
             self._settler.drop([delivery])

@@ -74,6 +74,21 @@ Under SERIALIZABLE, that lookup would conflict with concurrent publishers. See
 """
 RESERVE = """concord_queue_reserve(%(node)s, %(queue)s, %(op)s, %(result_ttl_ms)s, %(count)s,
     %(visibility_us)s, %(max_attempts)s, %(dead_letter)s, %(channel)s, %(waiter_ttl_us)s)"""
+TRIAL_WRITE = """
+INSERT INTO concord_queue_answer (queue_id, op, said, until_us)
+SELECT id, %(op)s::text || ' trial', '', concord_now_us() + %(ttl_us)s::bigint
+FROM concord_queue WHERE name = %(queue)s
+ON CONFLICT (queue_id, op) DO UPDATE SET until_us = excluded.until_us"""
+"""Its commit waits for a slow standby, as does an earlier reserve that is not visible yet."""
+RECOVER_RESERVE = """
+INSERT INTO concord_queue_answer (queue_id, op, said, until_us)
+SELECT queue_id, taken_by, string_agg(seq::text, ' '), concord_now_us() + %(ttl_us)s::bigint
+FROM concord_queue_message
+WHERE queue_id = (SELECT id FROM concord_queue WHERE name = %(queue)s)
+    AND stage = 4 AND taken_by = %(op)s
+GROUP BY queue_id, taken_by
+ON CONFLICT (queue_id, op) DO UPDATE SET until_us = excluded.until_us
+RETURNING op"""
 WAKE = "SELECT concord_queue_wake_by_name(key, value::int) FROM json_each_text(%s::json)"
 CLEANUP = "SELECT concord_queue_tidy()"
 LAST_SEQ = """
@@ -94,8 +109,6 @@ class PostgreSQLQueues(SqlQueues):
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         super().__init__(settings, default_deadline_ms=DEADLINE_MS)
         limits: Mapping[str, Any] = settings.options
-        self.companions: Mapping[str, Companion] = {}
-        """By operation. Only a view from `with_companion` has any."""
         self._using = settings.using
         self._node = f"{self.alias} {node}"
         self._pool = PostgreSQLPool(
@@ -112,9 +125,12 @@ class PostgreSQLQueues(SqlQueues):
         result_ttl_ms: int,
         suffix: str,
         deadline_ms: int | None,
+        companion: Companion | None = None,
     ) -> str:
         joined = database.in_transaction(self._using)
-        call = partial(self._call_publish, joined=joined, deadline_ms=deadline_ms)
+        call = partial(
+            self._call_publish, joined=joined, deadline_ms=deadline_ms, companion=companion
+        )
         saved = None
         # `coordination.testing` needs the saved result, which shows that a publish was committed.
         needs_result = suffix or result_ttl_ms != RESULT_TTL_MS or per_test_namespace.current
@@ -149,6 +165,7 @@ class PostgreSQLQueues(SqlQueues):
         waiter_ttl_ms: int = 0,
         result_ttl_ms: int,
         deadline_ms: int | None = None,
+        companion: Companion | None = None,
     ) -> ReserveResult:
         params = {
             "node": self._node,
@@ -163,7 +180,6 @@ class PostgreSQLQueues(SqlQueues):
             "waiter_ttl_us": waiter_ttl_ms * 1000,
         }
         columns = "answer, look_us, taken, current_setting('concord.lapsed', true)"
-        companion = self.companions.get("reserve")
         if companion:
             columns += f", {companion.function}(taken, %(op)s, %(argument)s)"
             params["argument"] = companion.argument
@@ -185,6 +201,13 @@ class PostgreSQLQueues(SqlQueues):
             poll_ms if self._listener.is_receiving else min(poll_ms, POLL_WITHOUT_LISTEN_MS),
         )
 
+    def recover_reserve(
+        self, queue: Declaration, *, op: str, deadline_ms: int | None = None
+    ) -> bool:
+        params: dict[str, Value] = {"queue": queue.name, "op": op, "ttl_us": RESULT_TTL_MS * 1000}
+        self._rows(TRIAL_WRITE, params, deadline_ms=deadline_ms)
+        return bool(self._rows(RECOVER_RESERVE, params, deadline_ms=deadline_ms))
+
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
         self._rows("SELECT concord_queue_leave(%s, %s)", (queue.name, op))
 
@@ -196,13 +219,14 @@ class PostgreSQLQueues(SqlQueues):
         op: str,
         result_ttl_ms: int,
         deadline_ms: int | None = None,
+        companion: Companion | None = None,
     ) -> list[bool]:
         receipt_batch = sql_codec.ReceiptBatch([each.receipt for each in batch])
         actions = receipt_batch.encode_actions(batch)
         args = (result_ttl_ms, queue.dead_letter or "", *receipt_batch.columns, *actions)
         params: list[Value] = [self._node, queue.name, op, *args]
         sql = _function_sql("settle", len(params))
-        if companion := self.companions.get("settle"):
+        if companion:
             params.append(companion.argument)
             sql += f" FROM {companion.function}(%s)"
         digits = self._with_redeclare(lambda: self._run_operation(sql, params, deadline_ms), queue)
@@ -344,13 +368,13 @@ class PostgreSQLQueues(SqlQueues):
         *args: Value,
         joined: bool,
         deadline_ms: int | None,
+        companion: Companion | None,
         new_op: str | None = None,
     ) -> str:
         """Call a function that publishes, in the caller's transaction if `joined`.
 
         `new_op` is the op id, if no earlier call can have used it.
         """
-        companion = self.companions.get("publish")
         params = (self._node, *args, *([companion.argument] if companion else ()))
         wrapper = companion.function if companion else None
         sql = _function_sql(function, len(params), wrapper)

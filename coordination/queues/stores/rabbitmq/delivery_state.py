@@ -20,6 +20,8 @@ from coordination.queues.core.types import Declaration, SavedOptions, SettleActi
 from coordination.queues.stores.move_permits import PermitStore
 from coordination.queues.stores.rabbitmq import topology
 
+ANY_ATTEMPT = -1
+"""In an `AttemptOutcome`: whichever attempt its `reserve` call has started."""
 ATTEMPTS_TTL_MS = 14 * 86_400_000
 """How long a message's attempt count is kept after its last attempt.
 

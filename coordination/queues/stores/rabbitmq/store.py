@@ -16,6 +16,7 @@ import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
+from secrets import token_hex
 from types import MappingProxyType
 
 from coordination import runtime
@@ -49,6 +50,8 @@ from coordination.queues.stores.rabbitmq import messages, topology
 from coordination.queues.stores.rabbitmq.bulk_operations import RabbitMQBulkOperations
 from coordination.queues.stores.rabbitmq.delivered_messages import Inbox
 from coordination.queues.stores.rabbitmq.delivery_state import (
+    ANY_ATTEMPT,
+    AttemptOutcome,
     AttemptStart,
     DeliveredCopy,
     DeliveryState,
@@ -66,6 +69,7 @@ from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 POLL_AFTER_MS = 1_000
+UNCONFIRMED_CALLS_MAX = 100
 LEASE_RECHECK_S = 5.0
 """The seconds between checks of whether another consumer's lease on a message has ended.
 
@@ -95,6 +99,8 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
         self._mutex = runtime.mutex()
         self._wakeups = WakeupRegistry()
         self._inboxes: dict[str, Inbox] = {}
+        self._unconfirmed: dict[str, set[DeliveredCopy]] = {}
+        """By op id, the messages for which a call without a reply may have counted an attempt."""
 
     def save_declaration(
         self, queue: Declaration, *, replace: bool = False, deadline_ms: int | None = None
@@ -182,6 +188,15 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
             if reserved:
                 return ReserveResult(reserved, 0)
         return ReserveResult([], POLL_AFTER_MS)
+
+    def recover_reserve(
+        self, queue: Declaration, *, op: str, deadline_ms: int | None = None
+    ) -> bool:
+        """Release the messages, which the broker may have passed to another process by now."""
+        ids = [delivered.id for delivered in self._unconfirmed.get(op, ())]
+        releases = [AttemptOutcome(id_, ANY_ATTEMPT, op, SettleAction.RELEASE) for id_ in ids]
+        self._state.settle(queue.name, releases, op=token_hex(8), deadline_ms=deadline_ms)
+        return False
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
         self._inbox(queue).cancel_wait(op)
@@ -442,7 +457,14 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
                 inbox.put_back(unacked)
             else:  # the attempts may have started, so a repeat of the call must get these messages
                 inbox.claim(op, unacked)
+                self._note_unconfirmed(op, delivered)
             raise
+
+    def _note_unconfirmed(self, op: str, delivered: Sequence[DeliveredCopy]) -> None:
+        with self._mutex:
+            self._unconfirmed.setdefault(op, set()).update(delivered)
+            if len(self._unconfirmed) > UNCONFIRMED_CALLS_MAX:
+                del self._unconfirmed[next(iter(self._unconfirmed))]
 
     def _handle_starts(
         self,

@@ -9,6 +9,7 @@ SCRIPT_NAMES = (
     "declare",
     "publish",
     "reserve",
+    "recover_reserve",
     "cancel_wait",
     "settle",
     "extend",

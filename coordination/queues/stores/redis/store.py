@@ -134,6 +134,11 @@ class RedisQueues(DeclaringStore):
         messages = codec.decode_reserved(reply, op)
         return ReserveResult(messages, 0 if messages else -(-int(reply[1]) // 1000))
 
+    def recover_reserve(
+        self, queue: Declaration, *, op: str, deadline_ms: int | None = None
+    ) -> bool:
+        return bool(self._run("recover_reserve", queue, op, RESULT_TTL_MS, deadline_ms=deadline_ms))
+
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
         self._run("cancel_wait", queue, op, f"{self._notifier(queue).channel} {op}")
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from coordination.queues.core import declarations
 from coordination.queues.core.types import (
+    RESULT_TTL_MS,
     Declaration,
     OutgoingMessage,
     ReservedMessage,
@@ -273,6 +274,15 @@ def reserve(
     tx.emit("message.taken", ids, attempts=attempted, until=ends_us)
     tx.save_result(" ".join(str(row["seq"]) for row in rows), result_ttl_ms)
     return ReserveResult(messages, 0)
+
+
+def recover_reserve(tx: QueueTransaction) -> bool:
+    """Save the result of a reserve call again. Return False if its op id holds no message."""
+    where = "queue_id = ? AND stage = ? AND taken_by = ? ORDER BY seq"
+    rows = tx.rows(where, tx.id, MessageStage.IN_FLIGHT, tx.op)
+    # Without messages this is only a trial write, whose result expires at once.
+    tx.save_result(" ".join(str(row["seq"]) for row in rows), RESULT_TTL_MS if rows else 0)
+    return bool(rows)
 
 
 def _next_ready(tx: QueueTransaction, count: int, *, skipping: int) -> list[Row]:

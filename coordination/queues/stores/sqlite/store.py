@@ -37,6 +37,7 @@ from coordination.queues.core.types import (
     Settlement,
 )
 from coordination.queues.stores import sql_codec
+from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.option_resolution import resolve
 from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
 from coordination.queues.stores.sqlite import bulk_operations, operations
@@ -105,6 +106,7 @@ class SqliteQueues(SqlQueues):
         result_ttl_ms: int,
         suffix: str,
         deadline_ms: int | None,
+        companion: Companion | None = None,
     ) -> str:
         window_ms = conf.current().queues.dedup_window_ms
         with self._transaction(queue, op, deadline_ms) as tx:
@@ -145,6 +147,12 @@ class SqliteQueues(SqlQueues):
         if self._waiters.must_poll:
             return ReserveResult(result.messages, min(result.poll_after_ms, POLL_WITHOUT_PIPE_MS))
         return result
+
+    def recover_reserve(
+        self, queue: Declaration, *, op: str, deadline_ms: int | None = None
+    ) -> bool:
+        with self._transaction(queue, op, deadline_ms) as tx:
+            return operations.recover_reserve(tx)
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
         """Do nothing: every waiter is notified, so none has to pass a notification on."""

@@ -4,10 +4,11 @@ import pytest
 from django.db import connections, transaction
 from django.utils import timezone
 
+from coordination import Postpone
 from coordination.health.api import read_health, reset_health
-from coordination.health.types import Cause
+from coordination.health.types import Cause, HealthStatus
 from coordination.queues.client import delivery
-from coordination.queues.core import stall_rules
+from coordination.queues.core import postponement_rules, stall_rules
 from coordination.workers import stall_reports
 from tests.support.dashboard.workers import forget_workers
 from tests.support.databases import ALIASES
@@ -84,9 +85,38 @@ def test_delay_in_a_group_warns_once(q, caplog):
     assert caplog.text.count("its later messages wait") == 1
 
 
-def stalls():
+def stalls(cause=Cause.QUEUE_STALLED):
     problems = read_health(fresh=True).problems_and_symptoms
-    return [problem for problem in problems if problem.cause is Cause.QUEUE_STALLED]
+    return [problem for problem in problems if problem.cause is cause]
+
+
+@pytest.mark.sample(1)
+@pytest.mark.slow
+def test_health_names_a_message_that_keeps_being_postponed(q, monkeypatch, caplog):
+    monkeypatch.setattr(stall_rules, "STALL_S", 0)
+    monkeypatch.setattr(stall_reports, "POLL_S", 0.05)
+    monkeypatch.setattr(postponement_rules, "LONG_S", 0.2)
+    monkeypatch.setattr(postponement_rules, "REPEATED_S", 0.2)
+    message_id = q.publish("x")
+    problems = []
+
+    def wait_until_reported(message):
+        if not problems:
+            raise Postpone(0)
+
+    def degraded():
+        assert not stalls()
+        return [p for p in stalls(Cause.LONG_POSTPONED) if p.status is HealthStatus.DEGRADED]
+
+    try:
+        with running(q, wait_until_reported):
+            problems += until(degraded)
+            until(lambda: not stalls(Cause.LONG_POSTPONED))
+    finally:
+        reset_health()
+        forget_workers()
+    assert message_id in str(problems[0].effect)
+    assert logged_errors(caplog) == []
 
 
 @pytest.mark.sample(1)

@@ -14,7 +14,7 @@ import pytest
 from django.core.management import call_command
 from pytest_django import Settings
 
-from coordination import queue
+from coordination import Postpone, queue
 from coordination.exceptions import StaleReceipt
 from coordination.observing.losses.tables import LossReport
 from coordination.observing.records import Verdict, Violation
@@ -23,6 +23,7 @@ from coordination.queues.stores.redis.keys import events_key, shard_of
 from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import add_overdue_row, observe_once, run_sql, stepping
+from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
     _django_db_helper,
@@ -68,6 +69,25 @@ def age(what: str, by: str) -> None:
         what,
         by,
     )
+
+
+@pytest.mark.slow
+@pytest.mark.sample(1)
+def test_verdict_holds_after_hundreds_of_postponements(any_store: str) -> None:
+    q = queue("later", max_attempts=1)
+    q.publish_many(range(10))
+    calls = []
+
+    def postpone(message):
+        calls.append(message.id)
+        if len(calls) < 200:
+            raise Postpone(0)
+
+    with running(q, postpone):
+        until(lambda: q.stats().totals.acked == 10)
+    assert observe_and_audit().state == "holds"
+    assert not Violation.objects.exists()
+    assert set(MessageRecord.objects.values_list("attempts", flat=True)) == {1}
 
 
 def test_verdict_holds_after_normal_work(any_store: str) -> None:

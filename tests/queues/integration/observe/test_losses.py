@@ -9,7 +9,7 @@ import kombu
 import pytest
 from django.db import connections
 
-from coordination import Message, conf, queue, registry
+from coordination import Message, Postpone, conf, queue, registry
 from coordination.observing.losses.tables import LossReport
 from coordination.observing.records import Violation
 from coordination.queues.observe import continuity
@@ -20,6 +20,7 @@ from coordination.queues.stores.rabbitmq.redis_delivery_state import record_key
 from coordination.queues.stores.redis.keys import keys_of
 from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
+from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
     _django_db_helper,
@@ -198,6 +199,25 @@ def test_rabbitmq_queue_emptied_on_the_broker_is_a_loss(broker, rabbitmq_url, da
     broker.audit_at(0)
 
     assert losses(broker.name) == [15]
+
+
+@pytest.mark.soak
+def test_rabbitmq_postponements_are_no_loss_and_reach_no_delivery_limit(broker) -> None:
+    attempts = []
+
+    def postpone_one(message):
+        if message.body == 0:
+            attempts.append(message.attempts)
+            if len(attempts) < 200:
+                raise Postpone(0)
+
+    with running(broker.queue, postpone_one):
+        for calls in range(20, 201, 20):
+            until(lambda calls=calls: len(attempts) >= calls)
+            broker.audit_at(0)
+
+    assert attempts == [1] * 200
+    assert losses(broker.name) == []
 
 
 def test_rabbitmq_purge_by_an_operator_is_no_loss(broker) -> None:

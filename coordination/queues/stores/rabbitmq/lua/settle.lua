@@ -10,11 +10,13 @@
 local op, ttl = ARGV[1], tonumber(ARGV[2])
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
+if #KEYS == 1 then redis.call('ZREM', KEYS[1], '') end   -- a trial write
 local results = {}
 for number = 2, #KEYS do
   local key, at = KEYS[number], (number - 2) * 6 + 3
   local id, attempt, reserved_by, action = ARGV[at], ARGV[at + 1], ARGV[at + 2], ARGV[at + 3]
   local record = redis.call('HMGET', key, 'n', 'op', 'open', 'said', 'done', 'suspect')
+  if attempt == '-1' then attempt = record[1] end   -- ANY_ATTEMPT
   local valid = record[5] == op or (not record[5] and record[4] == op)
   if not valid and not record[5] and record[1] == attempt and record[2] == reserved_by and record[3] == '1' then
     valid = true

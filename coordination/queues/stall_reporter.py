@@ -1,0 +1,16 @@
+"""Holds the function that passes a consumer's stalls to health.
+
+`Queue.run()` starts a consumer without any caller in a higher layer, where the heartbeats are. That
+layer therefore registers its function here when the app is ready.
+"""
+
+from collections.abc import Callable, Sequence
+from threading import Event
+
+from coordination.queues.core.stall_rules import QueueStall
+
+ReadStalls = Callable[[], Sequence[QueueStall]]
+Reporter = Callable[[str, ReadStalls, Event], None]
+"""Reports the stalls of the queue with this key, until there are none or the event is set."""
+
+current: Reporter | None = None

@@ -30,6 +30,8 @@ ACTION_LABELS: Final[dict[str, Text]] = {
     Action.CANCEL_TASK: _("Cancel task"),
     Action.RETRY_TASK: _("Retry task"),
     Action.RUN_SCHEDULE: _("Run periodic task"),
+    Action.PAUSE_SCHEDULE: _("Pause schedule"),
+    Action.RESUME_SCHEDULE: _("Resume schedule"),
     Action.RETRY_TRANSACTION: _("Retry transaction"),
     Action.RETRY_ALL_TRANSACTIONS: _("Retry all transactions"),
     Action.RESOLVE_TRANSACTION: _("Resolve transaction"),

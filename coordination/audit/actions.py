@@ -27,6 +27,8 @@ class Action(StrEnum):
     CANCEL_TASK = "cancel_task"
     RETRY_TASK = "retry_task"
     RUN_SCHEDULE = "run_schedule"
+    PAUSE_SCHEDULE = "pause_schedule"
+    RESUME_SCHEDULE = "resume_schedule"
 
     RETRY_TRANSACTION = "retry_transaction"
     RETRY_ALL_TRANSACTIONS = "retry_all_transactions"

@@ -114,6 +114,12 @@ PERMISSIONS: Final = (
         "run_schedule", "taskrow", "Can run a periodic task now", actions=(Action.RUN_SCHEDULE,)
     ),
     NamedPermission(
+        "pause_schedule",
+        "taskrow",
+        "Can pause and resume a schedule",
+        actions=(Action.PAUSE_SCHEDULE, Action.RESUME_SCHEDULE),
+    ),
+    NamedPermission(
         "invalidate_cache",
         "cacherecord",
         "Can invalidate cache keys",

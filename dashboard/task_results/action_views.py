@@ -14,6 +14,7 @@ from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator import actions
 from coordination.django_tasks.operator.operations import audit_name
 from coordination.django_tasks.operator.selection import TaskSelection, select_tasks, tasks_with_ids
+from coordination.django_tasks.schedule import actions as schedule_actions
 
 from ..database import QueryTimeoutError, query_timeout
 from ..lists.filters import FilterError, parse_filter
@@ -96,7 +97,10 @@ cancel = _PAGE.view(actions.cancel)
 retry = _PAGE.view(actions.retry)
 confirm_cancel = _confirmation_view(actions.cancel, "tasks-cancel")
 confirm_retry = _confirmation_view(actions.retry, "tasks-retry")
-run_schedule = ActionPage(
+_SCHEDULE_PAGE = ActionPage(
     target=lambda request: ("schedule", request.POST.get("name", "")),
     url=lambda _attempt: reverse_page("schedule"),
-).view(actions.run_now)
+)
+run_schedule = _SCHEDULE_PAGE.view(actions.run_now)
+pause_schedule = _SCHEDULE_PAGE.view(schedule_actions.pause)
+resume_schedule = _SCHEDULE_PAGE.view(schedule_actions.resume)

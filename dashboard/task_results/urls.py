@@ -13,4 +13,6 @@ urlpatterns = [
     path("task-results/<path:result_id>/", views.task_result_detail, name="task-result"),
     path("schedule/", views.schedule, name="schedule"),
     path("schedule/run", action_views.run_schedule, name="schedule-run"),
+    path("schedule/pause", action_views.pause_schedule, name="schedule-pause"),
+    path("schedule/resume", action_views.resume_schedule, name="schedule-resume"),
 ]

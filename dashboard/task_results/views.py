@@ -9,9 +9,9 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_safe
 
+from coordination.audit.actions import Action
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import TaskBackends, task_backends
-from coordination.django_tasks.operator import actions
 from coordination.django_tasks.operator.states import STATE_LABELS
 from coordination.exceptions import CoordinationError
 
@@ -101,7 +101,7 @@ def schedule(request: HttpRequest) -> HttpResponse:
         rows = read_schedules()
     except (CoordinationError, DatabaseError):
         return _render_unavailable(request, backends)
-    valid = [row.status for row in rows if not row.status.error]
+    valid = [row.status for row in rows if not (row.status.error or row.status.is_paused)]
     return render_page(
         request,
         "schedule.html",
@@ -112,7 +112,8 @@ def schedule(request: HttpRequest) -> HttpResponse:
         rows=rows,
         read_ms=now_ms(),
         needs_scheduler=any(status.is_overdue or not status.next_run_at for status in valid),
-        denied=disabled_reason(request, actions.run_now.audited_as),
+        denied=disabled_reason(request, Action.RUN_SCHEDULE),
+        pause_denied=disabled_reason(request, Action.PAUSE_SCHEDULE),
     )
 
 

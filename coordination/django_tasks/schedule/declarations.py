@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta, tzinfo
@@ -28,6 +29,10 @@ class PeriodicTask:
 
     task: Task[..., Any]
     timetable: Timetable
+    module_spec: object
+    """Identifies one import of the task's module: a reload creates a new spec."""
+    replaced: tuple[Timetable, ...]
+    """The schedules of earlier tasks with the same dotted path, which never run."""
 
 
 _declared: Final[dict[str, PeriodicTask]] = {}
@@ -43,7 +48,8 @@ def periodic(
     """Enqueue the decorated task on a schedule. Put it above `@task`, in an app's `tasks.py`.
 
     However many copies of `concord run` there are, each run is enqueued once. After downtime, one
-    missed run is made up. The task stays as it is, and must need no arguments.
+    missed run is made up. A run is skipped while an earlier one has not started. The task stays
+    as it is, and must need no arguments.
 
     Args:
         cron: five fields, such as `"0 4 * * *"`, or a nickname, such as "@daily".
@@ -61,7 +67,7 @@ def periodic(
 
     def declare(task: T) -> T:
         _check_task(task)
-        _declared[task.module_path] = PeriodicTask(task, timetable)
+        _declared[task.module_path] = _declaration(task, timetable)
         return task
 
     return declare
@@ -74,6 +80,15 @@ def periodic_tasks(*backends: str) -> dict[str, PeriodicTask]:
         for name, declared in sorted(_declared.items())
         if not backends or declared.task.backend in backends
     }
+
+
+def _declaration(task: Task[..., Any], timetable: Timetable) -> PeriodicTask:
+    module_spec = getattr(sys.modules.get(task.func.__module__), "__spec__", None)
+    known = _declared.get(task.module_path)
+    replaced: tuple[Timetable, ...] = ()
+    if known is not None and known.module_spec is module_spec:
+        replaced = (*known.replaced, known.timetable)
+    return PeriodicTask(task, timetable, module_spec=module_spec, replaced=replaced)
 
 
 def _check_task(task: object) -> None:

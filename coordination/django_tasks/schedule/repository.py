@@ -4,12 +4,17 @@ from collections.abc import Collection
 from datetime import UTC, datetime
 from typing import Final
 
+from django.conf import settings
 from django.db import connections
-from django.db.models import QuerySet
+from django.db.models import F, QuerySet
 
+from coordination import conf
 from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.django_tasks.results import is_unstarted
+from coordination.django_tasks.schedule import planning
 from coordination.django_tasks.schedule.declarations import PeriodicTask
-from coordination.django_tasks.schedule.tables import ScheduleRow
+from coordination.django_tasks.schedule.tables import NEVER_US, ScheduleRow
+from coordination.django_tasks.tables import TaskRow
 from coordination.failpoints import hit
 from coordination.kernel.timestamps import to_us
 
@@ -34,13 +39,40 @@ def read(names: Collection[str], *, using: str) -> dict[str, ScheduleRow]:
     return ScheduleRow.objects.using(using).in_bulk(list(names))
 
 
+def read_unretired(*, excluding: Collection[str], using: str) -> list[ScheduleRow]:
+    """Return the rows, of any project, that are neither retired nor named in `excluding`."""
+    rows = ScheduleRow.objects.using(using).exclude(pk__in=excluding)
+    return list(rows.exclude(retired_us__gt=F("confirmed_us")))
+
+
+def own_project() -> str:
+    """Return this project's name in the table. Several projects may have the default NODE."""
+    return f"{conf.current().node} {settings.SETTINGS_MODULE}"
+
+
+def unstarted_run(
+    row: ScheduleRow, periodic: PeriodicTask, *, at_us: int, using: str
+) -> str | None:
+    """Return the id of an earlier run that has not started, or is postponed.
+
+    A run in a queue that the task no longer uses does not count: that queue may have no worker.
+    """
+    runs = TaskRow.objects.using(using).filter(pk__in=planning.earlier_runs(row, at_us))
+    destination = (periodic.task.backend, periodic.task.queue_name)
+    for run in runs.only("call"):
+        is_same_queue = (run.call["backend"], run.call["queue"]) == destination
+        if is_same_queue and is_unstarted(run.pk, using=using):
+            return str(run.pk)
+    return None
+
+
 def register(periodic: PeriodicTask, *, at_us: int, using: str) -> None:
     """Create a schedule's row, unless it exists. The first run is the next one after `at_us`."""
     row = ScheduleRow(
         name=periodic.task.module_path,
         timetable=str(periodic.timetable),
-        confirmed_us=at_us,
         next_run_us=periodic.timetable.next_after(at_us),
+        **_confirmation(at_us),
     )
     with read_committed(using):
         ScheduleRow.objects.using(using).bulk_create([row], ignore_conflicts=True)
@@ -48,17 +80,41 @@ def register(periodic: PeriodicTask, *, at_us: int, using: str) -> None:
 
 def reschedule(
     row: ScheduleRow, periodic: PeriodicTask, *, next_run_us: int, at_us: int, using: str
-) -> None:
-    """Give a row this process's timetable, unless the row has changed since it was read."""
+) -> bool:
+    """Set a row's timetable and next run. Return False if the row has changed since it was read."""
     with read_committed(using):
-        _advance(row, periodic, next_run_us=next_run_us, at_us=at_us, using=using)
+        return _advance(row, periodic, next_run_us=next_run_us, at_us=at_us, using=using)
 
 
 def confirm(names: Collection[str], *, at_us: int, using: str) -> None:
     """Record that a sweeper with the timetables of these schedules is running."""
     rows = ScheduleRow.objects.using(using)
     with read_committed(using):
-        rows.filter(pk__in=_lock(names, using)).update(confirmed_us=at_us)
+        rows.filter(pk__in=_lock(names, using)).update(**_confirmation(at_us))
+
+
+def retire(row: ScheduleRow, *, at_us: int, using: str) -> None:
+    """Mark a schedule as removed, unless a sweeper has confirmed it since it was read."""
+    rows = ScheduleRow.objects.using(using).filter(confirmed_us=row.confirmed_us)
+    retired_us = max(at_us, row.confirmed_us + 1)  # the clock may have been set back
+    with read_committed(using):
+        rows.filter(pk__in=_lock([row.pk], using)).update(retired_us=retired_us)
+
+
+def set_paused(periodic: PeriodicTask, *, is_paused: bool, using: str) -> bool:
+    """Pause or resume a schedule, and return whether that has changed it."""
+    rows = ScheduleRow.objects.using(using).filter(pk=periodic.task.module_path)
+    with read_committed(using):
+        at_us = now_us(using)
+        register(periodic, at_us=at_us, using=using)
+        updated = rows.exclude(is_paused=is_paused).update(
+            is_paused=is_paused,
+            timetable=str(periodic.timetable),
+            confirmed_us=at_us,
+            next_run_us=NEVER_US if is_paused else periodic.timetable.next_after(at_us),
+            error="",
+        )
+    return updated == 1
 
 
 def enqueue_due(row: ScheduleRow, periodic: PeriodicTask, *, at_us: int, using: str) -> str | None:
@@ -69,7 +125,7 @@ def enqueue_due(row: ScheduleRow, periodic: PeriodicTask, *, at_us: int, using: 
         if not _advance(row, periodic, next_run_us=next_run_us, at_us=at_us, using=using):
             return None
         hit("schedule.claim.after")
-        result_id = _enqueue(periodic, at_us, using)
+        result_id = _enqueue(row, periodic, at_us, using)
         hit("schedule.enqueue.after")
     hit("schedule.commit.after")
     return result_id
@@ -80,7 +136,8 @@ def enqueue_extra(periodic: PeriodicTask, *, using: str) -> str:
     with read_committed(using):
         at_us = now_us(using)
         register(periodic, at_us=at_us, using=using)
-        return _enqueue(periodic, at_us, using)
+        row = ScheduleRow.objects.using(using).select_for_update().get(pk=periodic.task.module_path)
+        return _enqueue(row, periodic, at_us, using)
 
 
 def save_error(row: ScheduleRow, error: str, *, using: str) -> None:
@@ -90,7 +147,13 @@ def save_error(row: ScheduleRow, error: str, *, using: str) -> None:
 
 
 def _unchanged(row: ScheduleRow, using: str) -> QuerySet[ScheduleRow]:
-    return ScheduleRow.objects.using(using).filter(pk=row.pk, next_run_us=row.next_run_us)
+    return ScheduleRow.objects.using(using).filter(
+        pk=row.pk, next_run_us=row.next_run_us, last_run_us=row.last_run_us, is_paused=row.is_paused
+    )
+
+
+def _confirmation(at_us: int) -> dict[str, object]:
+    return {"confirmed_us": at_us, "project": own_project(), "retired_us": None}
 
 
 def _lock(names: Collection[str], using: str) -> Collection[str]:
@@ -107,13 +170,17 @@ def _advance(
     if not _lock([row.pk], using):
         return False
     updated = _unchanged(row, using).update(
-        timetable=str(periodic.timetable), confirmed_us=at_us, next_run_us=next_run_us
+        timetable=str(periodic.timetable), next_run_us=next_run_us, error="", **_confirmation(at_us)
     )
     return updated == 1
 
 
-def _enqueue(periodic: PeriodicTask, at_us: int, using: str) -> str:
+def _enqueue(row: ScheduleRow, periodic: PeriodicTask, at_us: int, using: str) -> str:
+    # A run that is working now may still be postponed.
+    earlier = TaskRow.objects.using(using).filter(pk__in=planning.earlier_runs(row, at_us))
+    unfinished_ids = list(earlier.filter(finished_at=None).values_list("pk", flat=True))
     result = periodic.task.enqueue()
-    rows = ScheduleRow.objects.using(using).filter(pk=periodic.task.module_path)
-    rows.update(last_run_us=at_us, last_result_id=result.id, error="")
+    ScheduleRow.objects.using(using).filter(pk=row.pk).update(
+        last_run_us=at_us, last_result_id=result.id, unfinished_ids=unfinished_ids, error=""
+    )
     return result.id

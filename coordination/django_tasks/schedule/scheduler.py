@@ -5,15 +5,17 @@ import math
 import threading
 from typing import Final
 
+from django.db import Error as DjangoError
 from django.db import connections
 
+from coordination.connections.database_errors import is_transient
 from coordination.django_tasks.backend import QueueBackend
-from coordination.django_tasks.database_retry import DATABASE_OUTAGES
-from coordination.django_tasks.schedule import repository
+from coordination.django_tasks.schedule import planning, repository
 from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
-from coordination.django_tasks.schedule.tables import ScheduleRow
+from coordination.django_tasks.schedule.retirement import ScheduleRetirer
+from coordination.django_tasks.schedule.tables import NEVER_US, ScheduleRow
 from coordination.kernel.text_sanitizer import storable
-from coordination.observing.polling_loop import PollIntervals, run_loop
+from coordination.observing.polling_loop import SAFETY_POLL_S, PollIntervals, run_loop
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -24,8 +26,6 @@ RECHECK_S: Final = 0.25
 """How soon a row is read again after this or another process has changed it."""
 RETRY_S: Final = 5.0
 CONFIRM_US: Final = 25_000_000
-ABANDONED_US: Final = 90_000_000
-"""After this long without a confirmation, no running sweeper has a row's timetable."""
 
 
 class TaskScheduler:
@@ -37,6 +37,9 @@ class TaskScheduler:
         self._using = backend.database
         self._unapplied = set(self._tasks)
         """The schedules whose rows have not yet had this process's timetable."""
+        self._skipping: set[str] = set()
+        """The schedules whose skipped runs have been logged."""
+        self._retirer = ScheduleRetirer(self._using)
         self._wake_at = -math.inf
         # On SQLite any write can fail a transaction of the project, so confirmations begin only
         # when there is another timetable to keep out.
@@ -44,10 +47,11 @@ class TaskScheduler:
 
     def run(self, stop: threading.Event) -> None:
         """Enqueue each run when it is due, until `stop` is set."""
+        pause_s = PAUSE_MAX_S if self._tasks else SAFETY_POLL_S
         run_loop(
             self.name,
             self.step,
-            intervals=PollIntervals(busy_s=PAUSE_MAX_S, idle_s=PAUSE_MAX_S),
+            intervals=PollIntervals(busy_s=pause_s, idle_s=pause_s),
             stop=stop,
             due_in=lambda: self._wake_at - clock.monotonic(),
         )
@@ -58,12 +62,17 @@ class TaskScheduler:
         now_us = repository.now_us(self._using)
         started = clock.monotonic()
         pauses = [self._visit(task, rows.get(name), now_us) for name, task in self._tasks.items()]
-        self._wake_at = started + min(pauses, default=PAUSE_MAX_S)
         own = [
-            row for name, row in rows.items() if row.timetable == str(self._tasks[name].timetable)
+            row
+            for name, row in rows.items()
+            if row.timetable == str(self._tasks[name].timetable)
+            and not row.is_retired  # only a new plan may clear that mark
         ]
-        if self._confirms and any(now_us - row.confirmed_us > CONFIRM_US for row in own):
+        if self._confirms and any(abs(now_us - row.confirmed_us) > CONFIRM_US for row in own):
             repository.confirm([row.pk for row in own], at_us=now_us, using=self._using)
+        self._retirer.step(now_us)
+        idle_s = PAUSE_MAX_S if self._retirer.has_found_rows else SAFETY_POLL_S
+        self._wake_at = started + min(pauses, default=idle_s)
         return 0
 
     def _visit(self, periodic: PeriodicTask, row: ScheduleRow | None, now_us: int) -> float:
@@ -71,42 +80,63 @@ class TaskScheduler:
         if row is None:
             repository.register(periodic, at_us=now_us, using=self._using)
             return 0
-        if row.timetable != str(periodic.timetable):
-            return self._take_over(periodic, row, now_us)
-        self._unapplied.discard(row.pk)
-        if row.next_run_us <= now_us:
-            return self._enqueue(periodic, row, now_us)
-        return (row.next_run_us - now_us) / 1e6
-
-    def _take_over(self, periodic: PeriodicTask, row: ScheduleRow, now_us: int) -> float:
-        """Apply this process's timetable at its start, or once the row's own sweepers are gone."""
-        self._confirms = True
-        is_starting = row.pk in self._unapplied
-        if is_starting and row.next_run_us <= now_us:
-            next_run_us = row.next_run_us
-        elif is_starting:
-            next_run_us = periodic.timetable.next_after(now_us)
-        elif now_us - row.confirmed_us > ABANDONED_US:
-            next_run_us = periodic.timetable.next_after(row.confirmed_us)
-        else:
+        if row.is_paused:
+            return self._keep_paused(periodic, row, now_us)
+        has_other_timetable = row.timetable != str(periodic.timetable)
+        self._confirms |= has_other_timetable
+        next_run_us = planning.planned_run(
+            row, periodic.timetable, now_us=now_us, is_starting=row.pk in self._unapplied
+        )
+        if next_run_us is None:
             return PAUSE_MAX_S
-        repository.reschedule(
+        if has_other_timetable or row.is_retired or next_run_us != row.next_run_us:
+            self._reschedule(periodic, row, now_us, next_run_us=next_run_us)
+            return RECHECK_S
+        self._unapplied.discard(row.pk)
+        if next_run_us > now_us:
+            return (next_run_us - now_us) / 1e6
+        if result_id := repository.unstarted_run(row, periodic, at_us=now_us, using=self._using):
+            return self._skip(periodic, row, now_us, result_id)
+        self._skipping.discard(row.pk)
+        return self._enqueue(periodic, row, now_us)
+
+    def _keep_paused(self, periodic: PeriodicTask, row: ScheduleRow, now_us: int) -> float:
+        if row.next_run_us != NEVER_US:  # a sweeper of Concord 0.4 has applied its timetable
+            self._reschedule(periodic, row, now_us, next_run_us=NEVER_US)
+        return _seconds_to_next_run(periodic, now_us)  # it may have been resumed by then
+
+    def _skip(self, periodic: PeriodicTask, row: ScheduleRow, now_us: int, result_id: str) -> float:
+        next_run_us = periodic.timetable.next_after(now_us)
+        if not self._reschedule(periodic, row, now_us, next_run_us=next_run_us):
+            return RECHECK_S
+        if row.pk not in self._skipping:
+            logger.info("Skipping runs of periodic task %s until %s starts.", row.pk, result_id)
+            self._skipping.add(row.pk)
+        return _seconds_to_next_run(periodic, now_us)
+
+    def _reschedule(
+        self, periodic: PeriodicTask, row: ScheduleRow, now_us: int, *, next_run_us: int
+    ) -> bool:
+        return repository.reschedule(
             row, periodic, next_run_us=next_run_us, at_us=now_us, using=self._using
         )
-        return RECHECK_S
 
     def _enqueue(self, periodic: PeriodicTask, row: ScheduleRow, now_us: int) -> float:
         try:
             result_id = repository.enqueue_due(row, periodic, at_us=now_us, using=self._using)
-        except DATABASE_OUTAGES:
-            raise  # the loop waits for the database
         except Exception as error:  # a full queue, for example, must not hold up other schedules
-            if not row.error:
-                logger.exception("Cannot enqueue periodic task %s; will retry.", row.pk)
+            if isinstance(error, DjangoError) and is_transient(error):
+                raise  # the loop waits for the database
             text = storable(f"{type(error).__name__}: {error}")
             repository.save_error(row, text, using=self._using)
+            if not row.error:
+                logger.exception("Cannot enqueue periodic task %s; will retry.", row.pk)
             return RETRY_S
         if result_id is None:
             return RECHECK_S
         logger.info("Enqueued periodic task %s as %s.", row.pk, result_id)
-        return (periodic.timetable.next_after(now_us) - now_us) / 1e6
+        return _seconds_to_next_run(periodic, now_us)
+
+
+def _seconds_to_next_run(periodic: PeriodicTask, now_us: int) -> float:
+    return (periodic.timetable.next_after(now_us) - now_us) / 1e6

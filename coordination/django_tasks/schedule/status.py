@@ -17,7 +17,6 @@ from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.schedule.timetables import CronTimetable
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.suggestions import unknown_message
-from coordination.kernel.timestamps import from_us
 
 OVERDUE_US: Final = 30_000_000
 
@@ -35,7 +34,10 @@ class ScheduleStatus:
     last_run_at: datetime | None
     last_result_id: str
     next_run_at: datetime | None
-    """None until a sweeper has seen the schedule."""
+    """None until a sweeper has seen the schedule, and while it is paused."""
+    is_paused: bool
+    unstarted_id: str | None
+    """The id of an earlier run that must start before another one is enqueued."""
     is_overdue: bool
     error: str
 
@@ -51,7 +53,9 @@ def statuses() -> list[ScheduleStatus]:
         with translate_connection_errors(backend.database):
             rows = repository.read(tasks, using=backend.database)
             now_us = repository.now_us(backend.database)
-        found += [_status(backend, task, rows.get(name), now_us) for name, task in tasks.items()]
+            found += [
+                _status(backend, task, rows.get(name), now_us) for name, task in tasks.items()
+            ]
     return found
 
 
@@ -60,29 +64,39 @@ def run_now(name: str) -> str:
 
     Raises InvalidArgument for an unknown name, and the errors of `Queue.publish`.
     """
+    periodic, using = find(name)
+    with translate_connection_errors(using):
+        return repository.enqueue_extra(periodic, using=using)
+
+
+def find(name: str) -> tuple[PeriodicTask, str]:
+    """Return a periodic task and the database alias of its row. Raises InvalidArgument."""
     TASK_MODULES.load()
     backends = {backend.alias: backend for backend in task_backends(strict=True).usable}
     tasks = periodic_tasks(*backends) if backends else {}
     if name not in tasks:
         raise InvalidArgument(unknown_message("periodic task", name, list(tasks)))
-    using = backends[tasks[name].task.backend].database
-    with translate_connection_errors(using):
-        return repository.enqueue_extra(tasks[name], using=using)
+    return tasks[name], backends[tasks[name].task.backend].database
 
 
 def _status(
     backend: QueueBackend, periodic: PeriodicTask, row: ScheduleRow | None, now_us: int
 ) -> ScheduleStatus:
     timetable = periodic.timetable
+    unstarted_id = None
+    if row is not None:
+        unstarted_id = repository.unstarted_run(row, periodic, at_us=now_us, using=backend.database)
     return ScheduleStatus(
         name=periodic.task.module_path,
         backend=backend.alias,
         cron=timetable.expression if isinstance(timetable, CronTimetable) else None,
         every_s=None if isinstance(timetable, CronTimetable) else timetable.every_ms / 1000,
         timezone=str(timetable.zone) if isinstance(timetable, CronTimetable) else "",
-        last_run_at=from_us(row.last_run_us) if row and row.last_run_us else None,
+        last_run_at=row.last_run_at if row else None,
         last_result_id=row.last_result_id if row else "",
-        next_run_at=from_us(row.next_run_us) if row else None,
+        next_run_at=row.next_run_at if row else None,
+        is_paused=row is not None and row.is_paused,
+        unstarted_id=unstarted_id,
         is_overdue=row is not None and now_us - row.next_run_us > OVERDUE_US,
         error=row.error if row else "",
     )

@@ -1,8 +1,16 @@
 """The model that records the last and next run of each periodic task, beside the tasks' results."""
 
+from datetime import datetime
+from typing import Final
+
 from django.db import models
+from django.utils.translation import gettext_lazy as _
 
 from coordination.columns import ExactTextField
+from coordination.kernel.timestamps import from_us
+
+NEVER_US: Final = 32_503_680_000_000_000
+"""A paused schedule's next run, in the year 3000. It stops the sweepers of Concord 0.4 too."""
 
 
 class ScheduleRow(models.Model):
@@ -19,10 +27,34 @@ class ScheduleRow(models.Model):
     last_result_id = models.TextField(default="")
     # Why the run that is due could not be enqueued.
     error = models.TextField(default="")
+    is_paused = models.BooleanField(default=False, db_default=False)
+    # The project that confirmed the row last. Only that project may retire it.
+    project = models.TextField(null=True)
+    # When a sweeper found that the project no longer declares the schedule.
+    retired_us = models.BigIntegerField(null=True)
+    # The earlier runs that had not finished when the last one was enqueued.
+    unfinished_ids = models.JSONField(null=True)
 
     class Meta:
         db_table = "concord_schedule"
-        default_permissions = ()
+        default_permissions = ("view",)
+        verbose_name = _("schedule")
+        verbose_name_plural = _("schedules")
 
     def __str__(self) -> str:
         return str(self.name)
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether the schedule was removed. Concord 0.4 confirms a row, but leaves the mark."""
+        return self.retired_us is not None and self.retired_us > self.confirmed_us
+
+    @property
+    def last_run_at(self) -> datetime | None:
+        """When the last run was enqueued."""
+        return from_us(self.last_run_us) if self.last_run_us else None
+
+    @property
+    def next_run_at(self) -> datetime | None:
+        """When the next run is due, unless the schedule is paused."""
+        return None if self.is_paused else from_us(self.next_run_us)

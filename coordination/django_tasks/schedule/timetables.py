@@ -1,5 +1,6 @@
 """Computes when a periodic task is due. Times are microseconds since the epoch."""
 
+import re
 from dataclasses import dataclass
 from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -13,6 +14,7 @@ from coordination.kernel.timestamps import from_us, to_us
 
 CRON_FIELDS: Final = 5
 """The parser accepts seconds too, but then repeats or skips a daily run when the clocks change."""
+FIELD_SIZES: Final = {"minute": 60, "hour": 24, "day of month": 31, "month": 12, "day of week": 7}
 NICKNAMES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -26,14 +28,38 @@ NICKNAMES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class CronTimetable:
-    """The times of a cron expression, with the rules of Debian's cron for changes of the clocks."""
+    """The times of a cron expression in a time zone."""
 
     expression: str
     zone: ZoneInfo
 
     def next_after(self, at_us: int) -> int:
         """Return the first due time after `at_us`."""
-        times = CronSim(self.expression, from_us(at_us).astimezone(self.zone))
+        return min(self._next_of(expression, at_us) for expression in self._readings())
+
+    def oversized_steps(self) -> list[tuple[str, str]]:
+        """Return the name and text of each field with a step that exceeds it, such as `*/90`."""
+        fields = zip(FIELD_SIZES.items(), self.expression.split(), strict=True)
+        return [
+            (name, text)
+            for (name, size), text in fields
+            if any(int(step) > size for step in re.findall(r"/([0-9]+)", text))
+        ]
+
+    def _readings(self) -> list[str]:
+        """Return the expressions whose times together are right when the clocks change.
+
+        If the minute or hour starts with `*`, the parser drops the times of a skipped hour and
+        doubles those of a repeated one. Written as ranges, each time is due once.
+        """
+        minute, hour, *days = self.expression.split()
+        if hour in ("*", "*/1"):
+            return [self.expression]
+        once = " ".join([minute.replace("*", "0-59"), hour.replace("*", "0-23"), *days])
+        return [once, self.expression] if minute.startswith("*") else [once]
+
+    def _next_of(self, expression: str, at_us: int) -> int:
+        times = CronSim(expression, from_us(at_us).astimezone(self.zone))
         # In an hour that is repeated, the parser can return a time of its first pass.
         return next(due_us for due_us in map(to_us, times) if due_us > at_us)
 
@@ -82,9 +108,11 @@ def _parse_cron(cron: object, zone: ZoneInfo) -> CronTimetable:
     if len(fields) != CRON_FIELDS:
         raise _invalid_cron(cron, "wrong number of fields")
     try:
-        timetable.next_after(0)
+        next(CronSim(timetable.expression, from_us(0)))
     except (CronSimError, TypeError, AssertionError) as error:  # the last two for "1#2/3"
         problem = str(error).lower() if isinstance(error, CronSimError) else "bad step"
+        if "-" in text:
+            problem += ". A range must ascend: write 6-7 for sat-sun, and 22-23,0-2 for 22-2"
         raise _invalid_cron(cron, problem) from None
     except StopIteration:
         raise _invalid_cron(cron, "no date matches") from None

@@ -20,8 +20,11 @@ from coordination.audit.actions import Action
 from coordination.audit.groups import GROUPS
 from coordination.audit.permissions import ACTION_PERMISSIONS
 from coordination.audit.tables import AuditEntry
+from coordination.django_tasks.schedule import declarations
+from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import TaskRow
 from coordination.locks import tasks as lock_tasks
+from coordination.queues.app_modules import TASK_MODULES
 from coordination.transactions import tasks as transaction_tasks
 from coordination.transactions.stores.tables import Transaction
 from dashboard import urls
@@ -71,6 +74,8 @@ ALLOWED = {
     "cancel_task": {"cancel_task", OPERATOR},
     "retry_task": {"retry_task", OPERATOR},
     "run_schedule": {"run_schedule", OPERATOR},
+    "pause_schedule": {"pause_schedule", OPERATOR},
+    "resume_schedule": {"pause_schedule", OPERATOR},
     "view_payload": {"view_payload"},
 }
 LEGACY = [
@@ -79,7 +84,7 @@ LEGACY = [
 ]
 NAMED = sorted(set().union(*ALLOWED.values()) - {*LEGACY, *GROUPS})
 LEGACY_VIEWS = [f"view_{it}record" for it in ("transaction", "lock", "counter", "queue", "cache")]
-LEGACY_VIEWS += ["view_messagerecord", "view_transaction", "view_taskrow"]
+LEGACY_VIEWS += ["view_messagerecord", "view_transaction", "view_taskrow", "view_schedulerow"]
 
 # A route or an admin action, with the form's `verb` after a space → the action
 ROUTES = {
@@ -117,6 +122,8 @@ ROUTES = {
     "tasks-retry": "retry_task",
     "tasks-confirm-retry": "retry_task",
     "schedule-run": "run_schedule",
+    "schedule-pause": "pause_schedule",
+    "schedule-resume": "resume_schedule",
     "reveal": "view_payload",
 }
 POSTS_WITHOUT_EFFECT = {
@@ -139,6 +146,8 @@ ADMIN_ACTIONS = {
     "messagerecord discard": "discard_message",
     "taskrow cancel": "cancel_task",
     "taskrow retry": "retry_task",
+    "schedulerow pause": "pause_schedule",
+    "schedulerow resume": "resume_schedule",
     "cacherecord invalidate": "invalidate_cache",
     "cacherecord flush": "flush_cache",
     "cacherecord migrate": "migrate_cache_key",
@@ -152,7 +161,7 @@ ADMIN_ACTIONS = {
 
 
 @pytest.fixture
-def rows(backend):
+def rows(backend, monkeypatch):
     """Create a row of each model that has actions, and return them by model name."""
     tx = distributed_transaction("stuck", deadline=600, wait=False)
     tx.enlist("bank.a.deposit", account=2, cents=1)
@@ -164,6 +173,10 @@ def rows(backend):
     made += [counters.record(NAME, 1, store="database"), Transaction.objects.get(gid=tx.gid)]
     backend("database")
     made.append(TaskRow.objects.get(pk=add.enqueue().id))
+    TASK_MODULES.load()
+    monkeypatch.setattr(declarations, "_declared", {})
+    declarations.periodic(every=60)(add)
+    made.append(ScheduleRow.objects.create(name=add.module_path, next_run_us=1))
     return {row._meta.model_name: row for row in made}
 
 

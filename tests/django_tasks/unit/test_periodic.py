@@ -1,5 +1,6 @@
 """The arguments of `@periodic`, its times, and its system checks."""
 
+import importlib
 import secrets
 from datetime import UTC, date, datetime, timedelta
 
@@ -10,6 +11,7 @@ from coordination.django_tasks import periodic
 from coordination.django_tasks.schedule import declarations
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.timestamps import from_us, to_us
+from coordination.queues.app_modules import TASK_MODULES
 from tests.support.django_tasks import task_bodies
 
 MINUTE_US = 60_000_000
@@ -18,7 +20,7 @@ ZONES = ["Europe/Berlin", "America/New_York", "America/Santiago", "Australia/Lor
 
 @pytest.fixture(autouse=True)
 def _no_schedules(monkeypatch):
-    declarations.TASK_MODULES.load()
+    TASK_MODULES.load()
     monkeypatch.setattr(declarations, "_declared", {})
 
 
@@ -53,6 +55,24 @@ def test_hourly_run_goes_on_through_a_change_of_the_clocks(day):
     assert [times.next_after(at) for at in hours[:-1]] == hours[1:]
 
 
+@pytest.mark.parametrize("zone", [*ZONES, "America/Havana"])
+def test_change_of_the_clocks_moves_a_stepped_run_by_at_most_an_hour(zone):
+    times = timetable(cron="0 */12 * * *", timezone=zone)
+    due = times.next_after(utc(2027, 1, 1))
+    for _ in range(730):
+        following = times.next_after(due)
+        assert 11 * 60 <= (following - due) / MINUTE_US <= 13 * 60
+        due = following
+
+
+def test_minutes_of_a_skipped_hour_run_once_and_those_of_a_repeated_hour_go_on():
+    times = timetable(cron="*/20 2 * * *", timezone="Europe/Berlin")
+
+    assert times.next_after(utc(2027, 3, 28)) == utc(2027, 3, 28, 1)
+    assert times.next_after(utc(2027, 3, 28, 1)) == utc(2027, 3, 29)
+    assert times.next_after(utc(2027, 10, 31, 0, 40)) == utc(2027, 10, 31, 1)
+
+
 def test_cron_follows_the_setting_unless_it_names_a_zone(settings):
     settings.TIME_ZONE = "Asia/Tokyo"
     start = utc(2027, 1, 1)
@@ -78,6 +98,7 @@ def test_late_run_does_not_shift_an_interval(every):
         ({"cron": "0 0 30 2 *"}, "bad day-of-month"),
         ({"cron": "0 0 */20 * 1#5"}, "no date matches"),
         ({"cron": "0 0 * * 1#2/3"}, "is invalid"),
+        ({"cron": "0 0 * * sat-sun"}, "6-7"),
         ({"cron": 60}, "cron=60"),
         ({"cron": "@daily", "timezone": "Berlin"}, "timezone='Berlin'"),
         ({"every": 60, "timezone": "UTC"}, "has no effect"),
@@ -118,3 +139,28 @@ def test_checks_find_an_apps_schedules(settings, tmp_path, monkeypatch, cron, id
 
     assert message.id == f"concord.{id_}"
     assert app.name in message.msg
+
+
+@pytest.mark.parametrize(
+    ("crons", "ids"),
+    [
+        (["*/60 */24 * */12 *"], []),
+        (["@daily", "@hourly"], ["concord.W072"]),
+        (["@daily", "@daily"], ["concord.W072"]),
+        (["*/90 * * * *"], ["concord.W073"]),
+        (["0 0-23/36 * * *"], ["concord.W073"]),
+    ],
+)
+def test_check_warns_of_a_dropped_schedule_or_step(tmp_path, monkeypatch, crons, ids):
+    module = f"jobs{secrets.token_hex(4)}"
+    (tmp_path / f"{module}.py").write_text(
+        "from coordination.django_tasks import framework, periodic\n"
+        f"for cron in {crons}:\n @periodic(cron)\n @framework.task\n def sync(): ...\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    importlib.reload(importlib.import_module(module))  # a reload drops no schedule
+
+    messages = check_schedules(None)
+
+    assert [message.id for message in messages] == ids
+    assert all(f"{module}.sync" in message.msg for message in messages)

@@ -32,7 +32,7 @@ def every_status(backend: QueueBackend, queue: str) -> dict[str, str]:
 
 def task_operator():
     """Create a staff user who may perform every action on tasks."""
-    permissions = ("view_dashboard", "cancel_task", "retry_task", "run_schedule")
+    permissions = ("view_dashboard", "cancel_task", "retry_task", "run_schedule", "pause_schedule")
     return make_user("otto", *permissions, is_staff=True)
 
 

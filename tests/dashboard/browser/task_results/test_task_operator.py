@@ -116,7 +116,7 @@ def test_admin_cancels_more_than_one_page_of_tasks(web, open_tab, backend, name)
         looks.check_width(page, "tasks-admin-task")
 
 
-def test_run_a_periodic_task_now(web, open_tab):
+def test_run_pause_and_resume_a_periodic_task(web, open_tab):
     with open_tab(web, task_operator()) as page:
         page.goto("/task-results/")
         page.locator("main").get_by_role("link", name="Schedule", exact=True).click()
@@ -127,6 +127,23 @@ def test_run_a_periodic_task_now(web, open_tab):
         ScheduleRow.objects.update(next_run_us=10**15)
         page.reload()
         expect(row).to_contain_text("Overdue")
+        expect(row).to_contain_text("Runs are skipped")
+        other = page.locator("tr", has_text="refresh_prices")
+        other.get_by_role("button", name="Pause").click()
+        confirm(page, "Pause schedule")
+        expect(other).to_contain_text("Paused")
         looks.take(page, "tasks-schedule")
+        other.get_by_role("button", name="Resume").click()
+        confirm(page, "Resume schedule")
+        expect(other).not_to_contain_text("Paused")
         row.get_by_role("link").last.click()
         expect(page.locator("h1")).to_contain_text("send_report")
+
+        page.goto("/admin/coordination/schedulerow/")
+        looks.check_width(page, "schedules-admin")
+        page.get_by_role("link", name="send_report").click()
+        page.get_by_role("button", name="Pause schedule").click()
+        page.get_by_label("Reason").fill("see incident OPS-4410")
+        looks.check_width(page, "schedules-admin-confirm")
+        page.get_by_role("button", name="Pause").click()
+        expect(page.get_by_role("button", name="Resume schedule")).to_be_visible()

@@ -11,6 +11,7 @@ from coordination.django_tasks.operator.states import listed_tasks
 from coordination.django_tasks.schedule import declarations
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import TaskRow
+from coordination.queues.app_modules import TASK_MODULES
 from tests.support.audit_log import outcomes
 from tests.support.dashboard.task_results import cancelled, scheduled, task_operator
 from tests.support.dashboard.users import signed_in
@@ -124,7 +125,7 @@ def test_invalid_selection_changes_nothing(client, database, name, form):
 
 @pytest.mark.core
 def test_schedule_shows_runs_and_runs_a_task_now(client, database, name, monkeypatch):
-    declarations.TASK_MODULES.load()
+    TASK_MODULES.load()
     monkeypatch.setattr(declarations, "_declared", {})
     assert "No periodic tasks" in client.get("/schedule/").text
     task = periodic(every=3600)(task_bodies.add.using(queue_name=name))

@@ -8,7 +8,11 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination.checks.registration import TAG, with_settings
 from coordination.connections.backend_settings import task_entries
-from coordination.django_tasks.schedule.declarations import TASK_MODULES, periodic_tasks
+from coordination.django_tasks.schedule.declarations import (
+    TASK_MODULES,
+    PeriodicTask,
+    periodic_tasks,
+)
 from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.queues.app_modules import CONSUMER_MODULES
 
@@ -19,6 +23,30 @@ def check_schedules(settings: Settings) -> Iterator[CheckMessage]:
     """Check that `@periodic` accepts its arguments in each app's `tasks` module (E071)."""
     for module, error in TASK_MODULES.decorator_errors():
         yield Error(f"A @periodic in {module} is invalid: {error}", id="concord.E071")
+    for name, periodic in periodic_tasks().items():
+        yield from _schedule_warnings(name, periodic)
+
+
+def _schedule_warnings(name: str, periodic: PeriodicTask) -> Iterator[CheckMessage]:
+    """Warn of a schedule that was dropped (W072), and of a step that has no effect (W073)."""
+    from coordination.django_tasks.schedule.timetables import CronTimetable
+
+    if periodic.replaced:
+        dropped = ", ".join(f"'{timetable}'" for timetable in periodic.replaced)
+        yield checks.Warning(
+            f"Periodic task {name} is defined more than once, and only its last definition runs. "
+            f"These schedules are dropped: {dropped}.",
+            hint="Give each schedule a function with a name of its own.",
+            id="concord.W072",
+        )
+    if isinstance(periodic.timetable, CronTimetable):
+        for field, text in periodic.timetable.oversized_steps():
+            yield checks.Warning(
+                f"Periodic task {name} has the {field} {text!r}. A step that is larger than its "
+                "field matches only the first value, so the task runs more often than that.",
+                hint="For an interval, use every=, as in every=timedelta(minutes=90).",
+                id="concord.W073",
+            )
 
 
 @register(TAG)

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from coordination.django_tasks.control import cancel, retry
     from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
     from coordination.django_tasks.schedule.declarations import periodic
+    from coordination.django_tasks.schedule.operations import pause_schedule, resume_schedule
 
 __all__ = [
     "QueueBackend",
@@ -19,7 +20,9 @@ __all__ = [
     "TaskDeadLettered",
     "TaskDiscarded",
     "cancel",
+    "pause_schedule",
     "periodic",
+    "resume_schedule",
     "retry",
 ]
 
@@ -29,7 +32,9 @@ _MODULES = {
     "TaskDeadLettered": "errors",
     "TaskDiscarded": "errors",
     "cancel": "control",
+    "pause_schedule": "schedule.operations",
     "periodic": "schedule.declarations",
+    "resume_schedule": "schedule.operations",
     "retry": "control",
 }
 if not TYPE_CHECKING:  # a type checker would accept any name

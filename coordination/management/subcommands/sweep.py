@@ -14,7 +14,7 @@ from coordination import conf
 from coordination.caches.client import pending_deletions
 from coordination.connections.django_db import database
 from coordination.connections.django_db.introspection import writable_aliases
-from coordination.django_tasks.schedule.declarations import TASK_MODULES, periodic_tasks
+from coordination.django_tasks.schedule.declarations import TASK_MODULES
 from coordination.exceptions import CoordinationError
 from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.incident_threads import make_incident_threads
@@ -117,8 +117,7 @@ def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | T
     try:
         for backend in backends.usable:
             jobs.append(TaskReconciler(backend, pollers.get(backend.database)))
-            if periodic_tasks(backend.alias):
-                jobs.append(TaskScheduler(backend))
+            jobs.append(TaskScheduler(backend))
     except (CoordinationError, ImproperlyConfigured):
         logger.exception("The sweeper cannot use the TASKS setting.")
     return jobs

@@ -189,6 +189,32 @@ class Schedule(Tasks):
         return status.run_now(self.task.module_path)
 
 
+class ActiveSchedule(Schedule):
+    before = "active"
+    stores = ("postgresql",)
+
+    def set_up(self):
+        super().set_up()
+        self.resume()
+
+    def state(self):
+        return "paused" if status.statuses()[0].is_paused else "active"
+
+    def pause(self):
+        return django_tasks.pause_schedule(self.task.module_path)
+
+    def resume(self):
+        return django_tasks.resume_schedule(self.task.module_path)
+
+
+class PausedSchedule(ActiveSchedule):
+    before = "paused"
+
+    def set_up(self):
+        super().set_up()
+        self.pause()
+
+
 class DueSchedule(Schedule):
     is_role = True
 
@@ -249,5 +275,7 @@ ROWS = [
     ),
     *rows(PurgedTask, "reconcile", after="FAILED"),
     *rows(Schedule, "run_now", after="ready=2"),
+    *rows(ActiveSchedule, "pause", after="paused", returns=True, covers="pause_schedule"),
+    *rows(PausedSchedule, "resume", after="active", returns=True, covers="resume_schedule"),
     *rows(DueSchedule, "enqueue_due", after="ready=2"),
 ]

@@ -35,7 +35,7 @@ from coordination.queues.client.options import OMITTED, Omitted, Seconds
 from coordination.queues.client.publisher import publish
 from coordination.queues.client.reservation import Reservation, ReservedBatch
 from coordination.queues.core.capability_errors import unsupported
-from coordination.queues.core.declarations import OPTION_NAMES, REQUIRED_FIELDS, SETTING_FIELDS
+from coordination.queues.core.declarations import OPTION_NAMES, SETTING_FIELDS
 from coordination.queues.core.op_id_digests import digest_of
 from coordination.queues.core.types import (
     BATCH_MAX,
@@ -74,12 +74,8 @@ class Queue:
 
     @property
     def given(self) -> dict[str, Any]:
-        """The options that the caller passed to `queue()`, as `Declaration` fields.
-
-        The backoff is left out: outbox rows and transactions carry these fields to other processes,
-        and earlier releases reject a field that they do not know.
-        """
-        return {field: value for field, value in self._given.items() if field in REQUIRED_FIELDS}
+        """The options that the caller passed to `queue()`, as `Declaration` fields."""
+        return dict(self._given)
 
     @property
     def declared(self) -> Declaration:
@@ -183,7 +179,7 @@ class Queue:
             digest=digest_of(batch) if has_op_id else "",
             within=within,
             name=self.name,
-            given=self._given and self.given,
+            given=self._given,
         )
 
     def reserve(

@@ -72,10 +72,10 @@ class QueueEffects:
 
 def _declared_options(target: "queues.Queue") -> dict[str, Any]:
     """Return the options that the caller passed for `target`, as keyword arguments of `queue()`."""
-    options = target.given
-    if "visibility_ms" in options:
-        options["visibility"] = options.pop("visibility_ms") / 1000
-    return options
+    return {
+        declarations.OPTION_NAMES[field]: value / 1000 if field.endswith("_ms") else value
+        for field, value in target.given.items()
+    }
 
 
 register_provider(QUEUE, QueueEffects())

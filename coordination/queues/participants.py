@@ -23,7 +23,7 @@ from coordination.queues.client.message import build_message, encode_message
 from coordination.queues.client.tracing import with_trace_context
 from coordination.queues.core import declarations as queue_declarations
 from coordination.queues.core.types import BATCH_MAX, RESULT_TTL_MS, Declaration, OutgoingMessage
-from coordination.queues.stores import declaration_cache as declarations
+from coordination.queues.outbox.carried_options import declare_carried
 from coordination.queues.stores import defaults, publishing
 from coordination.queues.stores.backends import queue_holds, queue_store
 from coordination.queues.stores.message_encryption import encrypt_batch
@@ -211,7 +211,7 @@ def _decode_batch(
 
 
 def _declaration(store: str, name: str, given: Mapping[str, Any] | None = None) -> Declaration:
-    return declarations.get_declaration(queue_store(store), name, given or {})
+    return declare_carried(queue_store(store), name, given or {})
 
 
 def _initial_declaration(name: str, given: Mapping[str, Any]) -> Declaration:

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from functools import partial
 
-from django.db import DatabaseError, InterfaceError, connections
+import django.db
+from django.db import connections
 from django.db.models import BigIntegerField, Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Coalesce, Now
 
@@ -31,9 +32,9 @@ from coordination.failpoints import hit
 from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.queues.core.types import OutgoingMessage
+from coordination.queues.outbox.carried_options import declare_carried
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.queues.stores.backends import queue_store
-from coordination.queues.stores.declaration_cache import get_declaration
 from coordination.queues.stores.publishing import PARTLY_REJECTED, publish
 from coordination.runtime.retry import pause_ms
 
@@ -109,7 +110,7 @@ def _relay_database(using: str, stop: threading.Event | None = None) -> int:
         if not is_replica(using) and has_outbox(using):
             with statement_deadline(using):
                 return _relay_batch(using, _due(using), stop)
-    except (DatabaseError, InterfaceError) as error:
+    except django.db.Error as error:
         logger.warning(
             "could not relay the outbox of database %s, so its messages stay unpublished: %s",
             using,
@@ -224,7 +225,7 @@ def _has_earlier_in_group(
 def _publish(rows: Sequence[OutboxMessage]) -> None:
     first = rows[0]
     store = queue_store(first.store)
-    queue = get_declaration(store, first.queue, first.given)
+    queue = declare_carried(store, first.queue, first.given)
     batch = [OutgoingMessage(**row.outgoing) for row in rows]
     result_ttl_ms = conf.current().op_id_ttl_ms
     publish(store, queue, batch, op=first.op, result_ttl_ms=result_ttl_ms, digest=first.content)

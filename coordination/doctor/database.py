@@ -48,7 +48,8 @@ SELECT current_setting('server_version_num')::int, current_setting('server_versi
        current_setting('fsync'), current_setting('synchronous_commit'),
        current_setting('transaction_read_only')::bool,
        (SELECT count(*) FROM pg_stat_replication
-        WHERE current_setting('synchronous_standby_names') = '')
+        WHERE current_setting('synchronous_standby_names') = ''),
+       current_setting('server_encoding')
 """
 
 
@@ -65,6 +66,7 @@ class PostgresServerStatus:
     read_only: bool = False
     async_standbys: int = 0
     """The number of asynchronous standbys, which commits do not wait for."""
+    encoding: str = "UTF8"
 
 
 def roles_of(alias: str) -> frozenset[str]:
@@ -214,10 +216,22 @@ def check_server(
             "on Concord's own (cc:...), run manage.py concord resolve.",
             id="concord.W132",
         )
+    if roles and status.encoding != "UTF8":
+        yield _encoding_warning(alias, status.encoding)
     if roles:
         yield from check_durability(
             alias, fsync=status.fsync, synchronous_commit=status.synchronous_commit
         )
+
+
+def _encoding_warning(alias: str, encoding: str) -> CheckMessage:
+    return Warning(
+        f"The database {alias!r} has the encoding {encoding}, but Django and Concord need UTF-8. "
+        "It can reject names, messages and task results that contain non-ASCII characters.",
+        hint="Create a database with `createdb --encoding=UTF8 --template=template0`, and move "
+        "the data there with pg_dump and pg_restore.",
+        id="concord.W119",
+    )
 
 
 def _pooler_error(alias: str) -> CheckMessage:

@@ -18,13 +18,16 @@ from django.utils.log import log_response
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+)
 from coordination.connections.django_db.deadlines import custom_deadline
-from coordination.connections.django_db.errors import READ_ONLY, UNREACHABLE
+from coordination.connections.django_db.errors import UNREACHABLE
 from coordination.translatable import Text
 
 PING_S: Final = 4.0
 RETRY_AFTER_S: Final = 10
-_DISK_FULL: Final = "53100"
 
 # No user can be authenticated now, so the page has no address, name or error text.
 _UNREACHABLE: Final = _("The database is unreachable")
@@ -57,7 +60,7 @@ def with_outage_page(
         try:
             return BaseHandler().make_view_atomic(route.callback)(request, *args, **kwargs)
         except (django.db.Error, *UNREACHABLE) as error:
-            if getattr(error.__cause__, "sqlstate", None) in (READ_ONLY, _DISK_FULL):
+            if classify(error) in (ErrorKind.READ_ONLY, ErrorKind.FULL):
                 return _unavailable(request, render, _REJECTS_WRITES, error)
             if _ping() is None:
                 raise

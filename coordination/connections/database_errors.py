@@ -66,6 +66,8 @@ _POSTGRESQL_MESSAGES: Final = (
     (sqlstates.PROGRAM_LIMIT_EXCEEDED, "NOTIFY", ErrorKind.FULL),
 )
 """The errors that share their SQLSTATE with another kind, and a part of their message."""
+_WRAPAROUND_FUNCTIONS: Final = ("GetNewTransactionId", "GetNewMultiXactId")
+"""These identify a refusal to assign transaction ids, also if the server translates messages."""
 
 _SQLITE_NAMES: Final[dict[ErrorKind, tuple[str, ...]]] = {
     ErrorKind.UNREACHABLE: ("SQLITE_CANTOPEN", "SQLITE_IOERR", "SQLITE_CORRUPT", "SQLITE_NOTADB"),
@@ -105,6 +107,8 @@ _CLASS_NAMES: Final = {
     "OutcomeUnknown": ErrorKind.UNREACHABLE,
     "OperationalError": ErrorKind.UNREACHABLE,
     "InterfaceError": ErrorKind.UNREACHABLE,
+    # psycopg raises this if a COMMIT gets two replies, one from the server and one from a pooler.
+    "InternalError": ErrorKind.UNREACHABLE,
     "DataError": ErrorKind.BAD_VALUE,
     "IntegrityError": ErrorKind.CONSTRAINT,
 }
@@ -135,8 +139,14 @@ def is_transient(error: BaseException | None) -> bool:
 
 def sqlstate_of(error: BaseException | None) -> str:
     """Return the SQLSTATE that the server sent for `error`, or "" if it sent none."""
+    cause = driver_error(error)
+    return getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None) or ""
+
+
+def driver_error(error: BaseException | None) -> BaseException | None:
+    """Return the innermost database error in `error`, or None if it is another exception."""
     chain = _chain(error)
-    return _own_sqlstate(chain[-1]) if chain else ""
+    return chain[-1] if chain else None
 
 
 def _chain(error: BaseException | None) -> list[BaseException]:
@@ -155,17 +165,13 @@ def _packages(error: BaseException) -> set[str]:
     return {base.__module__.partition(".")[0] for base in type(error).__mro__}
 
 
-def _own_sqlstate(error: BaseException) -> str:
-    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""
-
-
 def _kind_by_code(error: BaseException) -> ErrorKind | None:
     if _packages(error) & _MYSQL_DRIVERS:
         return _mysql_kind(error)
     if name := getattr(error, "sqlite_errorname", ""):
         is_missing = any(text in str(error) for text in _SQLITE_MISSING_SCHEMA)
         return ErrorKind.MISSING_SCHEMA if is_missing else _kind_by_prefix(name, _SQLITE_NAMES)
-    if sqlstate := _own_sqlstate(error):
+    if sqlstate := sqlstate_of(error):
         return _postgresql_kind(error, sqlstate)
     return None
 
@@ -173,6 +179,8 @@ def _kind_by_code(error: BaseException) -> ErrorKind | None:
 def _postgresql_kind(error: BaseException, sqlstate: str) -> ErrorKind:
     if ends_session(error):
         return ErrorKind.UNREACHABLE
+    if getattr(getattr(error, "diag", None), "source_function", None) in _WRAPAROUND_FUNCTIONS:
+        return ErrorKind.READ_ONLY
     summary = str(error).partition("\n")[0]  # later lines can quote the caller's values
     for shared_sqlstate, text, kind in _POSTGRESQL_MESSAGES:
         if sqlstate == shared_sqlstate and text in summary:

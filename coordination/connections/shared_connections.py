@@ -25,8 +25,8 @@ from coordination import runtime
 from coordination.connections import fork_resets
 from coordination.connections.bounded_pool import BoundedPool, Loan, PoolExhausted
 from coordination.connections.django_db import patches
-from coordination.connections.django_db.errors import close_if_standby, discard, is_read_only
-from coordination.connections.django_db.lifecycle import is_pooled
+from coordination.connections.django_db.errors import discard, is_read_only
+from coordination.connections.django_db.lifecycle import expire_if_read_only, is_pooled
 from coordination.connections.postgresql import process_pool
 from coordination.runtime import clock
 
@@ -171,9 +171,8 @@ def _return_session(connection: Any, loan: _SessionLoan) -> None:
     with suppress(django.db.Error):  # the session is gone then
         if (pipeline := vars(connection).get("concord_pipeline")) is not None:
             pipeline.drain()
-        is_open = connection.vendor == "postgresql" and raw is not None and not raw.closed
-        if is_open and connection.errors_occurred:
-            close_if_standby(connection)
+        if connection.errors_occurred or session is None:  # shared ones expire in their pool
+            expire_if_read_only(connection)
         _drop_others_if_lost(loan)
         if session is not None and raw is session.raw and _is_reusable(connection, raw):
             session.state = patches.detach_session(connection)

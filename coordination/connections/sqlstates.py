@@ -26,3 +26,13 @@ CONNECTION_FAILURES: Final = ("08", "57P01", "57P02", "57P03", "57P05", "25P03",
 """The prefixes after which the outcome of the running statement is unknown."""
 STALE_PREPARED_STATEMENT: Final = ("26000", FEATURE_NOT_SUPPORTED)
 """The statement must be prepared again: DISCARD has removed it, or the schema has changed."""
+CLASSES_WITHOUT_VALUES: Final = ("08", "25", "40", "53", "55", "57", "CC")
+"""The SQLSTATE classes for connections, conflicts, limits, timeouts and Concord's own errors."""
+CONSTRAINT_KINDS: Final = {
+    "23001": "foreign key",
+    "23502": "not-null",
+    "23503": "foreign key",
+    UNIQUE_VIOLATION: "unique",
+    "23514": "check",
+    "23P01": "exclusion",
+}

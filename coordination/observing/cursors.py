@@ -10,6 +10,7 @@ import json
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from coordination.connections import sqlstates
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError, StatementResult
 
@@ -45,7 +46,6 @@ WITH given AS (
     RETURNING 1
 ) SELECT 1 / (count(*) = (SELECT count(*) FROM given))::int FROM moved
 """
-_DIVIDED_BY_ZERO: Final = "22012"
 
 
 class CursorMove(NamedTuple):
@@ -90,6 +90,6 @@ def run_if_cursor_unchanged(using: str, *statements: Statement) -> list[Statemen
         # PostgreSQL runs one pipeline as one transaction.
         return database.run(using, *statements)
     except StatementError as error:
-        if error.sqlstate == _DIVIDED_BY_ZERO:
+        if error.sqlstate == sqlstates.DIVISION_BY_ZERO:
             raise CursorMoved from error
         raise

@@ -9,10 +9,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from threading import Event as Flag
 
-import django.db
 from django.db import connections
 
-from coordination.connections.django_db.database import StatementError
+from coordination.connections.database_errors import (
+    DATABASE_ERRORS,
+)
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.connections.sqlite.django_file import close_replaced_files
@@ -37,7 +38,7 @@ SAFETY_POLL_S = 300.0
 STOP_CHECK_S = 0.5
 """How often a loop that waits for a wakeup checks for a stop, and for a late `Poller`."""
 BACKOFF_BASE_MS, BACKOFF_CAP_MS = 100, 3_000
-OUTAGE_ERRORS = (CoordinationError, StatementError, django.db.Error)
+OUTAGE_ERRORS = (CoordinationError, *DATABASE_ERRORS)
 """The errors that an outage causes. Any other error is a bug and is logged with its traceback."""
 
 

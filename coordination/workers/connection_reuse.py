@@ -14,7 +14,10 @@ from django.db import connections
 
 from coordination.celery_support.default_routes import RUN_GRANTED_TASK, TASK_PREFIX
 from coordination.connections import celery_compat, celery_patches
-from coordination.connections.django_db.lifecycle import return_pooled_connections
+from coordination.connections.django_db.lifecycle import (
+    expire_if_read_only,
+    return_pooled_connections,
+)
 from coordination.runtime import clock
 
 IDLE_MAX_S: Final = 5.0
@@ -57,6 +60,8 @@ class ConnectionReuse(threading.local):
         if failed or not _reuses(sender):
             self._fixup.on_task_postrun(sender)
         elif not sender.request.is_eager:
+            for connection in connections.all(initialized_only=True):
+                expire_if_read_only(connection)
             return_pooled_connections()
             self._fixup.close_cache()
             self._reusable_until = clock.monotonic() + IDLE_MAX_S

@@ -11,6 +11,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 
 import pytest
+from django.dispatch import Signal
 from packaging.requirements import Requirement
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -64,6 +65,7 @@ PRIVATE = {
         "django.db.models.sql:Query": "base_table_class high_mark standard_ordering self.alias_map",
         "django.db.models.sql.datastructures:BaseTable": "as_sql self.table_alias",
         "django.db.transaction:Atomic": "self._from_testcase using= savepoint= durable=",
+        "django.dispatch:Signal": "self.receivers",
         "django.http:StreamingHttpResponse": "self._resource_closers",
         "django.test:SimpleTestCase": "_callSetUp",
         "django.test.runner": "_worker_id",
@@ -144,6 +146,16 @@ def test_private_name_exists(path, name):
 @pytest.mark.parametrize("name", ["_renamed", "self._renamed", "renamed="])
 def test_missing_name_is_detected(name):
     assert not exists("kazoo.client:KazooClient", name)
+
+
+def test_signal_still_holds_each_receiver_in_the_second_place():
+    def receiver(**_):
+        pass
+
+    signal = Signal()
+    signal.connect(receiver, weak=False)
+
+    assert [entry[1] for entry in signal.receivers] == [receiver]
 
 
 def test_celery_settings_still_hold_their_key_converters():

@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connections, transaction
+import django.db
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import conf
@@ -107,7 +108,7 @@ class PendingDeletion:
             if self.row is not None:
                 with statement_deadline(str(self.row._state.db)), tenants.activated({}):
                     self.row.delete(using=self.row._state.db)
-        except (CoordinationError, DatabaseError, InterfaceError) as error:
+        except (CoordinationError, django.db.Error) as error:
             logger.warning(
                 "delete_on_commit failed after the commit (%s); `concord sweep` will delete the "
                 "keys from cache %s",

@@ -8,7 +8,8 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
 
-from django.db import DatabaseError, InterfaceError, connections
+import django.db
+from django.db import connections
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 
@@ -101,7 +102,7 @@ def _try_sweep(using: str) -> int:
         if not is_replica(using) and has_table(using, CacheRemoval._meta.db_table):
             with statement_deadline(using):
                 return sweep_database(using)
-    except (DatabaseError, InterfaceError) as error:
+    except django.db.Error as error:
         logger.warning(
             "Could not process pending cache deletions in database %s: %s",
             using,

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from coordination import conf
+from coordination.connections import sqlstates
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.kernel.events import StoreEvent
@@ -21,7 +22,6 @@ from coordination.observing.projections import RecordKeys
 
 OBJECT: Final = "cache"
 _ATTEMPTS: Final = 5
-_UNIQUE_VIOLATION: Final = "23505"
 _APPEND: Final = """
 INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
 SELECT %s, 'cache', %s, coalesce(max(version), 0) + 1, clock_timestamp(), %s, %s, %s::jsonb
@@ -44,7 +44,7 @@ def log_action(kind: str, alias: str, *, actor: str, data: Mapping[str, Any]) ->
             database.run(settings.transactions.using, Statement(_APPEND, values))
         except StatementError as error:
             # A concurrent action took this version number, so try the next one.
-            if error.sqlstate != _UNIQUE_VIOLATION or not attempts_left:
+            if error.sqlstate != sqlstates.UNIQUE_VIOLATION or not attempts_left:
                 raise
         else:
             return

@@ -26,8 +26,6 @@ from coordination.connections.django_db import (
 )
 from coordination.connections.django_db.connecting import connect_by
 from coordination.connections.django_db.errors import (
-    NOT_IN_PREREQUISITE_STATE,
-    UNDEFINED_OBJECT,
     UNREACHABLE,
     ConnectionLost,
     StatementError,
@@ -46,8 +44,6 @@ from coordination.exceptions import NotSupportedByStore, StoreUnavailable
 from coordination.runtime import clock, deadlines
 
 __all__ = [
-    "NOT_IN_PREREQUISITE_STATE",
-    "UNDEFINED_OBJECT",
     "UNREACHABLE",
     "ConnectionLost",
     "Statement",

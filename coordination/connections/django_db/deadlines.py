@@ -22,19 +22,23 @@ from psycopg.pq import TransactionStatus
 from psycopg.waiting import Ready, Wait, wait_poll
 
 from coordination.connections import psycopg_patches
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+)
 from coordination.connections.django_db import lazy_transaction, lost_sessions, patches
 from coordination.connections.django_db.connecting import cancel_within, connect_by
 from coordination.connections.django_db.database import (
     close_if_in_transaction,
     in_transaction,
     require_time_left,
-    translate_error,
 )
 from coordination.connections.django_db.errors import (
     DatabaseOutcomeUnknown,
     DatabaseUnavailable,
     ends_session,
 )
+from coordination.connections.django_db.lifecycle import reconnect_after
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.django_db.polling import (
     NO_TIME_LEFT,
@@ -69,11 +73,11 @@ def translate_timeouts(using: str) -> Iterator[None]:
     in_outer_transaction = in_transaction(using)
     require_time_left(using)
     if connection.vendor != "postgresql":
-        with _closing_after_error(using):
+        with _closing_after_error(using, leaves_read_only=True):
             yield
         return
     try:
-        with _closing_after_error(using), statement_deadline(using):
+        with _closing_after_error(using, leaves_read_only=True), statement_deadline(using):
             # Inside a transaction, Django cannot reconnect.
             if not connection.in_atomic_block or lazy_transaction.is_waiting(connection):
                 connection.close_if_health_check_failed()
@@ -81,6 +85,8 @@ def translate_timeouts(using: str) -> Iterator[None]:
             raw = connection.connection
             yield
     except (OperationalError, InterfaceError, InternalError) as error:
+        if classify(error) is ErrorKind.READ_ONLY:
+            raise  # the session may be closed by now, but the server did answer
         is_lost = raw is None or raw.closed or ends_session(error.__cause__)
         if not is_lost or isinstance(error, CoordinationError):
             raise
@@ -95,24 +101,25 @@ def translate_connection_errors(using: str) -> Iterator[None]:
     """Translate timeouts, lost connections and read-only server errors into Concord's errors.
 
     A timeout or lost connection raises OutcomeUnknown, or StoreUnavailable inside a transaction. A
-    write to a read-only standby raises StoreUnavailable. Each query is limited to `STATEMENT_MS`.
+    write to a read-only database raises StoreUnavailable. Each query is limited to `STATEMENT_MS`.
     """
     in_outer_transaction = in_transaction(using)
     try:
         with translate_timeouts(using):
             yield
-    except (OperationalError, InterfaceError) as error:
-        if isinstance(error, DatabaseUnavailable | DatabaseOutcomeUnknown):
+    except (DatabaseUnavailable, DatabaseOutcomeUnknown):
+        raise
+    except DjangoError as error:
+        if classify(error) is ErrorKind.READ_ONLY:
+            raise StoreUnavailable(
+                f"database {using!r} is read-only: {error}", store=using, reason=str(error)
+            ) from error
+        if not isinstance(error, OperationalError | InterfaceError):
             raise
         error_class = StoreUnavailable if in_outer_transaction else OutcomeUnknown
         raise error_class(
             f"database {using!r} failed: {error}", store=using, reason=str(error)
         ) from error
-    except InternalError as error:
-        translated = translate_error(error, connection=connections[using])
-        if isinstance(translated, StoreUnavailable):  # the server is a read-only standby
-            raise translated from error
-        raise
 
 
 @contextmanager
@@ -136,14 +143,19 @@ def atomic_with_deadline(using: str, *setup: str, is_own: bool = False) -> Itera
 
 
 @contextmanager
-def _closing_after_error(using: str) -> Iterator[None]:
-    """Close a transaction that stays open because a signal handler raised inside `atomic()`."""
+def _closing_after_error(using: str, *, leaves_read_only: bool = False) -> Iterator[None]:
+    """Close a transaction that stays open because a signal handler raised inside `atomic()`.
+
+    With `leaves_read_only`, also give up a session whose read-only server has rejected a write.
+    """
     in_outer_transaction = in_transaction(using)
     try:
         yield
-    except BaseException:
+    except BaseException as error:
         if not in_outer_transaction:
             close_if_in_transaction(using)
+        if leaves_read_only and classify(error) is ErrorKind.READ_ONLY:
+            reconnect_after(error, using=using)
         raise
 
 

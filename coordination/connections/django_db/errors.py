@@ -4,6 +4,7 @@ import psycopg
 from django.db import DatabaseError, InterfaceError, NotSupportedError, OperationalError
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination.connections import sqlstates
 from coordination.exceptions import (
     CoordinationError,
     NotSupportedByStore,
@@ -12,21 +13,8 @@ from coordination.exceptions import (
     TransactionAborted,
 )
 
-UNDEFINED_OBJECT = "42704"
-NOT_IN_PREREQUISITE_STATE = "55000"
-READ_ONLY = "25006"
-SERIALIZATION_FAILURE = "40001"
-
-CONNECTION_FAILURES = ("08", "57P01", "57P02", "57P03", "57P05", "25P03", "25P04")
-"""SQLSTATE prefixes after which the outcome of the running statement is unknown."""
 FATAL_SEVERITIES = ("FATAL", "PANIC")
 """These end the session whatever the SQLSTATE, possibly after the commit record was written."""
-
-SQLITE_BUSY, SQLITE_LOCKED = 5, 6
-"""SQLite's result codes for a locked database and a locked table.
-
-They are not imported from `sqlite3`, because Python may have been built without that module.
-"""
 
 
 class ConnectionLost(OutcomeUnknown):
@@ -83,16 +71,10 @@ def as_database_error(error: CoordinationError) -> CoordinationError:
     return error
 
 
-def sqlite_code(error: BaseException) -> int:
-    """Return the SQLite result code behind a Django error, or 0 if SQLite did not cause it."""
-    # An extended code, such as SQLITE_BUSY_SNAPSHOT, has the primary code in its lowest byte.
-    return int(getattr(error.__cause__, "sqlite_errorcode", 0)) & 0xFF
-
-
 def ends_session(error: BaseException | None) -> bool:
     """Return whether psycopg's `error` is the server's last message on its connection."""
     return isinstance(error, psycopg.Error) and (
-        (error.sqlstate or "").startswith(CONNECTION_FAILURES)
+        (error.sqlstate or "").startswith(sqlstates.CONNECTION_FAILURES)
         or error.diag.severity_nonlocalized in FATAL_SEVERITIES
     )
 
@@ -153,7 +135,7 @@ def translate_error(
         )
     # the position in Concord's SQL is no help to users
     message, _, _ = str(error).partition("\nCONTEXT:")
-    if sqlstate == READ_ONLY and close_if_standby(connection):
+    if sqlstate == sqlstates.READ_ONLY and close_if_standby(connection):
         return StoreUnavailable(
             f"database {connection.alias!r} is read-only: {message.strip()}", store=connection.alias
         )

@@ -17,8 +17,8 @@ from django.db.backends.signals import connection_created
 
 from coordination.connections.database_errors import is_outage
 from coordination.connections.django_db import patches
-from coordination.connections.django_db.errors import close_if_standby, discard
-from coordination.runtime import testmode
+from coordination.connections.django_db.errors import discard, is_read_only
+from coordination.runtime import clock, testmode
 
 POOLING_PACKAGES = ("dj_db_conn_pool.", "django_db_geventpool.")
 """The module prefixes of third-party database backends that have their own connection pools.
@@ -28,6 +28,8 @@ The packages are django-db-connection-pool and django-db-geventpool.
 POOL_OPTIONS = ("pool", "MAX_CONNS", "REUSE_CONNS")
 POOL_ATTRIBUTES = ("pool", "get_new_connection", "_set_autocommit", "_close", "close")
 KEEP_S = 10.0
+READ_ONLY_S = 5.0
+"""How long a thread keeps a read-only session. A read replica should not cost one for each call."""
 
 _persistent: WeakSet[BaseDatabaseWrapper] = WeakSet()
 """During tests: the connections that CONN_MAX_AGE keeps open in Concord's threads."""
@@ -37,11 +39,10 @@ def close_old_connections() -> None:
     """Call Django's `close_old_connections`, and also close connections to a read-only standby.
 
     After a failover, the old primary may be a standby. It still responds, so Django would consider
-    a connection to it healthy and keep it. Only connections that have had an error are checked for
-    a standby.
+    a connection to it healthy and keep it.
     """
     for connection in connections.all(initialized_only=True):
-        _close_if_standby(connection)
+        expire_if_read_only(connection)
     django.db.close_old_connections()
 
 
@@ -84,7 +85,7 @@ def release_connections() -> None:
         if connection.connection is not None and connection.vendor != "sqlite":
             # The call has its result, and an error here means that the connection is gone anyway.
             with suppress(django.db.Error):
-                _close_if_standby(connection)
+                expire_if_read_only(connection)
                 connection.close_if_unusable_or_obsolete()
             if connection.connection is not None and testmode.active():
                 _persistent.add(connection)
@@ -98,6 +99,7 @@ def return_pooled_connections() -> None:
     for connection in connections.all(initialized_only=True):
         if not connection.in_atomic_block and holds_pooled(connection):
             with suppress(django.db.Error):
+                expire_if_read_only(connection)
                 connection.close_if_unusable_or_obsolete()  # with a pool, CONN_MAX_AGE is 0
 
 
@@ -105,10 +107,14 @@ def reconnect_after(error: BaseException, *, using: str) -> None:
     """Make this thread's next query use a new session if `error` reports an outage.
 
     A session that began while its database was read-only stays read-only, and after a failover the
-    same address may lead to the new primary. A connection inside `atomic()` stays open.
+    same address may lead to the new primary. A session with an open transaction is only marked as
+    expired, so that it is closed after the request or the message.
     """
     connection = connections[using]
-    if connection.in_atomic_block or not is_outage(error):
+    if not is_outage(error):
+        return
+    if connection.in_atomic_block or (connection.connection and not connection.autocommit):
+        connection.close_at = 0.0
         return
     with suppress(django.db.Error):
         if connection.vendor == "postgresql":
@@ -172,12 +178,18 @@ def _has_own_pool(backend: type[BaseDatabaseWrapper]) -> bool:
     return any(each.__module__.startswith(POOLING_PACKAGES) for each in backend.__mro__)
 
 
-def _close_if_standby(connection: BaseDatabaseWrapper) -> None:
-    raw = connection.connection
-    if raw is None or connection.vendor != "postgresql" or not connection.errors_occurred:
+def expire_if_read_only(connection: BaseDatabaseWrapper, *, has_failed: bool = False) -> None:
+    """Close a read-only PostgreSQL session that has had an error, or was kept for `READ_ONLY_S`."""
+    if connection.vendor != "postgresql" or connection.in_atomic_block:
         return
-    if not (connection.in_atomic_block or raw.closed):
-        close_if_standby(connection)
+    raw = connection.connection
+    if raw is None or raw.closed or not is_read_only(raw):
+        return
+    # The error alone is not enough, because Django forgets it when `atomic()` rolls back.
+    now = clock.monotonic()
+    since = vars(raw).setdefault("concord_read_only_since", now)
+    if has_failed or connection.errors_occurred or now - since >= READ_ONLY_S:
+        discard(connection)
 
 
 def close_persistent() -> None:

@@ -11,6 +11,12 @@ from typing import TypeVar
 
 from django.db import OperationalError, connections
 
+from coordination.connections import sqlstates
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+    sqlstate_of,
+)
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
@@ -20,8 +26,6 @@ from coordination.connections.statements import Row, Statement
 from coordination.exceptions import StoreUnavailable
 
 T = TypeVar("T")
-
-SERIALIZATION_FAILURE = "40001"
 
 
 class SerializationFailure(StoreUnavailable, OperationalError):
@@ -40,7 +44,7 @@ def raise_if_conflict(error: StatementError, *, store: str, using: str) -> None:
 
     Use this for a statement that ran inside the caller's `atomic()`, which must then be retried.
     """
-    if error.sqlstate == SERIALIZATION_FAILURE:
+    if error.sqlstate == sqlstates.SERIALIZATION_FAILURE:
         raise SerializationFailure(
             f"Store {store!r} in database {using!r}: {error}. The transaction cannot be "
             "committed: run it again from its start.",
@@ -67,7 +71,7 @@ def run_in_transaction(
             if connection.in_atomic_block:
                 connection.needs_rollback = True
             raise_if_conflict(error, store=store, using=using)
-            if error.sqlstate in ("42883", "42P01"):  # a missing function or table
+            if classify(error) is ErrorKind.MISSING_SCHEMA:
                 reason += f" (run `migrate --database={using} coordination`)"
         raise StoreUnavailable(
             f"Store {store!r} in database {using!r}: the transaction cannot be committed: "
@@ -100,7 +104,7 @@ def retry_read_committed(write: Callable[[], T], *, using: str) -> T:
         with translate_timeouts(using):
             return write()
     except OperationalError as error:
-        conflict = getattr(error.__cause__, "sqlstate", None) == SERIALIZATION_FAILURE
+        conflict = sqlstate_of(error) == sqlstates.SERIALIZATION_FAILURE
         if not conflict or in_transaction(using):
             raise
     with read_committed(using):

@@ -25,9 +25,9 @@ from psycopg.adapt import PyFormat, Transformer
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 
+from coordination.connections import sqlstates
 from coordination.connections.django_db import isolation, lost_sessions, patches
 from coordination.connections.django_db.errors import (
-    SERIALIZATION_FAILURE,
     ConnectionLost,
     discard,
     translate_error,
@@ -40,12 +40,6 @@ from coordination.runtime import clock, deadlines
 
 PREPARED_MAX = 100
 """The most statements that are prepared on one connection."""
-
-STALE_PREPARED_STATES = ("26000", "0A000")
-"""The SQLSTATEs that mean that a statement must be prepared again.
-
-The server returns them after DISCARD has removed the statement, or after a schema change.
-"""
 
 IN_BLOCK = (TransactionStatus.INTRANS, TransactionStatus.INERROR)
 STANDALONE = ("COMMIT PREPARED", "ROLLBACK PREPARED")
@@ -313,9 +307,9 @@ class Pipeline:
         error = psycopg.errors.error_from_result(result, encoding="utf-8")
         for query in batch.preparing:
             self._prepared.pop(query, None)  # after the error, the server skipped preparing it
-        if error.sqlstate in STALE_PREPARED_STATES:
+        if error.sqlstate in sqlstates.STALE_PREPARED_STATEMENT:
             self._prepared.clear()
-        elif error.sqlstate == SERIALIZATION_FAILURE:
+        elif error.sqlstate == sqlstates.SERIALIZATION_FAILURE:
             isolation.forget_default(self.raw)
         translated = translate_error(error, connection=connection)
         translated.__cause__ = error

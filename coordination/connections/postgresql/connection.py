@@ -17,11 +17,11 @@ from psycopg import pq
 from psycopg.adapt import Transformer
 from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatus
 
+from coordination.connections import sqlstates
 from coordination.connections.django_db import lost_sessions
 from coordination.connections.django_db.connecting import Host, one_line
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.errors import StatementError, ends_session
-from coordination.connections.django_db.pipeline import STALE_PREPARED_STATES
 from coordination.connections.django_db.polling import poll_until
 from coordination.connections.postgresql.session import DEADLINE_MS, ConnectFailed, open_session
 from coordination.connections.statements import Row
@@ -92,7 +92,10 @@ class PostgreSQLConnection:
         try:
             return self._run(sql, params, until, lock_wait_ms)
         except StatementError as error:
-            if error.sqlstate not in STALE_PREPARED_STATES or sql not in self._prepared:
+            if (
+                error.sqlstate not in sqlstates.STALE_PREPARED_STATEMENT
+                or sql not in self._prepared
+            ):
                 raise
         # After DISCARD or a schema change, the statement did not run and must be prepared again.
         self._prepared.clear()

@@ -12,8 +12,13 @@ from typing import Any
 from django.db import connections
 
 from coordination import runtime
+from coordination.connections import sqlstates
 from coordination.connections.bounded_pool import Loan, PoolExhausted
-from coordination.connections.django_db.errors import READ_ONLY, StatementError
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+)
+from coordination.connections.django_db.errors import StatementError
 from coordination.connections.django_db.polling import NO_TIME_LEFT
 from coordination.connections.idle_pool import SILENCE_S
 from coordination.connections.postgresql.connection import (
@@ -37,12 +42,6 @@ SHARE_MAX = 12
 """The most connections that one primitive uses, so that its blocked calls cannot starve others."""
 CONNECT_MS = 5_000
 TRIES = 3
-LOCK_TIMEOUT = "55P03"
-RETRYABLE = ("40001", "40P01")
-"""The SQLSTATEs of a serialization failure and a deadlock.
-
-After either, the statement was not applied, and a retry is likely to succeed.
-"""
 
 Value = str | int | None
 __all__ = [
@@ -113,9 +112,9 @@ class PostgreSQLPool:
                 if rejection.sqlstate.startswith("CL"):
                     raise
                 error = rejection
-                if rejection.sqlstate == LOCK_TIMEOUT and lock_wait_ms < deadline_ms:
+                if rejection.sqlstate == sqlstates.LOCK_TIMEOUT and lock_wait_ms < deadline_ms:
                     lock_wait_ms = math.inf
-                elif rejection.sqlstate not in (READ_ONLY, *RETRYABLE):
+                elif classify(rejection) not in (ErrorKind.READ_ONLY, ErrorKind.CONFLICT):
                     break
         raise self._rejected(error) from error
 
@@ -187,7 +186,7 @@ class PostgreSQLPool:
             awaits_reply = False
         except StatementError as rejection:
             awaits_reply = False
-            if rejection.sqlstate == READ_ONLY:
+            if classify(rejection) is ErrorKind.READ_ONLY:
                 pool.leave_standby(connection.hosts)
             raise
         except PostgreSQLConnectionLost as lost:
@@ -224,7 +223,7 @@ class PostgreSQLPool:
 
     def _rejected(self, error: StatementError) -> StoreUnavailable:
         hint = ""
-        if error.sqlstate in ("42883", "42P01"):
+        if classify(error) is ErrorKind.MISSING_SCHEMA:
             hint = f" Run manage.py migrate --database={self.alias}."
         return StoreUnavailable(
             f"{self._where()} rejected the statement: {error}.{hint}",
@@ -274,7 +273,8 @@ class PendingStatement:
         if self._rows is None and self._error is None:
             return False
         self._is_done = True
-        self._pool.release(self._loan, reuse=True)
+        is_read_only = classify(self._error) is ErrorKind.READ_ONLY
+        self._pool.release(self._loan, reuse=not is_read_only)
         return True
 
     def rows(self) -> list[Row] | None:

@@ -19,6 +19,10 @@ import django.db
 from django.db import connections
 
 from coordination import runtime
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+)
 from coordination.connections.django_db import database
 from coordination.connections.sqlite.sidecar import (
     file_identity,
@@ -188,7 +192,7 @@ class DjangoFile:
 
     def _unavailable(self, error: Exception) -> StoreUnavailable:
         reason = str(error)
-        if "no such table" in reason:
+        if classify(error) is ErrorKind.MISSING_SCHEMA:
             reason += f" (run `migrate --database={self._using} coordination`)"
         return StoreUnavailable(
             f"Store {self._store!r} in database {self._using!r}: not applied: {reason}.",

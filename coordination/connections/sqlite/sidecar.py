@@ -16,6 +16,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from coordination import runtime
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+)
 from coordination.connections.sqlite.network_mounts import network_filesystem
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines
@@ -32,8 +36,6 @@ A write takes about 0.1 ms.
 
 VERSION_MIN = (3, 35)
 """The oldest supported SQLite version: the first that has the RETURNING clause."""
-
-_BUSY = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
 
 
 def require_supported_version(store: str) -> None:
@@ -293,7 +295,7 @@ def retry_while_busy(attempt: Callable[[], object], until: float) -> None:
             attempt()
         except sqlite3.OperationalError as error:
             # SQLite's own busy handler sleeps up to 100 ms, which lets newcomers overtake.
-            if error.sqlite_errorcode & 0xFF not in _BUSY or clock.monotonic() >= until:
+            if classify(error) is not ErrorKind.CONFLICT or clock.monotonic() >= until:
                 raise
         else:
             return

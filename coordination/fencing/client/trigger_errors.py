@@ -6,6 +6,9 @@ from contextlib import contextmanager
 
 from django.db import DatabaseError
 
+from coordination.connections.database_errors import (
+    sqlstate_of,
+)
 from coordination.exceptions import StaleToken
 from coordination.fencing.client.stale_write_reports import report_stale_writes
 
@@ -24,7 +27,7 @@ def stale_tokens(using: str = "default") -> Iterator[None]:
     try:
         yield
     except DatabaseError as error:
-        if getattr(error.__cause__, "sqlstate", None) != SQLSTATE:
+        if sqlstate_of(error) != SQLSTATE:
             raise
         with report_stale_writes(None):
             raise _stale(str(error).partition("\n")[0], using) from error

@@ -17,11 +17,14 @@ from copy import copy
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
-from django.db import DatabaseError, InterfaceError, connections
+from django.db import connections
 from django.db.models import F
 from django.db.models.functions import Now
 
 from coordination import conf
+from coordination.connections.database_errors import (
+    DATABASE_ERRORS,
+)
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.exceptions import CoordinationError
@@ -243,7 +246,7 @@ def _seconds_left(row: Continuation) -> float:
 async def _log_errors(what: str, work: Work) -> None:
     try:
         await work()
-    except (CoordinationError, DatabaseError, InterfaceError) as error:
+    except (CoordinationError, *DATABASE_ERRORS) as error:
         # A later poll starts the work again.
         logger.warning("Could not process %s; will retry: %s", what, str(error).strip())
     except Exception:

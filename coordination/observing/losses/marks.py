@@ -10,6 +10,7 @@ from sqlite3 import Connection
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from coordination import registry
+from coordination.connections import sqlstates
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.observing.losses.continuity import UNKNOWN, MarkReading, MarkState
@@ -30,7 +31,6 @@ SELECT concat_ws(' ', coalesce(concord_cluster_id(), '{UNKNOWN}'),
     (SELECT oid FROM pg_database WHERE datname = current_database()),
     'concord_store_mark'::regclass::oid)
 """  # noqa: S608 - a constant
-_UNDEFINED_TABLE: Final = "42P01"
 _REDIS_WRITE: Final = """
 if (tonumber(redis.call('GET', KEYS[1])) or 0) ~= tonumber(ARGV[1]) then return 0 end
 redis.call('SET', KEYS[1], ARGV[2])
@@ -73,7 +73,7 @@ class PostgreSQLMarks(Marks):
         try:
             results = database.run(self.using, read, Statement(IDENTITY), deadline_ms=DEADLINE_MS)
         except StatementError as error:
-            if error.sqlstate == _UNDEFINED_TABLE:
+            if error.sqlstate == sqlstates.UNDEFINED_TABLE:
                 return MarkReading(0)
             raise
         return MarkReading(*(result.rows[0][0] for result in results))

@@ -11,6 +11,10 @@ from weakref import WeakKeyDictionary
 import django.db
 from django.db import connections, transaction
 
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+)
 from coordination.connections.django_db import atomic_blocks, database, patches, testcase
 from coordination.connections.django_db.deadlines import (
     cancel_running_statement,
@@ -20,6 +24,7 @@ from coordination.connections.django_db.deadlines import (
 )
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.lazy_transaction import LazyTransaction
+from coordination.connections.django_db.lifecycle import expire_if_read_only
 from coordination.connections.django_db.pending_query import PendingQuery, quote
 from coordination.connections.django_db.transaction_events import CommitHook
 from coordination.connections.shared_connections import borrowed_sessions
@@ -272,6 +277,8 @@ class BlockDatabase:
         finally:
             self.release()
             database.close_if_in_transaction(self.alias)  # after a signal handler has raised
+        if classify(error) is ErrorKind.READ_ONLY:
+            expire_if_read_only(self.connection, has_failed=True)
 
     def release(self) -> None:
         """Return the connection to Django, after its last level."""

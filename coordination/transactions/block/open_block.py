@@ -16,9 +16,12 @@ from django.db import connections
 from django.utils.asyncio import async_unsafe
 
 from coordination import runtime
+from coordination.connections.database_errors import (
+    is_transient,
+)
 from coordination.connections.django_db import atomic_blocks, patches, transaction_events
 from coordination.connections.django_db.deadlines import set_block_limit
-from coordination.connections.django_db.errors import as_database_error, is_connection_error
+from coordination.connections.django_db.errors import as_database_error
 from coordination.connections.django_db.patches import AtomicMethods
 from coordination.connections.django_db.transaction_events import OutboxWrite
 from coordination.exceptions import CoordinationError, InvalidArgument
@@ -294,7 +297,7 @@ class OpenBlock:
         wants_commit = error is None and self.can_commit()
         if clock.monotonic() < self._due:
             return wants_commit
-        may_be_timeout = isinstance(error, django.db.OperationalError) or is_connection_error(error)
+        may_be_timeout = isinstance(error, django.db.Error) and is_transient(error)
         if wants_commit or may_be_timeout:
             reason = f"its deadline of {self._deadline_s:g} s passed"
             raise aborted_error(self.name, reason) from error

@@ -11,9 +11,15 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
+import django.db
+from django.db import DatabaseError, connections, transaction
 from django.utils import timezone
 
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+    sqlstate_of,
+)
 from coordination.connections.django_db import (
     atomic_blocks,
     database,
@@ -22,7 +28,6 @@ from coordination.connections.django_db import (
     patches,
 )
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
-from coordination.connections.django_db.errors import SQLITE_BUSY, sqlite_code
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.transactions.branches import result_rows, self_deadlock, session_state, xa_attempt
@@ -186,12 +191,12 @@ class BarrierRows:
             try:
                 atomic_blocks.run_unobserved(connection, sql, *params)
             except DatabaseError as error:
-                if getattr(error.__cause__, "sqlstate", "") == ENDED_ITSELF:
+                if sqlstate_of(error) == ENDED_ITSELF:
                     raise MustRollBack(ENDED_REASON) from error
                 raise
             except BaseException:
                 # A signal may cancel the batch before its COMMIT. Django would not roll back.
-                with suppress(DatabaseError, InterfaceError):
+                with suppress(django.db.Error):
                     connection.rollback()
                 raise
 
@@ -246,8 +251,8 @@ def lock_branch(
     if connections[using].vendor == "sqlite":
         try:
             execute(using, LOCK_SQLITE)
-        except OperationalError as error:
-            if sqlite_code(error) != SQLITE_BUSY:
+        except DatabaseError as error:
+            if classify(error) is not ErrorKind.CONFLICT:
                 raise
             raise BranchBusy(gid) from error
     if connections[using].vendor != "postgresql":
@@ -303,7 +308,7 @@ def read(using: str, sql: str, *params: Any) -> tuple[Any, ...] | None:
     try:
         with deadlines.statement_deadline(using):
             return fetch_one(using, sql, *params)
-    except (DatabaseError, InterfaceError) as error:
+    except django.db.Error as error:
         is_connection_lost(using, error)
         raise InDoubt(str(error)) from error
 
@@ -320,7 +325,7 @@ def is_connection_lost(using: str, error: Exception) -> bool:
 
     If so, the result of a commit is unknown, and the lost connection is closed.
     """
-    if not isinstance(error, DatabaseError | InterfaceError) or isinstance(error, MustRollBack):
+    if not isinstance(error, django.db.Error) or isinstance(error, MustRollBack):
         return False  # MustRollBack is raised before the commit is sent
     connection = connections[using]
     if connection.vendor == "postgresql":

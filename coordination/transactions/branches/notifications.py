@@ -12,12 +12,12 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination.connections import sqlstates
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.transactions.branches.cross_database_guard import sql_text
 
 MARK_AS_WRITTEN = Statement("SELECT pg_current_xact_id()")
 
-_FEATURE_NOT_SUPPORTED = "0A000"
 _NOTIFY = re.compile(r'\bnotify\s+["\w]|\bpg_notify"?\s*\(')
 _HINT = " (send NOTIFY from transaction.on_commit() or a task of ctx.after_commit() instead)"
 
@@ -46,5 +46,7 @@ class NotifyDetector:
 
     def hint(self, error: Exception) -> str:
         """Return the fix if `error` is the refusal to prepare a notification, or else ""."""
-        is_refusal = isinstance(error, StatementError) and error.sqlstate == _FEATURE_NOT_SUPPORTED
+        is_refusal = (
+            isinstance(error, StatementError) and error.sqlstate == sqlstates.FEATURE_NOT_SUPPORTED
+        )
         return _HINT if is_refusal and self.has_matched else ""

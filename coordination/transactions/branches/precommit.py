@@ -5,7 +5,8 @@ Before the decision, each branch records in its own database that all branches h
 
 from collections.abc import Sequence
 
-from django.db import DatabaseError, InterfaceError, connections
+import django.db
+from django.db import connections
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.deadlines import translate_connection_errors
@@ -47,7 +48,7 @@ def record(works: Sequence[BranchWork]) -> list[int]:
             ):
                 cursor.execute(insert, (work.branch_gid, OP, local_time(work.using)))
             hit("branch.precommit.after")
-        except (DatabaseError, InterfaceError, CoordinationError) as error:
+        except (django.db.Error, CoordinationError) as error:
             connections[work.using].close()
             last_error = error
         else:

@@ -14,8 +14,6 @@ from coordination.connections.django_db.errors import discard
 from coordination.connections.postgresql.pooler_detection import is_transaction_pooler
 from coordination.transactions.errors import StepFailed
 
-INSUFFICIENT_PRIVILEGE = "42501"
-
 FOREIGN = """
 SELECT gid, owner::text, session_user::text, current_setting('role'),
     pg_has_role(session_user, owner, CASE

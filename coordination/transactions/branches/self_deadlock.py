@@ -13,9 +13,14 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from django.db import DatabaseError, InterfaceError, connections
+import django.db
+from django.db import DatabaseError, connections
 from django.utils import translation
 
+from coordination.connections import sqlstates
+from coordination.connections.database_errors import (
+    sqlstate_of,
+)
 from coordination.connections.django_db import database
 from coordination.connections.django_db.deadlines import CANCEL_S, custom_deadline
 from coordination.connections.django_db.lifecycle import without_pool
@@ -60,8 +65,6 @@ FROM writers w JOIN pg_prepared_xacts x ON x.transaction = w.transactionid
 WHERE starts_with(x.gid, %s)"""
 PARTICIPANT = "SELECT participant FROM concord_branch WHERE transaction_id = %s AND seq = %s"
 
-TIMEOUT_SQLSTATES = ("57014", "55P03")
-"""The SQLSTATEs of a statement timeout and of a lock timeout."""
 SIBLING_IS_PREPARED = """
 SELECT EXISTS (SELECT FROM pg_prepared_xacts
                WHERE starts_with(gid, %s) AND database = current_database())"""
@@ -110,7 +113,7 @@ def _holder_notes(work: BranchWork) -> list[str]:
 
 
 def _is_timeout(error: Exception) -> bool:
-    return getattr(error.__cause__ or error, "sqlstate", None) in TIMEOUT_SQLSTATES
+    return sqlstate_of(error.__cause__ or error) in sqlstates.TIMEOUTS
 
 
 def _cancel_if_deadlocked(work: BranchWork, context: Context) -> None:
@@ -147,7 +150,7 @@ def query_separately(using: str, sql: str, *params: Any) -> tuple[Any, ...] | No
             cursor.execute(sql, params)
             row: tuple[Any, ...] | None = cursor.fetchone()
             return row
-    except (DatabaseError, InterfaceError):
+    except django.db.Error:
         return None  # the deadline will end the wait
     finally:
         connection.close()

@@ -23,8 +23,9 @@ from dataclasses import replace
 from functools import partial, wraps
 from typing import Any
 
+import django.db
 from celery.exceptions import SoftTimeLimitExceeded
-from django.db import DatabaseError, InterfaceError, connections
+from django.db import connections
 
 from coordination.connections.django_db import (
     atomic_blocks,
@@ -292,7 +293,7 @@ def _block_reserve(work: BranchWork, *, has_voted_no: bool = False) -> bool:
                 external_attempts.require_none_running(rows)
                 rows.insert(CANCEL, CANCEL)  # nothing is left to undo
             return rows.forbid_reserve()
-    except (DatabaseError, InterfaceError) as error:
+    except django.db.Error as error:
         idempotency_barrier.is_connection_lost(using, error)
         raise InDoubt(str(error)) from error
 

@@ -10,10 +10,12 @@ Source: PostgreSQL manual, PREPARE TRANSACTION and COMMIT PREPARED.
 
 import re
 
+from coordination.connections import sqlstates
+from coordination.connections.database_errors import (
+    sqlstate_of,
+)
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import (
-    NOT_IN_PREREQUISITE_STATE,
-    UNDEFINED_OBJECT,
     UNREACHABLE,
     Statement,
     StatementBatch,
@@ -210,16 +212,16 @@ def read_finish_reply(work: BranchWork, outcome: Outcome, request: StatementBatc
     """
     gid = work.branch_gid
     try:
-        if getattr(request.error, "sqlstate", None) == role_ownership.INSUFFICIENT_PRIVILEGE:
+        if sqlstate_of(request.error) == sqlstates.INSUFFICIENT_PRIVILEGE:
             request = role_ownership.finish_as_owner(
                 work.using, gid, _finish_statement(work, outcome)
             )
             database.run(work.using, witness_rows.FLUSH_IF_ASYNCHRONOUS)
         request.replies()
     except StatementError as error:
-        if error.sqlstate == NOT_IN_PREREQUISITE_STATE:
+        if error.sqlstate == sqlstates.NOT_IN_PREREQUISITE_STATE:
             raise BranchBusy(gid) from error
-        if error.sqlstate != UNDEFINED_OBJECT:
+        if error.sqlstate != sqlstates.UNDEFINED_OBJECT:
             raise InDoubt(str(error)) from error
         return _result_from_witness(work, gid, outcome)
     except UNREACHABLE as error:

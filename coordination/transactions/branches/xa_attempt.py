@@ -17,7 +17,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from django.db import DatabaseError, InterfaceError, NotSupportedError, connections
+import django.db
+from django.db import DatabaseError, NotSupportedError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import tracing
@@ -375,7 +376,7 @@ class XaAttempt:
             return
         if self.persisted:
             # Django reconnects here if the connection was lost; the work is durable either way.
-            with suppress(DatabaseError, InterfaceError), _limit_if_connecting(self.work.using):
+            with suppress(django.db.Error), _limit_if_connecting(self.work.using):
                 self._stack.close()
         else:
             self.roll_back()
@@ -392,7 +393,7 @@ class XaAttempt:
         error = MustRollBack("the branch was abandoned")
         using = self.work.using
         limit = statement_deadline(using) if connections[using].in_atomic_block else nullcontext()
-        with suppress(DatabaseError, InterfaceError), limit:
+        with suppress(django.db.Error), limit:
             self._stack.__exit__(MustRollBack, error, None)
 
     # Internals
@@ -542,7 +543,7 @@ class XaAttempt:
         self.error.__cause__ = error
 
     def _disconnected(self, error: Exception) -> bool:
-        if not isinstance(error, DatabaseError | InterfaceError) or isinstance(error, MustRollBack):
+        if not isinstance(error, django.db.Error) or isinstance(error, MustRollBack):
             return False
         connection = connections[self.work.using]
         return isinstance(database.translate_error(error, connection=connection), UNREACHABLE)

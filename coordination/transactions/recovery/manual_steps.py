@@ -4,7 +4,8 @@ The operator's process inserts the step's barrier row under the branch's lock, a
 attempt can be running at that moment, and every later attempt finds the row and skips the step.
 """
 
-from django.db import DatabaseError, InterfaceError, connections
+import django.db
+from django.db import connections
 
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks
@@ -57,7 +58,7 @@ def finish(snapshot: TransactionSnapshot, branch: BranchSnapshot, *, actor: str)
             completion.send_after_commit(work)
     except BranchBusy:
         obstacle = "an attempt is running, and may still succeed. Try again when it has ended"
-    except (DatabaseError, InterfaceError, InDoubt) as error:
+    except (django.db.Error, InDoubt) as error:
         idempotency_barrier.is_connection_lost(work.using, error)
         raise OutcomeUnknown(
             f"branch {branch.seq} of {gid} may not be marked as done by hand; try again: {error}",

@@ -6,7 +6,8 @@ and records its yes vote. The step's own database writes and its result are then
 
 from contextlib import suppress
 
-from django.db import DatabaseError, InterfaceError, connections
+import django.db
+from django.db import connections
 
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks
@@ -58,7 +59,7 @@ def commit(gid: str) -> TransactionStatus | None:
                 "may still succeed. Try again when it has ended.",
                 name=gid,
             ) from None
-        except (DatabaseError, InterfaceError, InDoubt) as error:
+        except (django.db.Error, InDoubt) as error:
             idempotency_barrier.is_connection_lost(work.using, error)
             raise OutcomeUnknown(
                 f"{gid} may not be committed; try again: {error}", store=work.using

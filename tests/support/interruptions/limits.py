@@ -47,6 +47,8 @@ RECOVERY_LIMITS = {
     "coordination.caches.client.delete_on_commit.MARK_MS": 0.5,
     "coordination.caches.client.write_back.flusher.LEASE_MS": 0.5,
     "coordination.caches.client.write_back.flusher.RENEW_S": 0.1,
+    "coordination.connections.django_db.lifecycle.READ_ONLY_S": 0,
+    "coordination.connections.django_db.replicas.RECHECK_S": 0,
     "coordination.locks.client.acquisition.WAITER_TTL_MS": 1,
     "coordination.locks.client.lease_renewal.RELEASE_RETRY_S": 0.02,
     "coordination.locks.continuations.repository.CLAIM_TTL_S": 0.5,

@@ -82,6 +82,7 @@ class Network:
             self.is_cut = False
             for proxy in self._proxies:
                 proxy.listen()
+                proxy.protocol.set_read_only(False)
         for link in self.links.copy():
             if link.is_lost and link.protocol.has_heartbeats:
                 link.close()
@@ -152,6 +153,7 @@ class Link:
         self.protocol = proxy.protocol
         self.client = client
         self.server = server
+        self.session = self.protocol.session(client, server)
         self.request = b""
         self.is_lost = False
         self.delivered = threading.Event()
@@ -190,25 +192,29 @@ class Link:
         ):
             fault(self)
         else:
-            self.server.sendall(self.request)
+            self.session.send(self.request)
 
     # What a fault can do with the request
 
     def deliver(self, *, whole=True):
         """Let the server run the request, and keep its reply back."""
-        self.server.sendall(self.request if whole else self.protocol.shorten(self.request))
+        self.session.send(self.request if whole else self.protocol.shorten(self.request))
         _readable(self.server, timeout_s=REPLY_S if whole else 0)
 
     def answer(self):
         """Pass on what the server has sent. Return whether there was anything."""
         if not _readable(self.server, timeout_s=0):
             return False
-        self.client.sendall(self.protocol.reply(_receive(self.server)))
+        self.session.answer(self.protocol.reply(_receive(self.server)))
         return True
 
     def reject(self):
         """Make the server itself answer with an error."""
-        self.server.sendall(self.protocol.spoil(self.request))
+        self.session.send(self.protocol.spoil(self.request))
+
+    def make_read_only(self):
+        self.protocol.set_read_only(True)
+        self.session.send(self.request)
 
     def freeze(self):
         """Stop all traffic until the network heals."""

@@ -1,11 +1,21 @@
 """What the proxies know of each protocol: its heartbeats, and how to get a real error from it."""
 
+import socket
 import struct
+
+from tests.support.interruptions.sessions import PostgreSQLSession, Session, messages
 
 
 class Protocol:
     has_heartbeats = False
     """Whether the server itself closes a connection whose client has fallen silent."""
+    is_read_only = False
+
+    def session(self, client, server):
+        return Session(client, server)
+
+    def set_read_only(self, is_read_only):
+        self.is_read_only = is_read_only
 
     def is_heartbeat(self, request):
         return False
@@ -25,19 +35,17 @@ class Protocol:
 class PostgreSQL(Protocol):
     """Fails a request's last statement as if it had been cancelled."""
 
+    def session(self, client, server):
+        return PostgreSQLSession(client, server, lambda: self.is_read_only)
+
     def shorten(self, request):
         return request[:-5]  # the size of Sync, which ends a pipeline
 
     def spoil(self, request):
-        at, last = 0, None
-        while at + 5 <= len(request):
-            end = at + 1 + int.from_bytes(request[at + 1 : at + 5])
-            if request[at] in b"QE":  # Query or Execute
-                last = at, end
-            at = end
-        if last is None:
+        statements = messages(request, b"QE")  # Query or Execute
+        if not statements:
             return request
-        start, end = last
+        start, end = statements[-1]
         # A syntax error, which `reply` turns into a cancellation.
         kind, body = (b"Q", b"spoilt\0") if request[start] in b"Q" else (b"P", b"\0spoilt\0\0\0")
         return request[:start] + kind + struct.pack("!i", len(body) + 4) + body + request[end:]
@@ -61,6 +69,17 @@ class Redis(Protocol):
     def spoil(self, request):
         self.deny("@all")
         return request
+
+    def set_read_only(self, is_read_only):
+        """Demote the server to a replica of a primary that refuses connections, or promote it."""
+        if is_read_only and not self.is_read_only:
+            self._primary = socket.socket()
+            self._primary.bind(("127.0.0.1", 0))
+            self.admin.execute_command("REPLICAOF", *self._primary.getsockname())
+        elif self.is_read_only and not is_read_only:
+            self.admin.execute_command("REPLICAOF", "NO", "ONE")
+            self._primary.close()
+        super().set_read_only(is_read_only)
 
     def deny(self, command):
         self._is_denied = True

@@ -217,7 +217,7 @@ class Trial:
 
     def _was_rejected(self):
         is_file_locked = self.way.strike is ways.silence and self.world.store == "sqlite"
-        return is_file_locked or self.way.strike is ways.error_reply
+        return is_file_locked or self.way.strike in (ways.error_reply, ways.read_only)
 
     def _until(self, condition, what, seen=()):
         try:

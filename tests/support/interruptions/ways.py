@@ -58,6 +58,11 @@ def error_reply(request, caller):
     request.reject()
 
 
+def read_only(request, caller):
+    """Make this server reject writes, from this request on."""
+    request.make_read_only()
+
+
 def denied_command(request, caller):
     """Do nothing to a request: the n-th Redis command of the call is denied from the start."""
 
@@ -90,6 +95,7 @@ WAYS = (
     Way(cut_short, SHORT_S, lambda row, store: store == "postgresql"),
     # A proxy cannot make ZooKeeper reject a request without changing what the request means.
     Way(error_reply, RETRY_S, lambda row, store: store != "zookeeper"),
+    Way(read_only, RETRY_S, lambda row, store: store in ("postgresql", "redis")),
     Way(denied_command, RETRY_S, lambda row, store: store == "redis"),
     Way(cancellation, GENEROUS_S, lambda row, store: row.is_async),
     # A handler that raises in an event loop ends `asyncio.run`, which then cancels the call.

@@ -3,8 +3,11 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from django.db import InterfaceError, OperationalError
+import django.db
 
+from coordination.connections.database_errors import (
+    is_transient,
+)
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import DatabaseUnavailable
 
@@ -18,7 +21,9 @@ def database_reads(using: str) -> Iterator[None]:
     try:
         with statement_deadline(using):
             yield
-    except (OperationalError, InterfaceError) as error:
+    except django.db.Error as error:
+        if not is_transient(error):
+            raise
         raise DatabaseUnavailable(
             f"database {using!r} could not be read: {error}", store=using, reason=str(error)
         ) from error.__cause__ or error

@@ -17,7 +17,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
-from django.db import DataError, IntegrityError, connections, transaction
+from django.db import connections, transaction
 from django.db.models import QuerySet
 
 from coordination import failpoints
@@ -29,6 +29,10 @@ from coordination.caches.stores.redis.write_back.journal import (
     JournalEntry,
     ShardLeases,
     WriteBackJournal,
+)
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
 )
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.exceptions import ConflictError, CoordinationError
@@ -56,13 +60,10 @@ BATCH_S, BATCH_BYTES = 1.0, 16 * 1024 * 1024
 After a batch that exceeds either limit, the number of journal entries in a batch is halved.
 """
 ROW_ERRORS = (
-    *(ConflictError, DataError, IntegrityError, ValidationError, ObjectDoesNotExist),
+    *(ConflictError, ValidationError, ObjectDoesNotExist),
     *(ValueError, TypeError, LookupError, ArithmeticError, AttributeError),
 )
-"""The errors that mean that one row cannot be written, so that its change is rejected.
-
-Any other error is treated as a temporary database problem, and the whole batch is retried.
-"""
+"""The errors, besides the database's own, that mean that one row cannot be written."""
 
 
 ATTEMPTS_MAX = 10
@@ -246,7 +247,9 @@ class Flusher:
     def _write(self, entries: Sequence[JournalEntry]) -> "list[RejectedChange[JournalEntry]]":
         try:
             return self._commit(entries, isolate_errors=False)
-        except ROW_ERRORS:
+        except Exception as error:
+            if not _is_row_error(error):
+                raise
             # Find the failing rows by bisecting with savepoints, which is slower.
             return self._commit(entries, isolate_errors=True)
 
@@ -309,7 +312,9 @@ class Flusher:
                 self._call_source(changes)
                 # Django's foreign keys are deferred, so they would only be checked at the commit.
                 connections[using].check_constraints()
-        except ROW_ERRORS as error:
+        except Exception as error:
+            if not _is_row_error(error):
+                raise
             if len(changes) == 1:
                 return [RejectedChange(changes[0], error)]
             middle = len(changes) // 2
@@ -323,9 +328,9 @@ class Flusher:
     def _call_source(self, changes: Sequence[KeyChange]) -> None:
         try:
             self._source_adapter.write(changes)
-        except ROW_ERRORS:
-            raise  # captured once the failing change is found
         except Exception as error:
+            if _is_row_error(error):
+                raise  # captured once the failing change is found
             self._failed_writes += 1
             self._source_adapter.capture_failure(error, "flush", attempt=self._failed_writes)
             raise
@@ -425,3 +430,12 @@ def _conflicting_keys(rejected: "Iterable[RejectedChange[Any]]") -> list[bytes]:
 def _storable_key(key: bytes) -> str:
     """Return a key as text that PostgreSQL can store."""
     return key.decode(errors="replace").replace("\0", "\\0")
+
+
+def _is_row_error(error: Exception) -> bool:
+    """Return whether one row cannot be written, so that its change is rejected.
+
+    Any other error is treated as a temporary database problem, and the whole batch is retried.
+    """
+    is_refused = classify(error) in (ErrorKind.BAD_VALUE, ErrorKind.CONSTRAINT)
+    return is_refused or isinstance(error, ROW_ERRORS)

@@ -18,10 +18,14 @@ import django.db
 from django.db import connections, transaction
 
 from coordination import conf
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+    is_transient,
+)
 from coordination.connections.django_db import database, deadlines, lost_sessions
 from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
 from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
-from coordination.connections.django_db.errors import SQLITE_BUSY, SQLITE_LOCKED, sqlite_code
 from coordination.exceptions import ConflictError, OutcomeUnknown, StoreUnavailable
 from coordination.versions.core.types import ABSENT, AttemptConflict, VersionSnapshot
 from coordination.versions.stores.database.statements import (
@@ -30,14 +34,6 @@ from coordination.versions.stores.database.statements import (
     statements_of,
 )
 
-CONFLICTS = ("40001", "40P01")
-"""The SQLSTATEs that are worth a retry: serialization failure and deadlock."""
-CONNECTION_ERRORS = (django.db.OperationalError, django.db.InterfaceError, django.db.InternalError)
-"""The Django errors that can mean that the database connection failed.
-
-InternalError is included because psycopg raises it if a COMMIT gets two replies, one from the
-server and one from a connection pooler.
-"""
 SNAPSHOT_ISOLATION_LEVELS = ("repeatable read", "serializable")
 """The isolation levels at which a transaction never sees commits made after it started."""
 
@@ -68,7 +64,9 @@ class DatabaseVersionStore:
                 transaction.on_commit(partial(self._committed, progress), using=self._using)
                 yield
                 progress.append("body")
-        except CONNECTION_ERRORS as error:
+        except django.db.Error as error:
+            if not is_transient(error):
+                raise
             if progress is None:
                 raise self._unavailable(error) from error
             if progress != ["body"]:
@@ -127,12 +125,8 @@ class DatabaseVersionStore:
         """
         if isinstance(error, ConflictError):
             return True
-        if isinstance(error, StatementError):
-            return error.sqlstate in CONFLICTS
-        if not isinstance(error, django.db.DatabaseError):
-            return False
-        sqlstate = getattr(error.__cause__, "sqlstate", None)
-        return sqlstate in CONFLICTS or sqlite_code(error) in (SQLITE_BUSY, SQLITE_LOCKED)
+        is_from_query = isinstance(error, StatementError | django.db.Error)
+        return is_from_query and classify(error) is ErrorKind.CONFLICT
 
     @property
     def _statements(self) -> VersionStatements:
@@ -177,7 +171,7 @@ class DatabaseVersionStore:
 
     def _unavailable(self, error: Exception) -> StoreUnavailable:
         reason = str(error).strip()
-        if "concord_optimistic" in reason:
+        if classify(error) is ErrorKind.MISSING_SCHEMA:
             reason += f" (run `migrate --database={self._using} coordination`)"
         return StoreUnavailable(
             f"database {self._using!r}: {reason}", store=self.alias, reason=reason

@@ -9,10 +9,18 @@ from enum import Enum, auto
 from typing import Final
 
 import django.db
+import psycopg
 
 from coordination.connections import sqlstates
-from coordination.connections.django_db.errors import StatementError, ends_session
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+
+
+class StatementError(Exception):
+    """The server rejected a statement, which had no effect. `sqlstate` gives the reason."""
+
+    def __init__(self, message: str, *, sqlstate: str) -> None:
+        super().__init__(message)
+        self.sqlstate = sqlstate
 
 
 class ErrorKind(Enum):
@@ -44,6 +52,8 @@ DATABASE_ERRORS: Final = (*_WRAPPERS, StatementError)
 _OUTAGES: Final = (ErrorKind.UNREACHABLE, ErrorKind.READ_ONLY, ErrorKind.FULL)
 _TRANSIENT: Final = (*_OUTAGES, ErrorKind.CONFLICT, ErrorKind.TIMEOUT)
 
+_FATAL_SEVERITIES: Final = ("FATAL", "PANIC")
+"""These end the session whatever the SQLSTATE, possibly after the commit record was written."""
 _POSTGRESQL_PREFIXES: Final[dict[ErrorKind, tuple[str, ...]]] = {
     ErrorKind.UNREACHABLE: (*sqlstates.CONNECTION_FAILURES, "40003", "53300", "57P04", "58"),
     ErrorKind.READ_ONLY: (sqlstates.READ_ONLY,),
@@ -147,6 +157,14 @@ def driver_error(error: BaseException | None) -> BaseException | None:
     """Return the innermost database error in `error`, or None if it is another exception."""
     chain = _chain(error)
     return chain[-1] if chain else None
+
+
+def ends_session(error: BaseException | None) -> bool:
+    """Return whether psycopg's `error` is the server's last message on its connection."""
+    return isinstance(error, psycopg.Error) and (
+        (error.sqlstate or "").startswith(sqlstates.CONNECTION_FAILURES)
+        or error.diag.severity_nonlocalized in _FATAL_SEVERITIES
+    )
 
 
 def _chain(error: BaseException | None) -> list[BaseException]:

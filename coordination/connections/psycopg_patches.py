@@ -53,6 +53,11 @@ def hook_pool(pool: Any, *, getconn: Callable[..., Any], check: Callable[..., No
             pool._check = pool._check and partial(check, pool._check)
 
 
+def expire_in_pool(raw: Any) -> None:
+    """Make Django's pool close a connection when it is returned, as after its `max_lifetime`."""
+    raw._expire_at = 0.0
+
+
 def mark_pool_closed(pool: Any) -> None:
     """Disable a pool that a forked child inherited. `close()` would end the parent's sessions."""
     pool._closed = True

@@ -48,7 +48,7 @@ def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
     return result
 
 
-def retry(write: Callable[[], T], _outages: object = None, *, using: str) -> T:
+def retry(write: Callable[[], T], *, using: str) -> T:
     """Call `write()`, and retry it after transient errors for at most `RETRY_TIMEOUT_S`."""
     deadline = clock.monotonic() + RETRY_TIMEOUT_S
     is_logged = False

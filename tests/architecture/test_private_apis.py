@@ -94,7 +94,7 @@ PRIVATE = {
         "psycopg.errors": "error_from_result",
         "psycopg.generators": "fetch_many",
         "psycopg.waiting": "Ready Wait",
-        "psycopg_pool:ConnectionPool": "self._check self._closed",
+        "psycopg_pool:ConnectionPool": "self._check self._closed self._expire_at",
     },
     "redis": {"redis.connection:AbstractConnection": "self._sock"},
 }

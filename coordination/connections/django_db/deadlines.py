@@ -25,6 +25,7 @@ from coordination.connections import psycopg_patches
 from coordination.connections.database_errors import (
     ErrorKind,
     classify,
+    ends_session,
 )
 from coordination.connections.django_db import lazy_transaction, lost_sessions, patches
 from coordination.connections.django_db.connecting import cancel_within, connect_by
@@ -36,7 +37,6 @@ from coordination.connections.django_db.database import (
 from coordination.connections.django_db.errors import (
     DatabaseOutcomeUnknown,
     DatabaseUnavailable,
-    ends_session,
 )
 from coordination.connections.django_db.lifecycle import reconnect_after
 from coordination.connections.django_db.own_atomic import OwnAtomic

@@ -5,6 +5,8 @@ from django.db import DatabaseError, InterfaceError, NotSupportedError, Operatio
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import sqlstates
+from coordination.connections.database_errors import StatementError as StatementError  # noqa: PLC0414
+from coordination.connections.database_errors import ends_session
 from coordination.exceptions import (
     CoordinationError,
     NotSupportedByStore,
@@ -12,9 +14,6 @@ from coordination.exceptions import (
     StoreUnavailable,
     TransactionAborted,
 )
-
-FATAL_SEVERITIES = ("FATAL", "PANIC")
-"""These end the session whatever the SQLSTATE, possibly after the commit record was written."""
 
 
 class ConnectionLost(OutcomeUnknown):
@@ -53,14 +52,6 @@ UNREACHABLE = (StoreUnavailable, ConnectionLost)
 """The errors for a server that did not respond, whether or not it received the statement."""
 
 
-class StatementError(Exception):
-    """The server rejected a statement, which had no effect. `sqlstate` gives the reason."""
-
-    def __init__(self, message: str, *, sqlstate: str) -> None:
-        super().__init__(message)
-        self.sqlstate = sqlstate
-
-
 def as_database_error(error: CoordinationError) -> CoordinationError:
     """Return the error of a failed commit as one that is also Django's DatabaseError."""
     for base, subclass in _DATABASE_ERRORS.items():
@@ -69,14 +60,6 @@ def as_database_error(error: CoordinationError) -> CoordinationError:
             vars(converted).update(vars(error))
             return converted.with_traceback(error.__traceback__)
     return error
-
-
-def ends_session(error: BaseException | None) -> bool:
-    """Return whether psycopg's `error` is the server's last message on its connection."""
-    return isinstance(error, psycopg.Error) and (
-        (error.sqlstate or "").startswith(sqlstates.CONNECTION_FAILURES)
-        or error.diag.severity_nonlocalized in FATAL_SEVERITIES
-    )
 
 
 def is_connection_error(error: BaseException | None) -> bool:

@@ -15,6 +15,7 @@ from django.db import connections
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
+from coordination.connections import psycopg_patches
 from coordination.connections.database_errors import is_outage
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.errors import discard, is_read_only
@@ -115,6 +116,8 @@ def reconnect_after(error: BaseException, *, using: str) -> None:
         return
     if connection.in_atomic_block or (connection.connection and not connection.autocommit):
         connection.close_at = 0.0
+        if holds_pooled(connection):
+            psycopg_patches.expire_in_pool(connection.connection)
         return
     with suppress(django.db.Error):
         if connection.vendor == "postgresql":

@@ -18,10 +18,11 @@ from psycopg.adapt import Transformer
 from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatus
 
 from coordination.connections import sqlstates
+from coordination.connections.database_errors import ends_session
 from coordination.connections.django_db import lost_sessions
 from coordination.connections.django_db.connecting import Host, one_line
 from coordination.connections.django_db.durability import MAKE_DURABLE
-from coordination.connections.django_db.errors import StatementError, ends_session
+from coordination.connections.django_db.errors import StatementError
 from coordination.connections.django_db.polling import poll_until
 from coordination.connections.postgresql.session import DEADLINE_MS, ConnectFailed, open_session
 from coordination.connections.statements import Row

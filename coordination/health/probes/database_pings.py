@@ -6,10 +6,16 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-from django.db import OperationalError, connections
+import django.db
+from django.db import connections
 
 from coordination import registry
-from coordination.connections.django_db.errors import StatementError
+from coordination.connections import sqlstates
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+    sqlstate_of,
+)
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import queries
@@ -23,11 +29,9 @@ from coordination.kernel.settings.values import (
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.types import ProcessReports
 
-_DENIED: Final = "42501"
 _ALERT_TABLES: Final = {"concord_incident", "concord_alert_delivery"}
 _HEARTBEAT_OBJECTS: Final = {"concord_heartbeat", "concord_heartbeat_save"}
-_MISSING_SCHEMA: Final = ("42P01", "42703")
-_MISSING_FUNCTION: Final = "42883"
+_MISSING_TABLE_OR_COLUMN: Final = (sqlstates.UNDEFINED_TABLE, sqlstates.UNDEFINED_COLUMN)
 _IS_STILL_RUNNING: Final = f"""
 SELECT FROM pg_stat_activity WHERE datname = current_database() AND state = 'active'
     AND starts_with(query, '{queries.MARKER}')
@@ -51,8 +55,8 @@ def ping_sqlite(alias: str, stores: Collection[StoreSettings]) -> None:
         with connection.cursor() as cursor:
             is_query_only = cursor.execute("PRAGMA query_only").fetchone()[0]
             file = cursor.execute("PRAGMA database_list").fetchone()[2]
-    except OperationalError as error:
-        if "locked" in str(error):
+    except django.db.Error as error:
+        if classify(error) is ErrorKind.CONFLICT:
             return
         raise
     options = str(connection.settings_dict["NAME"]).partition("?")[2].split("&")
@@ -103,7 +107,7 @@ class CoordinatorReader:
         try:
             return store.read_reports(deadline_ms=DEADLINE_MS)
         except StoreUnavailable as error:
-            if _sqlstate(error) not in (_DENIED, _MISSING_FUNCTION, *_MISSING_SCHEMA):
+            if classify(error) not in (ErrorKind.DENIED, ErrorKind.MISSING_SCHEMA):
                 raise
             return None
 
@@ -122,17 +126,12 @@ class CoordinatorReader:
         try:
             facts = queries.read_coordinator(self._pool, self._settings, deadline_ms=DEADLINE_MS)
         except StoreUnavailable as error:
-            sqlstate = _sqlstate(error)
-            if sqlstate == _DENIED and not self._inspection.denied:
+            is_denied = classify(error) is ErrorKind.DENIED
+            if is_denied and not self._inspection.denied:
                 self._inspection.expire()  # so that the next attempt names the grant
                 raise
-            if sqlstate not in (_DENIED, *_MISSING_SCHEMA):
+            if not is_denied and sqlstate_of(error) not in _MISSING_TABLE_OR_COLUMN:
                 raise
             facts = None
         self._has_failed = False
         return facts
-
-
-def _sqlstate(error: StoreUnavailable) -> str:
-    cause = error.__cause__
-    return cause.sqlstate if isinstance(cause, StatementError) else ""

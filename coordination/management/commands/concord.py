@@ -15,10 +15,11 @@ import sys
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
-from django.db import DatabaseError, InterfaceError
 
 from coordination.celery_support import application
-from coordination.connections.django_db.database import StatementError
+from coordination.connections.database_errors import (
+    DATABASE_ERRORS,
+)
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.management.subcommands import load_subcommand, subcommand_names
@@ -80,7 +81,7 @@ class Command(BaseCommand):
         try:
             status = load_subcommand(options["subcommand"]).handle(options)
             sys.stdout.flush()
-        except (CoordinationError, StatementError, DatabaseError, InterfaceError) as error:
+        except (CoordinationError, *DATABASE_ERRORS) as error:
             raise CommandError(str(error), returncode=EXIT_COULD_NOT_RUN) from error
         except BrokenPipeError:
             # The reader (`head`, for example) closed the pipe. Redirect stdout so that the flush at

@@ -64,9 +64,9 @@ class RecordedSpan:
 
     def fail(self, reason: str) -> None:
         """Set the span's status to error."""
-        from opentelemetry.trace import StatusCode
+        from opentelemetry.trace import Status, StatusCode
 
-        self._span.set_status(StatusCode.ERROR, _Redaction.text(reason))
+        self._span.set_status(Status(StatusCode.ERROR, _Redaction.text(reason)))
 
     def end(self) -> None:
         """End the span."""
@@ -75,7 +75,8 @@ class RecordedSpan:
 
 def is_enabled() -> bool:
     """Return whether a tracer provider is set in this process."""
-    if "opentelemetry.trace" not in sys.modules:
+    # OpenTelemetry 1.0 lacks this class, and cannot say whether a provider is set.
+    if not hasattr(sys.modules.get("opentelemetry.trace"), "ProxyTracerProvider"):
         return False
     from opentelemetry import trace
 
@@ -143,7 +144,8 @@ def _use_span(span: RecordedSpan) -> Iterator[None]:
         except Exception as error:
             safe = _Redaction.exception(error)
             span._span.record_exception(safe)
-            span._span.set_status(trace.StatusCode.ERROR, f"{type(safe).__name__}: {safe}")
+            description = f"{type(safe).__name__}: {safe}"
+            span._span.set_status(trace.Status(trace.StatusCode.ERROR, description))
             raise
 
 

@@ -160,6 +160,7 @@ def common_rows(cache):
         *rows(cache, "get aget", key, returns=5),
         *rows(cache, "get_entry aget_entry", key, returns=lambda entry: entry.value == 5),
         *rows(cache, "get_many aget_many", keys, returns=lambda found: [*found.values()] == [5]),
+        *rows(cache, "has_key ahas_key", key, returns=True),
         *rows(cache, "set aset", key, 7, after=7),
         *rows(cache, "set_many aset_many", after=7),
         *rows(cache, "incr aincr", key, after=6, returns=6),
@@ -175,7 +176,7 @@ def common_rows(cache):
 
 ROWS = [
     *common_rows(Notify),
-    *rows(Notify, "has_key persist", key, returns=True),
+    *rows(Notify, "persist", key, returns=True),
     *rows(Notify, "ttl pttl", key, returns=bool),
     *rows(Notify, "expire", key, 600, returns=True),
     *rows(Notify, "keys", key, returns=lambda found: len(found) == 1),

@@ -16,6 +16,7 @@ from coordination.kernel.names import Name
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice
 from coordination.queues.bulk.auditing import audited_with_actor
+from coordination.queues.bulk.signals import messages_moved
 from coordination.queues.bulk.steps import ProgressCallback, audit_metadata, pick_message, run_steps
 from coordination.queues.client import acknowledgements, aio, op_ids, options
 from coordination.queues.client.consumer_options import ConsumerOptions, PoolName
@@ -620,24 +621,28 @@ class Queue:
         store = self.store
         origin, target = get_declaration(store, source, {}), get_declaration(store, to, {})
         if only is not None:
-            return pick_message(
+            moved = pick_message(
                 store, origin, target, only, dead_letters_of=dead_letters_of, metadata=metadata
             )
-        return run_steps(
-            lambda op, size, cursor, deadline_ms: store.move(
-                origin,
-                target,
-                op=op,
-                limit=size,
-                cursor=cursor,
-                dead_letters_of=dead_letters_of,
-                metadata=metadata,
-                deadline_ms=deadline_ms,
-            ),
-            store=store,
-            limit=limit,
-            progress=progress,
-        )
+        else:
+            moved = run_steps(
+                lambda op, size, cursor, deadline_ms: store.move(
+                    origin,
+                    target,
+                    op=op,
+                    limit=size,
+                    cursor=cursor,
+                    dead_letters_of=dead_letters_of,
+                    metadata=metadata,
+                    deadline_ms=deadline_ms,
+                ),
+                store=store,
+                limit=limit,
+                progress=progress,
+            )
+        if moved:
+            messages_moved.send(None, store=store.alias, to=to, only=only)
+        return moved
 
     def require(self, capability: Capability) -> None:
         """Raise NotSupportedByStore unless the queue's store has `capability`."""

@@ -10,17 +10,22 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
-from django.db import OperationalError, connections, transaction
+import django.db
+from django.db import connections, transaction
 from django.db.models import QuerySet
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
+from coordination.connections.database_errors import (
+    ErrorKind,
+    classify,
+)
 from coordination.connections.django_db.database import is_postgresql
 
 from .limits import QUERY_S
 
-_CANCELLED = ("57014", "40P01")  # by the timeout, or to end a deadlock with a migration
+_CANCELLED = (ErrorKind.TIMEOUT, ErrorKind.CONFLICT)  # a query can deadlock with a migration
 _TIMED_OUT = _("The database query timed out after {seconds} s.")
 _View = TypeVar("_View", bound=Callable[..., Any])
 
@@ -37,6 +42,11 @@ def records_alias() -> str:
 def has_records() -> bool:
     """Return whether the observer can write records, for which it needs PostgreSQL."""
     return is_postgresql(records_alias())
+
+
+def is_table_unreadable(error: Exception) -> bool:
+    """Return whether a query failed because a migration or a grant is missing."""
+    return classify(error) in (ErrorKind.MISSING_SCHEMA, ErrorKind.DENIED)
 
 
 def without_atomic_requests(view: _View) -> _View:
@@ -60,8 +70,8 @@ def query_timeout(seconds: float = QUERY_S) -> Iterator[str]:
     try:
         with connections[using].execute_wrapper(partial(_execute_with_timeout, seconds)):
             yield using
-    except OperationalError as error:
-        if getattr(error.__cause__, "sqlstate", None) in _CANCELLED:
+    except django.db.Error as error:
+        if classify(error) in _CANCELLED:
             raise QueryTimeoutError(format_lazy(_TIMED_OUT, seconds=f"{seconds:g}")) from error
         raise
 

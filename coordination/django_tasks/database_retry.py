@@ -10,8 +10,6 @@ import threading
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from django.db import InterfaceError, OperationalError
-
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import reconnect_after, return_pooled_connections
@@ -24,8 +22,6 @@ logger = logging.getLogger(__name__)
 
 RETRY_TIMEOUT_S: Final = 30.0
 RETRY_INTERVAL_S: Final = 0.5
-DATABASE_OUTAGES = (OperationalError, InterfaceError)
-"""The errors that Django raises when a database is unreachable or overloaded."""
 
 
 def retry_during_outage(write: Callable[[], T], *, using: str) -> T:

@@ -15,7 +15,8 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import Any, Final, Literal, ParamSpec, TypeVar, cast
 
-from django.db import ProgrammingError, connections
+import django.db
+from django.db import connections
 
 from coordination import conf
 from coordination.audit.tables import AuditEntry
@@ -26,7 +27,7 @@ from coordination.kernel.timestamps import from_us
 from coordination.observing.cursors import FEED_CURSOR
 
 from .. import limits
-from ..database import QueryTimeoutError, query_timeout
+from ..database import QueryTimeoutError, is_table_unreadable, query_timeout
 from ..format.timestamps import now_ms
 from .freshness import Freshness, read_freshness
 from .queries import ObserverPosition, feed_position
@@ -103,7 +104,9 @@ def read_digest() -> RecordsDigest:
         ):
             cursor.execute(_STATE, {"now": from_us(now_ms() * 1000)})
             found = json.loads(cursor.fetchone()[0])
-    except (QueryTimeoutError, ProgrammingError):
+    except (QueryTimeoutError, django.db.Error) as error:
+        if not (isinstance(error, QueryTimeoutError) or is_table_unreadable(error)):
+            raise
         # A table that is locked or not yet migrated must not hide a stopped observer.
         return RecordsDigest(freshness=read_freshness(), position=feed_position())
     freshness = Freshness.of(parse_observer(found.pop("observer")))

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from django.db import ProgrammingError
+import django.db
 
 from concord_dashboard import panels
 from concord_dashboard.panels import Panel
 from coordination.health.api import read_health
 from coordination.health.types import Health
 
-from ..database import query_timeout
+from ..database import is_table_unreadable, query_timeout
 from ..event_log.changes import until_changed
 from ..format.problems import attention_json
 from ..format.timestamps import epoch_ms, now_ms
@@ -107,7 +107,9 @@ def _read_panels() -> tuple[Panel, ...]:
 def _past_incidents() -> tuple[IncidentRow, ...]:
     try:
         return tuple(recent_incidents(limit=INCIDENT_ROWS, ended_only=True))
-    except ProgrammingError:
+    except django.db.Error as error:
+        if not is_table_unreadable(error):
+            raise
         # The upgrade's migration has not run yet, which the health status reports.
         return ()
 
@@ -116,8 +118,10 @@ def _past_incidents() -> tuple[IncidentRow, ...]:
 def _interventions(using: str) -> tuple[InterventionRow, ...]:
     try:
         return latest_interventions(using, limit=INTERVENTION_ROWS)
-    except ProgrammingError:  # as for the incidents
-        return ()
+    except django.db.Error as error:
+        if not is_table_unreadable(error):
+            raise
+        return ()  # as for the incidents
 
 
 def _incident_json(row: IncidentRow) -> dict[str, Any]:

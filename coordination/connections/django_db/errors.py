@@ -6,7 +6,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import sqlstates
 from coordination.connections.database_errors import StatementError as StatementError  # noqa: PLC0414
-from coordination.connections.database_errors import ends_session
+from coordination.connections.database_errors import ends_session, sqlstate_of
 from coordination.exceptions import (
     CoordinationError,
     NotSupportedByStore,
@@ -106,7 +106,7 @@ def translate_error(
     may lead to the new primary by now.
     """
     cause = error.__cause__ if isinstance(error, DatabaseError | InterfaceError) else error
-    sqlstate = getattr(cause, "sqlstate", None) or ""
+    sqlstate = sqlstate_of(cause)
     raw = connection.connection
     broken = raw is None or raw.closed or raw.broken
     # An error without a SQLSTATE comes from psycopg itself, or was raised by a participant's code.

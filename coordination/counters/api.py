@@ -33,6 +33,7 @@ from coordination.exceptions import (
     BoundExceeded,
     CoordinationError,
     InvalidArgument,
+    InvalidName,
     NotSupportedByStore,
 )
 from coordination.kernel import names
@@ -334,7 +335,8 @@ class CounterFunction:
 
         Raises InvalidName, InvalidArgument or NotSupportedByStore.
         """
-        name, store = self._route(name, using)
+        name = names.validate_name_keeping_type(name, what="counter name")
+        store = registry.route("counter", name, using=using)
         rules = validate_rules(
             name, initial=initial, minimum=minimum, maximum=maximum, shards=shards, store=store
         )
@@ -346,9 +348,9 @@ class CounterFunction:
         """Return a counter of the amounts added within `per` seconds. Redis only.
 
         A fixed window restarts at each multiple of `per` on the store's clock. A `sliding` window
-        advances in steps of one sixtieth of `per`.
+        advances in steps of one sixtieth of `per`. `name` may be any text.
         """
-        name, store = self._route(name, using)
+        name, store = self._route_window(name, using)
         return make_window(name, per=per, sliding=sliding, store=store)
 
     def rate_limit(
@@ -363,14 +365,20 @@ class CounterFunction:
         """Return a rate limiter that allows `limit` hits every `per` seconds. Redis only.
 
         By default, the count restarts at each multiple of `per` on the store's clock. A `sliding`
-        limiter allows at most `limit` hits in any interval of `per` seconds.
+        limiter allows at most `limit` hits in any interval of `per` seconds. `name` may be any
+        text, such as a visitor's input. `limit=0` rejects every hit.
         """
-        name, store = self._route(name, using)
+        name, store = self._route_window(name, using)
         return make_rate_limit(name, limit=limit, per=per, sliding=sliding, store=store)
 
-    def _route(self, name: object, using: str | None) -> tuple[str, str]:
-        """Return the validated name and the alias of its store."""
-        text = names.validate_name_keeping_type(name, what="counter name")
+    def _route_window(self, name: object, using: str | None) -> tuple[str, str]:
+        """Return the text of a window's name, which may be any text, and the alias of its store."""
+        text = name if isinstance(name, str) else names.name_text(name)
+        if text is None:
+            raise InvalidName(
+                "The name of a window or rate limit must be a str, an int, a UUID or a path, not "
+                f"{type(name).__name__}: {describe_value(name)}."
+            )
         return text, registry.route("counter", text, using=using)
 
 

@@ -2,7 +2,9 @@
 
 import re
 from functools import lru_cache
+from hashlib import sha256
 from pathlib import PurePath
+from urllib.parse import quote
 from uuid import UUID
 
 from coordination.exceptions import InvalidName
@@ -26,6 +28,7 @@ The name must be short and simple, because it is part of transaction ids and Cel
 # escape character of routes, filters and Redis ACL rules.
 _RESERVED = frozenset("{}*\\")
 _NOT_IN_IDENTIFIERS = frozenset(" ?[]")
+_READABLE_BYTES = 40
 _INT_BITS_MAX = 1000
 """The size in bits of the largest int that is converted to text for use as a name.
 
@@ -77,6 +80,19 @@ def validate_name_keeping_type(name: object, *, what: str) -> str:
     """
     text = validate_name(name, what=what)
     return name if isinstance(name, str) else text
+
+
+def key_name(name: str) -> str:
+    """Return the text that stands for any `name` in a store's keys.
+
+    A valid name stands for itself. Any other becomes its escaped beginning, a ``*`` and its hash.
+    No valid name contains a ``*``, so different names never share a key.
+    """
+    # The length comes first, so that the cache of `_find_problem` retains no huge text.
+    if len(name) <= NAME_BYTES_MAX and _find_problem(str.__str__(name)) is None:
+        return name
+    encoded = name.encode(errors="surrogatepass")
+    return f"{quote(encoded[:_READABLE_BYTES], safe=':@')}*{sha256(encoded).hexdigest()}"
 
 
 def validate_identifier(name: object, *, what: str) -> str:

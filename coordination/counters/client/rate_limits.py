@@ -12,7 +12,7 @@ from coordination.counters.stores.backends import window_store
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations
 from coordination.kernel.json_values import INTEGER_MAX
-from coordination.kernel.names import Name
+from coordination.kernel.names import Name, key_name
 from coordination.kernel.reprs import short_repr
 
 STEPS = 60
@@ -31,7 +31,7 @@ class Window:
 
     def add(self, amount: int = 1, *, op_id: Name | None = None) -> int:
         """Add `amount` and return the window's new total."""
-        return self._count(_positive(amount, self.name), INTEGER_MAX, op_id).counted
+        return self._count(_at_least(1, amount, self.name), INTEGER_MAX, op_id).counted
 
     def get(self) -> int:
         """Return the sum of the amounts that were added within the current time window."""
@@ -72,7 +72,7 @@ class Admission:
     """How many more hits the limit allows now."""
     retry_after: float
     """Seconds until the rejected hit would be allowed, if no other hits arrive. 0 if it was
-    allowed.
+    allowed. A hit that is larger than the limit is never allowed, and gets the window's length.
     """
 
     def __bool__(self) -> bool:
@@ -91,18 +91,17 @@ class RateLimit(Window):
 
         A retry with the same `op_id` counts nothing and returns the first call's result.
         """
-        _positive(amount, self.name)
-        if amount > self.limit:
-            raise InvalidArgument(
-                f"amount {amount} is larger than the limit {self.limit} of rate limit "
-                f"{self.name!r}, so it would never be allowed.",
-                name=self.name,
-            )
+        if type(amount) is int and amount > INTEGER_MAX:
+            amount = INTEGER_MAX + 1  # above every limit, and still exact in Redis
+        else:
+            _at_least(1, amount, self.name)
         result = self._count(amount, self.limit, op_id)
+        # Not infinity, which callers could not round, sleep for or put into a Retry-After header.
+        wait_us = self._span.length_ms * 1_000 if amount > self.limit else result.wait_us
         return Admission(
             allowed=result.passed,
             remaining=max(0, self.limit - result.counted),
-            retry_after=result.wait_us / 1_000_000,
+            retry_after=wait_us / 1_000_000,
         )
 
     async def ahit(self, amount: int = 1, *, op_id: Name | None = None) -> Admission:
@@ -111,14 +110,14 @@ class RateLimit(Window):
 
 
 def make_window(name: str, *, per: Any, sliding: bool, store: str) -> Window:
-    """Create a windowed counter. Raises InvalidName, InvalidArgument or NotSupportedByStore."""
+    """Create a windowed counter. Raises InvalidArgument or NotSupportedByStore."""
     return Window(_span(name, per, sliding), store=store)
 
 
 def make_rate_limit(name: str, *, limit: Any, per: Any, sliding: bool, store: str) -> RateLimit:
-    """Create a rate limiter. Raises InvalidName, InvalidArgument or NotSupportedByStore."""
+    """Create a rate limiter. Raises InvalidArgument or NotSupportedByStore."""
     span = _span(name, per, sliding)
-    return RateLimit(span, limit=_positive(limit, name, what="limit"), store=store)
+    return RateLimit(span, limit=_at_least(0, limit, span.name, what="limit"), store=store)
 
 
 def _span(name: str, per: object, sliding: object) -> WindowSpec:
@@ -135,12 +134,14 @@ def _span(name: str, per: object, sliding: object) -> WindowSpec:
         )
     if sliding:
         # Round up, because a window shorter than requested would allow too many hits.
-        return WindowSpec(name, -(-per_ms * 1_000 // STEPS), STEPS)
-    return WindowSpec(name, per_ms * 1_000, 0)
+        return WindowSpec(key_name(name), -(-per_ms * 1_000 // STEPS), STEPS)
+    return WindowSpec(key_name(name), per_ms * 1_000, 0)
 
 
-def _positive(amount: object, name: str, *, what: str = "amount") -> int:
+def _at_least(minimum: int, amount: object, name: str, *, what: str = "amount") -> int:
     number = validate_integer(amount, what=what, name=name)
-    if number < 1:
-        raise InvalidArgument(f"{what} of {name!r} must be 1 or more, not {number}.", name=name)
+    if number < minimum:
+        raise InvalidArgument(
+            f"{what} of {name!r} must be {minimum} or more, not {number}.", name=name
+        )
     return number

@@ -164,6 +164,11 @@ class WindowSpec(NamedTuple):
     back: int
     """How many earlier time slots the window covers, in addition to the current one."""
 
+    @property
+    def length_ms(self) -> int:
+        """The length that the window was declared with."""
+        return self.width_us * max(self.back, 1) // 1_000
+
 
 class WindowResult(NamedTuple):
     """The result of adding an amount to a windowed counter or a rate limiter."""

@@ -73,13 +73,16 @@ def test_invalid_declaration_is_rejected(options: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("name", ["", "a ", "{a}", "x" * 201, None, True])
 def test_invalid_name_is_rejected(name: Any) -> None:
-    for make in (
-        counter,
-        lambda name: counter.window(name, per=1),
-        lambda name: counter.rate_limit(name, limit=1, per=1),
-    ):
-        with pytest.raises(InvalidName):
-            make(name)
+    with pytest.raises(InvalidName):
+        counter(name)
+
+
+@pytest.mark.parametrize("name", [None, True, b"a"])
+def test_name_of_a_window_must_have_a_text(name: Any) -> None:
+    with pytest.raises(InvalidName):
+        counter.window(name, per=1)
+    with pytest.raises(InvalidName):
+        counter.rate_limit(name, limit=1, per=1)
 
 
 def test_unsupported_store_is_rejected_before_io(settings: Any) -> None:
@@ -125,13 +128,13 @@ def test_invalid_window_length_is_rejected(per: Any) -> None:
         counter.window("a", per=per)
 
 
-def test_amount_above_the_rate_limit_is_rejected() -> None:
+def test_invalid_argument_of_a_rate_limit_is_rejected() -> None:
     limit = counter.rate_limit("a", limit=3, per=1)
 
-    for amount in (4, 0, -1, 1.5):
+    for amount in (0, -1, 1.5):
         with pytest.raises(InvalidArgument):
             limit.hit(amount)  # type: ignore[arg-type]
     with pytest.raises(InvalidArgument):
-        counter.rate_limit("a", limit=0, per=1)
+        counter.rate_limit("a", limit=-1, per=1)
     with pytest.raises(InvalidArgument):
         counter.rate_limit("a", limit=1, per=1, sliding=1)  # type: ignore[arg-type]

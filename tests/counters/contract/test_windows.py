@@ -1,6 +1,8 @@
 """Windowed counters and rate limits on Redis, which use the server's clock."""
 
 import time
+from pathlib import PurePath
+from typing import Any
 
 import pytest
 
@@ -100,3 +102,49 @@ async def test_async_methods(name: str) -> None:
     assert not await limit.ahit()
     assert await counter.window(name, per=3600).aadd(3) >= 3
     assert await counter.window(name, per=3600).aget() >= 3
+
+
+def test_any_text_has_a_count_of_its_own(name: str) -> None:
+    typed = ["ada", "ada ", "ada\xa0", "OFFICE\\ada", "OFFICE%5Cada", "*", "{a}", "}", "\0", "\n"]
+    typed += ["a\u200cb", "\ud83d", "\ude00", "\ud83d\ude00", "\U0001f600", "?"]
+    typed += ["é" * 150, "x" * 1_000_000, "x" * 1_000_001]
+    hashed = counter.window(f"{name}:*", per=1).name
+    texts = ["", " ", hashed, PurePath(name, "*"), *(f"{name}:{text}" for text in typed)]
+
+    for text in texts:
+        limit = counter.rate_limit(text, limit=2, per=3600, sliding=True)
+        hits = [limit.hit(op_id=1), limit.hit(op_id=1), limit.hit(), limit.hit()]
+        assert [hit.allowed for hit in hits] == [True, True, True, False], limit
+        assert counter.window(text, per=3600, sliding=True).add() == 3
+
+
+def test_valid_name_is_not_hashed() -> None:
+    for text in "login:ada lovelace", "登录:[::1]?", "x" * 200:
+        assert counter.window(text, per=1).name == text
+
+
+def test_routes_match_the_text_before_it_is_hashed(settings: Any) -> None:
+    settings.COORDINATION = {
+        "DEFAULT": "database",
+        "STORES": {"database": {"BACKEND": "database"}, "limits": "redis://localhost/1"},
+        "ROUTES": [("counter", "log in:*", "limits")],
+    }
+
+    assert counter.rate_limit("log in:\n{\ud83d" * 99, limit=1, per=1).store == "limits"
+
+
+@pytest.mark.parametrize("sliding", [False, True])
+def test_limit_of_zero_rejects_every_hit(name: str, sliding: bool) -> None:
+    hit = counter.rate_limit(name, limit=0, per=7, sliding=sliding).hit()
+
+    assert (hit.allowed, hit.remaining, hit.retry_after) == (False, 0, 7)
+
+
+def test_hit_above_the_limit_is_rejected_and_not_counted(name: str) -> None:
+    limit = counter.rate_limit(name, limit=3, per=3600, sliding=True)
+    limit.hit()
+
+    for amount in 4, 2**53, 10**5000:
+        hit = limit.hit(amount)
+        assert (hit.allowed, hit.remaining, hit.retry_after) == (False, 2, 3600)
+    assert limit.hit(2)

@@ -12,6 +12,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from coordination.caches.client.get_or_set import GetOrSetSteps, arun_steps
 from coordination.caches.client.keys import KeyedCache
 from coordination.caches.client.querysets import evaluate_querysets
+from coordination.caches.client.serialization import is_unreadable
 from coordination.caches.core.types import CacheEntry
 from coordination.caches.stores.redis.store import PAGE
 from coordination.connections.thread_pools import StoreThreadPools
@@ -51,6 +52,15 @@ class AsyncCacheMethods(KeyedCache):
         key_list = list(keys)
         return await self._with_keys(key_list, version, lambda: self.get_many(key_list, version))
 
+    async def ahas_key(self, key: Any, version: int | None = None) -> bool:
+        """Async version of `has_key`."""
+        try:
+            return await super().ahas_key(key, version)
+        except Exception as error:
+            if not is_unreadable(error):
+                raise
+            return True
+
     async def aset(
         self,
         key: Any,
@@ -82,7 +92,12 @@ class AsyncCacheMethods(KeyedCache):
     ) -> Any:
         """Async version of `get_or_set`. `default` may be a coroutine function."""
         if not callable(default):
-            return await super().aget_or_set(key, default, timeout, version)
+            try:
+                return await super().aget_or_set(key, default, timeout, version)
+            except Exception as error:
+                if not is_unreadable(error):
+                    raise
+            default = partial(lambda value: value, default)  # the steps replace the old value
         if self._has_fixed_keys:
             steps = self.get_or_set_steps(key, timeout, version)
         else:

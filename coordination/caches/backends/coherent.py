@@ -4,6 +4,7 @@ import sys
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 from django.conf import settings
@@ -17,6 +18,7 @@ from coordination.caches.client.delete_on_commit import delete_on_commit
 from coordination.caches.client.get_or_set import FillRequest, GetOrSet, GetOrSetSteps, run_steps
 from coordination.caches.client.keys import base_prefix
 from coordination.caches.client.options import UNKNOWN_ALIAS_PATH, CacheOptions, parse_options
+from coordination.caches.client.serialization import is_unreadable
 from coordination.caches.client.tiers import Tiers
 from coordination.caches.client.unsupported_django_redis import missing_attribute, reject_client
 from coordination.caches.core.types import CacheEntry, LocalCopy
@@ -157,6 +159,15 @@ class CoherentCache(AsyncCacheMethods):
             if name in copies
         }
 
+    def has_key(self, key: Any, version: int | None = None) -> bool:
+        """Return whether the key has a value, even one that cannot be deserialized."""
+        try:
+            return super().has_key(key, version)
+        except Exception as error:
+            if not is_unreadable(error):
+                raise
+            return True
+
     def set(
         self,
         key: Any,
@@ -184,7 +195,7 @@ class CoherentCache(AsyncCacheMethods):
         """Write a value if the key has none. Return whether it was written."""
         name, ttl_ms = self._name(key, version), self._ttl_ms(timeout)
         if ttl_ms == 0:
-            return self.tiers.fetch([name]) == [None]
+            return self.tiers.is_absent(name)
         return self.tiers.write(name, value, ttl_ms=ttl_ms, display_key=key, only_if=ABSENT)
 
     def get_or_set(
@@ -202,7 +213,12 @@ class CoherentCache(AsyncCacheMethods):
         key is changed or deleted during the computation, the result is returned but not stored.
         """
         if not callable(default):
-            return super().get_or_set(key, default, timeout, version)
+            try:
+                return super().get_or_set(key, default, timeout, version)
+            except Exception as error:
+                if not is_unreadable(error):
+                    raise
+            default = partial(lambda value: value, default)  # the steps replace the old value
         return run_steps(self.get_or_set_steps(key, timeout, version), default)
 
     def get_or_set_steps(

@@ -139,7 +139,7 @@ class WriteNotifyCache(CoherentCache):
             raise InvalidArgument("nx=True and xx=True exclude each other. Pass one of them.")
         name, ttl_ms = self._name(key, version), self._ttl_ms(timeout)
         if ttl_ms == 0:
-            return self.tiers.fetch([name]) == [None] if nx else self.tiers.delete_many([name])[0]
+            return self.tiers.is_absent(name) if nx else self.tiers.delete_many([name])[0]
         only_if = ABSENT if nx else PRESENT if xx else ""
         return self.tiers.write(name, value, ttl_ms=ttl_ms, display_key=key, only_if=only_if)
 

@@ -18,10 +18,9 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import Any, NamedTuple
 
-from django.core.exceptions import ImproperlyConfigured
-
 from coordination.caches.client.delete_on_commit import has_pending_deletion
 from coordination.caches.client.querysets import evaluate_querysets
+from coordination.caches.client.serialization import is_unreadable
 from coordination.caches.client.tiers import InFlightComputation, Tiers
 from coordination.caches.core.types import LocalCopy
 from coordination.caches.stores.redis.compute_leases import LeaseStatus
@@ -129,12 +128,8 @@ class GetOrSet:
         """
         try:
             return self._tiers.find(name)
-        # a serializer can raise anything for a value that other code wrote
         except Exception as error:
-            is_unreadable = isinstance(error, DecryptionFailed) or not isinstance(
-                error, CoordinationError | ImproperlyConfigured
-            )
-            if not is_unreadable or not self._tiers.values.is_recomputable:
+            if not is_unreadable(error) or not self._tiers.values.is_recomputable:
                 raise
             logger.warning(
                 "The cached value of %r cannot be deserialized; recomputing it",

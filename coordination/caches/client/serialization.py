@@ -15,7 +15,7 @@ from django_redis.exceptions import CompressorError
 
 from coordination.caches.client.options import OPTIONS_PATH
 from coordination.caches.core.types import LocalCopy, cache_context
-from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
 from coordination.kernel.callables import signature
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import SettingsError
@@ -29,6 +29,10 @@ DIGITS_BITS_MAX = 1_024
 Larger integers go through the serializer, because Python converts them to digits slowly, or refuses
 to.
 """
+_UNREADABLE = (
+    "cannot be deserialized: it was written by different code, or with another SERIALIZER or "
+    "COMPRESSOR. Delete the key, or increase the cache's VERSION."
+)
 _METHODS = {"SERIALIZER": ("dumps", "loads"), "COMPRESSOR": ("compress", "decompress")}
 
 
@@ -112,15 +116,11 @@ class Codec:
         stored = decrypt_bytes(stored, cache_context(key))
         if stored.removeprefix(b"-").isdigit():
             return int(stored), None
-        serialized = self._decompressed(stored)
         try:
+            serialized = self._decompressed(stored)
             value = self._serializer.loads(serialized)
         except Exception as error:
-            error.add_note(
-                f"The cached value of {short_repr(key.decode(), 200)} cannot be deserialized: it "
-                "was written by different code, or with another SERIALIZER or COMPRESSOR. "
-                "Delete the key, or increase the cache's VERSION."
-            )
+            error.add_note(f"The cached value of {short_repr(key.decode(), 200)} {_UNREADABLE}")
             raise
         return value, self.copy_payload(value, serialized)
 
@@ -154,6 +154,14 @@ class Codec:
             return self._compressor.decompress(stored)
         except CompressorError:
             return stored  # the value was too short to be compressed
+
+
+def is_unreadable(error: Exception) -> bool:
+    """Return whether `error` means that a value exists, but cannot be decrypted or deserialized."""
+    if isinstance(error, CoordinationError | ImproperlyConfigured):
+        return isinstance(error, DecryptionFailed)
+    # A serializer's error can have any class, so only the note of `Codec.decode` identifies it.
+    return any(note.endswith(_UNREADABLE) for note in getattr(error, "__notes__", ()))
 
 
 def _unserializable(value: object, key: object, error: Exception) -> InvalidArgument:

@@ -294,6 +294,11 @@ class Tiers:
                 self.near.finish_fill(key, fill, copy)
         return found
 
+    def is_absent(self, key: bytes) -> bool:
+        """Return whether Redis has no value for the key, without deserializing one."""
+        (stored,) = self.values.read([key])
+        return stored is None
+
     def _read(self, keys: Sequence[bytes]) -> list[tuple[bytes, StoredValue | None]]:
         found = [stored for page in pages(keys) for stored in self.values.read(page)]
         return list(zip(keys, found, strict=True))

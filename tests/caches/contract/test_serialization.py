@@ -5,6 +5,7 @@ from enum import IntEnum
 from typing import Any
 
 import pytest
+from asgiref.sync import async_to_sync
 
 from coordination.caches.backends.write_back import WriteBackCache
 from tests.support.caches.backends import Make
@@ -88,3 +89,28 @@ def test_undeserializable_value_names_its_key_or_is_recomputed(
         assert elsewhere.delete("sizes") is True
     assert elsewhere.get_or_set("sizes", lambda: [49]) == [49]
     assert here.get_or_set("sizes", list) == [49]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_calls_that_do_not_need_the_old_value_survive_a_moved_class(
+    make: Make, monkeypatch: pytest.MonkeyPatch, is_async: bool
+) -> None:
+    cache = make(options={"L1": False})
+    cache.set("sizes", [Size.FORTY_NINE])
+    monkeypatch.delattr(f"{__name__}.Size")
+
+    def call(name: str, *args: Any) -> Any:
+        method = async_to_sync(getattr(cache, f"a{name}")) if is_async else getattr(cache, name)
+        return method("sizes", *args)
+
+    assert "sizes" in cache
+    assert call("has_key") is True
+    assert call("add", [1]) is False
+    assert call("add", [1], 0) is False
+    assert call("touch", 600) is True
+    if isinstance(cache, WriteBackCache):  # the value may be the only copy of the data
+        with pytest.raises(AttributeError, match="Size"):
+            call("get_or_set", [49])
+    else:
+        assert call("get_or_set", [49]) == [49]
+        assert call("get") == [49]

@@ -265,7 +265,7 @@ class OwnerListener(ChangeListener):
         elif message.startswith(OWNERSHIP_GRANTED):
             key = message.removeprefix(OWNERSHIP_GRANTED)
             self._ownership.begin_call(key, is_change=False, now=clock.monotonic())
-            with suppress(CoordinationError):  # the next read loads the value
+            with suppress(Exception):  # an outage or a moved class, which the next read reports
                 self._fetch([key])
         elif message == DRAIN:
             # Pub/Sub ignores database numbers, so the request may be for another cache.

@@ -12,9 +12,10 @@ around the call therefore stays held for as long as the call can still commit.
 
 import asyncio
 import math
+import sys
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -260,11 +261,18 @@ class _FutureWaiter:
         cancelled = None
         while not self._future.done() and clock.monotonic() < until:
             try:
-                await self.wait(until)
+                with nullcontext() if cancelled is None else _anyio_shield():
+                    await self.wait(until)
             except asyncio.CancelledError as error:
                 cancelled = error
         if cancelled is not None:
             raise cancelled
+
+
+def _anyio_shield() -> AbstractContextManager[object]:
+    """Shield a wait from anyio's cancel scopes, which cancel a task on every pass of the loop."""
+    cancel_scope = getattr(sys.modules.get("anyio"), "CancelScope", None)
+    return nullcontext() if cancel_scope is None else cancel_scope(shield=True)
 
 
 def has_sync_caller() -> bool:

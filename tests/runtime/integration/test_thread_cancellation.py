@@ -2,13 +2,15 @@
 
 import asyncio
 import threading
+from importlib.util import find_spec
 from types import SimpleNamespace
 
 import pytest
 
 from coordination.connections import thread_pools
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock, deadlines
+from coordination.runtime import clock, deadlines, timeouts
+from tests.support.environment import missing
 from tests.support.waiting import pass_time
 
 STORE = SimpleNamespace(alias="store", deadline_ms=30_000)
@@ -62,6 +64,34 @@ async def test_cancelled_task_stops_its_running_call_and_waits_for_it(run):
 
     assert seen == (False, True)
     assert task.cancelled()
+
+
+async def test_task_in_a_cancelled_anyio_scope_waits_without_spinning(run, monkeypatch):
+    if find_spec("anyio") is None:
+        missing("anyio")
+    import anyio
+
+    waits = []
+    wait = timeouts.wait
+    monkeypatch.setattr(timeouts, "wait", lambda *args: waits.append(args) or wait(*args))
+    scope = anyio.CancelScope()
+
+    async def run_in_scope(call):
+        with scope:
+            await run(call)
+
+    call = BlockedCall()
+    task = await call.start(run_in_scope)
+    scope.cancel()
+    for _ in range(200):
+        await asyncio.sleep(0)
+    was_waiting = not task.done()
+    call.may_finish.set()
+    await task
+
+    assert was_waiting
+    assert scope.cancelled_caught
+    assert len(waits) <= 3
 
 
 async def test_call_of_a_cancelled_task_never_starts(run):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from importlib import import_module
-from importlib.util import find_spec
 from typing import Any, Final, cast
 
 from django.apps import apps
@@ -14,6 +13,8 @@ from django.contrib.staticfiles.handlers import ASGIStaticFilesHandler
 from django.core.exceptions import ImproperlyConfigured
 from django.core.handlers import asgi
 from django.urls import set_script_prefix
+
+from coordination.optional_packages import CHANNELS
 
 logger = logging.getLogger(__name__)
 
@@ -69,11 +70,8 @@ def _check_setup(application: object) -> None:
             f"with_dashboard() needs an ASGI application, not {name}. In asgi.py, write "
             "`application = with_dashboard(get_asgi_application())`. wsgi.py needs no change."
         )
-    if find_spec("channels") is None:
-        raise ImproperlyConfigured(
-            "with_dashboard() needs Channels, which is not installed. Install Concord with its "
-            "extra: django-concord[dashboard]."
-        )
+    with CHANNELS.needed_by("with_dashboard()"):
+        import_module("channels")
 
 
 def _is_admin_file(scope: Any) -> bool:

@@ -5,8 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from axes.backends import AxesStandaloneBackend
 from django.http import HttpRequest
+
+from coordination.optional_packages import AXES
+
+with AXES.needed_by("throttle_logins()"):
+    from axes.backends import AxesStandaloneBackend
 
 
 class LoginThrottleBackend(AxesStandaloneBackend):

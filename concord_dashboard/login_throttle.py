@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import MutableMapping
 from datetime import timedelta
-from importlib.util import find_spec
+from importlib import import_module
 from typing import Any, Final
 
 from django.conf import global_settings
 from django.core.exceptions import ImproperlyConfigured
+
+from coordination.optional_packages import AXES
 
 _MIDDLEWARE: Final = "axes.middleware.AxesMiddleware"
 _BACKEND: Final = "concord_dashboard.login_backend.LoginThrottleBackend"
@@ -25,11 +27,8 @@ def throttle_logins(settings: MutableMapping[str, Any]) -> None:
     Raises:
         ImproperlyConfigured: django-axes is missing, or the dashboard is not in INSTALLED_APPS.
     """
-    if find_spec("axes") is None:
-        raise ImproperlyConfigured(
-            "throttle_logins() needs django-axes, which is not installed. Install Concord with its "
-            "extra: django-concord[login-throttle]."
-        )
+    with AXES.needed_by("throttle_logins()"):
+        import_module("axes")
     packages = {app.partition(".")[0] for app in settings.get("INSTALLED_APPS", ())}
     if packages.isdisjoint({"concord_dashboard", "dashboard"}) or "MIDDLEWARE" not in settings:
         raise ImproperlyConfigured(

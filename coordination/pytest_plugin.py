@@ -4,6 +4,9 @@ pytest loads the plugin in every run where Concord is installed, so the plugin i
 when a test asks for the fixture.
 """
 
+# pytest before version 7 lacks some of the classes in the annotations.
+from __future__ import annotations
+
 import inspect
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -19,7 +22,7 @@ CONTRACT = "is_participant_contract"
 
 
 @pytest.fixture
-def concord(db: None) -> Iterator["Sandbox"]:
+def concord(db: None) -> Iterator[Sandbox]:
     """Give the test its own locks, counters, queues and caches. Needs pytest-django."""
     from coordination.testing.queue_sandbox import sandbox
 

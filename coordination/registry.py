@@ -13,6 +13,7 @@ from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
 from coordination.kernel.suggestions import unknown_message
+from coordination.optional_packages import AMQP, KAZOO, UnusablePackage
 from coordination.runtime import testmode
 
 if TYPE_CHECKING:
@@ -232,11 +233,10 @@ def _zookeeper_store(alias: str) -> "ZooKeeperStore":
     if store.backend != ZOOKEEPER:
         raise _wrong_backend(store, "ZooKeeper")
     try:
-        from coordination.connections.zookeeper.store import ZooKeeperStore
-    except ImportError as error:
-        raise NotSupportedByStore(
-            f"Store {alias!r} needs kazoo: pip install django-concord[zookeeper].", store=alias
-        ) from error
+        with KAZOO.needed_by(f"Store {alias!r}"):
+            from coordination.connections.zookeeper.store import ZooKeeperStore
+    except UnusablePackage as error:
+        raise NotSupportedByStore(str(error), store=alias) from error
     client = ZooKeeperStore(alias, store.location, options=store.options)
     _clients_with_threads.append(client)
     return client
@@ -248,11 +248,10 @@ def _rabbitmq_store(alias: str) -> "RabbitMQStore":
     if store.backend != RABBITMQ:
         raise _wrong_backend(store, "RabbitMQ")
     try:
-        from coordination.connections.rabbitmq.store import RabbitMQStore
-    except ImportError as error:
-        raise NotSupportedByStore(
-            f"Store {alias!r} needs amqp: pip install django-concord[rabbitmq].", store=alias
-        ) from error
+        with AMQP.needed_by(f"Store {alias!r}"):
+            from coordination.connections.rabbitmq.store import RabbitMQStore
+    except UnusablePackage as error:
+        raise NotSupportedByStore(str(error), store=alias) from error
     client = RabbitMQStore(alias, store.location, options=store.options)
     _clients_with_threads.append(client)
     return client

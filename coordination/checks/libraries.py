@@ -1,18 +1,59 @@
 """Checks that the installed libraries are recent enough for the features that the project uses."""
 
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib import metadata
 from urllib.parse import urlsplit
 
-from django.core.checks import CheckMessage, Warning, register  # noqa: A004
+from django.conf import settings as django_settings
+from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
 
+from coordination import optional_packages
 from coordination.checks.registration import TAG, with_settings
-from coordination.kernel.settings.values import Settings
+from coordination.connections.django_db import tenants
+from coordination.kernel.settings.values import RABBITMQ, ZOOKEEPER, Settings
+from coordination.kernel.settings.zookeeper import SASL
 from coordination.kernel.urls import is_well_formed
 
-DATABASE_BEAT_VERSIONS = ">=2.8.1,<2.10"
-"""The bounds of the `beat` extra, which pip does not enforce on Python 3.12 and later."""
+_LOGIN_BACKEND = "concord_dashboard.login_backend.LoginThrottleBackend"
+
+
+@register(TAG)
+@with_settings
+def check_tasks_framework(_: Settings) -> Iterator[CheckMessage]:
+    """Check that a project with `QueueBackend` has a tasks framework that it can use (E274)."""
+    from coordination.django_tasks.configured_backends import framework_errors
+
+    for message in framework_errors():
+        yield Error(message, hint="Until then, no task can be enqueued or run.", id="concord.E274")
+
+
+@register(TAG)
+@with_settings
+def check_optional_packages(settings: Settings) -> Iterator[CheckMessage]:
+    """Warn (W275) if a feature in use has an unsupported version of its optional package."""
+    for package, user in dict(_packages_in_use(settings)).items():
+        if package.installed_version() is not None:  # the feature reports a missing package
+            yield from _check_installed(package.requirement, user=user, id_="concord.W275")
+
+
+def _packages_in_use(settings: Settings) -> Iterator[tuple[optional_packages.OptionalPackage, str]]:
+    for store in settings.stores.values():
+        if store.backend == RABBITMQ:
+            yield optional_packages.AMQP, "A RabbitMQ store"
+        elif store.backend == ZOOKEEPER:
+            yield optional_packages.KAZOO, "A ZooKeeper store"
+            if getattr(store.options.get("security"), "auth", None) == SASL:
+                yield optional_packages.PURE_SASL, "A ZooKeeper store with SASL"
+    if settings.encryption.keys:
+        yield optional_packages.CRYPTOGRAPHY, "COORDINATION['ENCRYPTION']"
+    if tenants.aliases():
+        yield optional_packages.TENANTS, "Concord"
+    if "opentelemetry.sdk.trace" in sys.modules:
+        yield optional_packages.OPENTELEMETRY, "Concord's tracing"
+    if _LOGIN_BACKEND in django_settings.AUTHENTICATION_BACKENDS:
+        yield optional_packages.AXES, "throttle_logins()"
 
 
 @register(TAG)
@@ -30,7 +71,7 @@ def check_beat_versions(_: Settings) -> Iterator[CheckMessage]:
             problem, hint="Upgrade Celery, or set CELERY_TIMEZONE = 'UTC'.", id="concord.W270"
         )
     if "database_beat" in scheduler:
-        requirement = f"django-celery-beat{DATABASE_BEAT_VERSIONS}"
+        requirement = optional_packages.CELERY_BEAT.requirement
         yield from _check_installed(requirement, user="SharedDatabaseScheduler", id_="concord.W271")
 
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
 
 from coordination.exceptions import CoordinationError
+from coordination.optional_packages import DJANGO_TASKS, UnusablePackage
 
 if TYPE_CHECKING:
     from coordination.django_tasks.backend import QueueBackend
@@ -40,6 +43,12 @@ def task_backends(*, strict: bool = False) -> TaskBackends:
     """
     try:
         from coordination.django_tasks import backend, framework
+    except UnusablePackage:
+        problems = framework_errors()
+        if strict and problems:
+            raise
+        is_installed = DJANGO_TASKS.installed_version() is not None
+        return TaskBackends(has_framework=is_installed, errors=tuple(problems))
     except ImportError:
         return TaskBackends(has_framework=False)
     usable, errors = [], []
@@ -53,3 +62,16 @@ def task_backends(*, strict: bool = False) -> TaskBackends:
                 raise
             errors.append(f"TASKS[{alias!r}]: {error}")
     return TaskBackends(usable=tuple(usable), errors=tuple(errors))
+
+
+def framework_errors() -> list[str]:
+    """Return a message for each entry of `TASKS` whose backend lacks a usable tasks framework."""
+    errors = []
+    for alias, entry in getattr(settings, "TASKS", {}).items():
+        try:
+            import_string(str(entry.get("BACKEND")))
+        except UnusablePackage as error:
+            errors.append(f"TASKS[{alias!r}]: {error}")
+        except ImportError:
+            continue  # Django reports it
+    return errors

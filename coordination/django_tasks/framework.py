@@ -3,6 +3,7 @@
 No other module needs to know which one is installed. If both are, Django's own is used.
 """
 
+from contextlib import nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
@@ -10,6 +11,7 @@ from weakref import ref
 
 from django.dispatch import Signal
 
+from coordination.optional_packages import DJANGO_TASKS
 from coordination.runtime.attempt_context import keep_clients
 
 if TYPE_CHECKING:
@@ -26,28 +28,28 @@ if TYPE_CHECKING:
     from django.utils.json import normalize_json
 else:
     _is_builtin = find_spec("django.tasks") is not None
-    if not _is_builtin and find_spec("django_tasks") is None:
-        raise ImportError("Django's tasks need Django 6.0 or later, or the package django-tasks.")
     _package = "django.tasks" if _is_builtin else "django_tasks"
-    _tasks = import_module(_package)
-    _base = import_module(f"{_package}.base")
-    _exceptions = import_module(f"{_package}.exceptions")
-    _signals = import_module(f"{_package}.signals")
+    with nullcontext() if _is_builtin else DJANGO_TASKS.needed_by("On Django 5.2, QueueBackend"):
+        _tasks = import_module(_package)
+        _base = import_module(f"{_package}.base")
+        _exceptions = import_module(f"{_package}.exceptions")
+        _signals = import_module(f"{_package}.signals")
 
-    BaseTaskBackend = import_module(f"{_package}.backends.base").BaseTaskBackend
-    DEFAULT_TASK_QUEUE_NAME = _base.DEFAULT_TASK_QUEUE_NAME
-    TASK_MAX_PRIORITY, TASK_MIN_PRIORITY = _base.TASK_MAX_PRIORITY, _base.TASK_MIN_PRIORITY
-    Task, TaskContext = _base.Task, _base.TaskContext
-    TaskError, TaskResult = _base.TaskError, _base.TaskResult
-    TaskResultStatus = _base.TaskResultStatus
-    TaskResultDoesNotExist = _exceptions.TaskResultDoesNotExist
-    # The backport called it InvalidTaskError up to version 0.12.
-    InvalidTask = getattr(_exceptions, "InvalidTask", None) or _exceptions.InvalidTaskError
-    task, task_backends = _tasks.task, _tasks.task_backends
-    task_enqueued, task_finished = _signals.task_enqueued, _signals.task_finished
-    task_started = _signals.task_started
-    _json = import_module("django.utils.json" if _is_builtin else "django_tasks.utils")
-    normalize_json = _json.normalize_json
+        BaseTaskBackend = import_module(f"{_package}.backends.base").BaseTaskBackend
+        DEFAULT_TASK_QUEUE_NAME = _base.DEFAULT_TASK_QUEUE_NAME
+        TASK_MAX_PRIORITY, TASK_MIN_PRIORITY = _base.TASK_MAX_PRIORITY, _base.TASK_MIN_PRIORITY
+        Task, TaskContext = _base.Task, _base.TaskContext
+        TaskError, TaskResult = _base.TaskError, _base.TaskResult
+        TaskResultStatus = _base.TaskResultStatus
+        _ = TaskResultStatus.SUCCESSFUL  # the backport called it SUCCEEDED before version 0.12
+        TaskResultDoesNotExist = _exceptions.TaskResultDoesNotExist
+        # The backport called it InvalidTaskError up to version 0.12.
+        InvalidTask = getattr(_exceptions, "InvalidTask", None) or _exceptions.InvalidTaskError
+        task, task_backends = _tasks.task, _tasks.task_backends
+        task_enqueued, task_finished = _signals.task_enqueued, _signals.task_finished
+        task_started = _signals.task_started
+        _json = import_module("django.utils.json" if _is_builtin else "django_tasks.utils")
+        normalize_json = _json.normalize_json
 
 __all__ = [
     "DEFAULT_TASK_QUEUE_NAME",

@@ -2,10 +2,13 @@
 
 from collections.abc import Iterator
 
-from prometheus_client.core import Metric
-
 from coordination.metrics import queries
-from coordination.metrics.definitions import families
+from coordination.optional_packages import PROMETHEUS
+
+with PROMETHEUS.needed_by("The metrics collector"):
+    from prometheus_client.core import Metric
+
+    from coordination.metrics.definitions import families
 
 
 class Collector:

@@ -6,13 +6,17 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.crypto import constant_time_compare
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
-from prometheus_client.exposition import choose_encoder
 
 from coordination import conf
 from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.connections.django_db.database import UNREACHABLE
 from coordination.exceptions import NotSupportedByStore
 from coordination.metrics.collector import Collector
+from coordination.optional_packages import PROMETHEUS
+
+with PROMETHEUS.needed_by("The metrics view"):
+    from prometheus_client.exposition import choose_encoder
+
 
 UNAUTHORIZED_BODY = (
     "Send COORDINATION['METRICS_TOKEN'] as a bearer token, or log in as a user with the permission "

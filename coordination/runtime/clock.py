@@ -55,5 +55,6 @@ def _time_machine() -> Any:
 
     Return None unless that library is currently mocking the time.
     """
-    module = sys.modules.get("time_machine")
-    return module.escape_hatch if module and module.escape_hatch.is_travelling() else None
+    escape_hatch = getattr(sys.modules.get("time_machine"), "escape_hatch", None)
+    is_travelling = getattr(escape_hatch, "is_travelling", None)  # old releases lack both
+    return escape_hatch if is_travelling and is_travelling() else None

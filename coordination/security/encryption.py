@@ -21,11 +21,10 @@ import os
 from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Any, Final
 
-from django.core.exceptions import ImproperlyConfigured
-
 from coordination import conf
 from coordination.exceptions import DecryptionFailed
 from coordination.kernel.reprs import short_repr
+from coordination.optional_packages import CRYPTOGRAPHY
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
@@ -217,11 +216,6 @@ def _damaged(context: str, key_id: str = "") -> DecryptionFailed:
 @conf.cached
 def cipher(key_id: str) -> "AESGCMSIV":
     """Return the cipher of a configured key. Raises ImproperlyConfigured without `cryptography`."""
-    try:
+    with CRYPTOGRAPHY.needed_by("COORDINATION['ENCRYPTION']"):
         from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
-    except ImportError as error:
-        raise ImproperlyConfigured(
-            "COORDINATION['ENCRYPTION'] needs the cryptography package. Install it with: "
-            "pip install 'django-concord[encryption]'"
-        ) from error
     return AESGCMSIV(conf.current().encryption.keys[key_id])

@@ -1,6 +1,7 @@
 """Defines `VersionedModel`, which rejects a save if the row has changed since it was read."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib.util import find_spec
 from typing import Any, ClassVar, Self
 
@@ -20,6 +21,7 @@ from coordination.fencing_versions_base.model_introspection import (
     unguarded_managers,
 )
 from coordination.kernel.reprs import short_repr
+from coordination.optional_packages import UnusablePackage
 from coordination.versions.client import uncommitted_versions, version_check
 from coordination.versions.fields import VersionField
 from coordination.versions.queryset import VersionedManager, VersionedQuerySet
@@ -199,9 +201,10 @@ class VersionedModel(GuardedModel):
 def _register_with_rest_framework(sender: type[models.Model], **_: object) -> None:
     # Not in AppConfig.ready(): a project without versioned models should not pay for the import.
     if issubclass(sender, VersionedModel) and find_spec("rest_framework") is not None:
-        from coordination.versions import rest
+        with suppress(UnusablePackage):  # the project cannot have a serializer either
+            from coordination.versions import rest
 
-        rest.register()
+            rest.register()
 
 
 class_prepared.connect(_register_with_rest_framework, dispatch_uid="coordination.versions")

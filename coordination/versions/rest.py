@@ -5,14 +5,19 @@ from contextlib import contextmanager
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
-from rest_framework import exceptions, serializers, status
-from rest_framework.fields import SkipField
 
 from coordination.exceptions import ConflictError
 from coordination.fencing_versions_base.last_read_state import is_versioned
-from coordination.versions import rest_framework_patches
+from coordination.optional_packages import REST_FRAMEWORK
 from coordination.versions.client.version_check import FIELD
 from coordination.versions.fields import SubmittedVersion, VersionField
+
+with REST_FRAMEWORK.needed_by("coordination.versions.rest"):
+    from rest_framework import exceptions, serializers, status
+    from rest_framework.fields import SkipField
+
+    from coordination.versions import rest_framework_patches
+
 
 _Integer: Any = getattr(serializers, "BigIntegerField", serializers.IntegerField)
 """REST framework's field class for a big integer. Older releases have only IntegerField."""

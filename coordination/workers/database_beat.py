@@ -13,11 +13,14 @@ from django.conf import settings
 from django.db import Error as DatabaseError
 from django.db.models import F
 from django.utils import timezone
-from django_celery_beat.schedulers import DatabaseScheduler, ModelEntry
 
 from coordination.connections.django_db.lifecycle import close_old_connections
+from coordination.optional_packages import CELERY_BEAT
 from coordination.runtime.datetimes import for_database, instants
 from coordination.workers.beat import SharedScheduler, clamp_to_now
+
+with CELERY_BEAT.needed_by("SharedDatabaseScheduler"):
+    from django_celery_beat.schedulers import DatabaseScheduler, ModelEntry
 
 
 class RowEntry(ModelEntry):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from coordination.checks.libraries import DATABASE_BEAT_VERSIONS
+from coordination import optional_packages
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("concord_dashboard", "coordination", "dashboard")
@@ -69,10 +69,13 @@ def test_no_extra_downgrades_django() -> None:
     assert capping == []
 
 
-def test_check_of_django_celery_beat_has_the_bounds_of_the_extra() -> None:
-    (line,) = PROJECT["project"]["optional-dependencies"]["beat"]
+def test_optional_packages_have_the_bounds_of_their_extras() -> None:
+    extras = PROJECT["project"]["optional-dependencies"]
+    packages = [value for name, value in vars(optional_packages).items() if name.isupper()]
 
-    assert Requirement(line).specifier == DATABASE_BEAT_VERSIONS
+    assert {package.extra for package in packages} == extras.keys() - {"testing"}
+    for package in packages:
+        assert package.requirement in [line.partition(";")[0] for line in extras[package.extra]]
 
 
 def test_wheel_does_not_override_error_pages() -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from coordination import conf
 from coordination.kernel.transaction_ids import node_of
+from coordination.optional_packages import CRYPTOGRAPHY
 from coordination.transactions.core.results import Returned, from_remote
 from coordination.transactions.core.types import BranchWork
 
@@ -81,8 +82,9 @@ def _decrypt(field: Mapping[str, str], *, context: str, peer: str) -> Any:
 
 
 def _cipher(secret: str) -> "AESGCMSIV":
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
-    from cryptography.hazmat.primitives.hashes import SHA256
-    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+    with CRYPTOGRAPHY.needed_by("Encryption between peers"):
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
+        from cryptography.hazmat.primitives.hashes import SHA256
+        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
     return AESGCMSIV(HKDF(SHA256(), KEY_BYTES, salt=None, info=HKDF_INFO).derive(secret.encode()))

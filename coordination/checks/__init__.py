@@ -35,7 +35,9 @@ from coordination.checks.jobs import check_consumers, check_schedule_backends, c
 from coordination.checks.libraries import (
     check_beat_versions,
     check_broker_client,
+    check_optional_packages,
     check_sentinel_results,
+    check_tasks_framework,
 )
 from coordination.checks.login import check_login_throttle
 from coordination.checks.registration import TAG, Check
@@ -78,6 +80,7 @@ __all__ = [
     "check_login_throttle",
     "check_misnamed_settings",
     "check_no_failpoints",
+    "check_optional_packages",
     "check_participants",
     "check_redis_is_not_shared",
     "check_redis_urls",
@@ -93,6 +96,7 @@ __all__ = [
     "check_signing_on_deploy",
     "check_store_clients",
     "check_store_files",
+    "check_tasks_framework",
     "check_tenant_apps",
     "vendor_of",
 ]

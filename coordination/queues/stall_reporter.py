@@ -13,4 +13,15 @@ ReadStalls = Callable[[], Sequence[QueueStall]]
 Reporter = Callable[[str, ReadStalls, Event], None]
 """Reports the stalls of the queue with this key, until there are none or the event is set."""
 
-current: Reporter | None = None
+_reporters: list[Reporter] = []
+
+
+def register(reporter: Reporter) -> None:
+    """Make `reporter` the function that `report` calls."""
+    _reporters[:] = [reporter]
+
+
+def report(queue: str, read: ReadStalls, stop: Event) -> None:
+    """Call the registered reporter, if there is one."""
+    for reporter in _reporters:
+        reporter(queue, read, stop)

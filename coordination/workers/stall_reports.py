@@ -45,4 +45,4 @@ def _open_channel(queue: str, stack: ExitStack) -> Callable[[Sequence[QueueStall
     return send
 
 
-stall_reporter.current = report_while_stalled
+stall_reporter.register(report_while_stalled)

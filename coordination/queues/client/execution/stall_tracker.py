@@ -105,8 +105,7 @@ class StallTracker:
 
     def _report(self) -> None:
         key = queue_key(self._queue.store.alias, self._queue.name)
-        if stall_reporter.current is not None:
-            stall_reporter.current(key, partial(self._read_stalls, key), self._stop)
+        stall_reporter.report(key, partial(self._read_stalls, key), self._stop)
 
     def _read_stalls(self, key: str) -> list[QueueStall]:
         """Return what health must know about the queue, the worst first."""

@@ -85,7 +85,7 @@ def test_verdict_holds_after_hundreds_of_postponements(any_store: str) -> None:
 
     with running(q, postpone):
         until(lambda: q.stats().totals.acked == 10)
-    assert observe_and_audit().state == "holds"
+    assert observe_and_audit().state == "HOLDS"
     assert not Violation.objects.exists()
     assert set(MessageRecord.objects.values_list("attempts", flat=True)) == {1}
 

@@ -38,7 +38,7 @@ from coordination.connections.django_db.errors import (
     DatabaseOutcomeUnknown,
     DatabaseUnavailable,
 )
-from coordination.connections.django_db.lifecycle import reconnect_after
+from coordination.connections.django_db.lifecycle import expire_if_read_only, reconnect_after
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.django_db.polling import (
     NO_TIME_LEFT,
@@ -301,9 +301,11 @@ def _limited(
     try:
         _apply(connection, _Limit(custom_s, on_slow, until, outer))
         yield
-    except DjangoError:
+    except DjangoError as error:
         if (raw := patches.session_of(connection)) is not None and raw.closed:
             connection.close()  # so that the next query reconnects
+        elif connection.autocommit and classify(error) is ErrorKind.READ_ONLY:
+            expire_if_read_only(connection, has_failed=True)
         raise
     finally:
         _apply(connection, outer)

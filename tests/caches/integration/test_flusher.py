@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from django.db import OperationalError
+from django.db import OperationalError, connection
 
 from coordination.caches.balance import balance, dead_letters
 from coordination.caches.client.write_back import flusher as cache_flusher
@@ -174,6 +174,19 @@ def test_dead_letter_is_written_once_its_foreign_key_exists(
     assert logged_errors(caplog) == ["IntegrityError"] * 2
     assert (letter.attempts, "Integrity" in letter.reason) == (2, True)
     assert balance(cache).database == 1
+
+
+def test_value_beyond_a_limit_of_the_database_is_dead_lettered(open_cache: Open) -> None:
+    class Oversized(Sink):
+        def store(self, batch: Mapping[str, Any]) -> None:
+            with connection.cursor() as cursor:  # Django raises OperationalError, as in an outage
+                cursor.execute("SELECT repeat('ab', 2000000000)")
+
+    cache = open_cache(Oversized)
+    cache.set("key", 1)
+
+    assert cache.flush()
+    assert len(dead_letters(cache)) == 1
 
 
 def test_flush_failure_is_logged(open_cache: Open, caplog: pytest.LogCaptureFixture) -> None:

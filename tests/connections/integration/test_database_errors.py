@@ -9,6 +9,7 @@ import django.db
 import psycopg
 import pymysql
 import pytest
+from django.core.signals import request_finished
 from django.db import connections, transaction
 
 from coordination import OutcomeUnknown, StoreUnavailable
@@ -21,6 +22,7 @@ from coordination.connections.database_errors import (
 )
 from coordination.connections.django_db import database, lifecycle
 from coordination.connections.django_db.deadlines import (
+    statement_deadline,
     translate_connection_errors,
     translate_timeouts,
 )
@@ -137,8 +139,9 @@ def test_doctor_reports_an_encoding_other_than_utf8(entry):
     assert "concord.W119" not in ids("default")
 
 
-def test_rejected_write_replaces_a_read_only_session(stale_session):
-    with pytest.raises(django.db.InternalError), translate_timeouts(USING):
+@pytest.mark.parametrize("limited", [statement_deadline, translate_timeouts])
+def test_rejected_write_replaces_a_read_only_session(stale_session, limited):
+    with pytest.raises(django.db.InternalError), limited(USING):
         execute(WRITE)
     execute(WRITE)
 
@@ -164,7 +167,7 @@ def test_callers_transaction_keeps_a_read_only_session_until_the_request_ends(st
         ):
             execute(WRITE)
         execute("SELECT 1")
-    django.core.signals.request_finished.send(None)
+    request_finished.send(None)
     execute(WRITE)
 
 

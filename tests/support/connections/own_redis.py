@@ -49,6 +49,8 @@ class OwnRedis:
         for line in self.process.stdout:
             log.append(line)
             if "eady to accept connections" in line:
+                # A server that logs much would otherwise fill the pipe, and block.
+                self.process.stdout.close()
                 return
         raise RuntimeError("redis-server did not start: " + "".join(log))
 

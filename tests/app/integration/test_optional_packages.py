@@ -12,6 +12,7 @@ import pytest
 
 from coordination import optional_packages
 from coordination.checks.libraries import check_optional_packages
+from coordination.connections import tracing
 from coordination.runtime import clock
 
 SETUP = """
@@ -134,3 +135,9 @@ def test_plugin_loads_without_the_classes_of_pytest_7(tmp_path):
     script = "import pytest; del pytest.Config; import coordination.pytest_plugin; print('loaded')"
 
     assert output_lines(tmp_path, script) == ["loaded"]
+
+
+def test_tracing_is_off_with_opentelemetry_1_0(monkeypatch):
+    monkeypatch.delattr("opentelemetry.trace.ProxyTracerProvider")
+
+    assert tracing.start("lock", {}) is None

@@ -8,6 +8,8 @@ import pytest
 from asgiref.sync import async_to_sync
 
 from coordination.caches.backends.write_back import WriteBackCache
+from coordination.caches.backends.write_migrate import WriteMigrateCache
+from coordination.caches.client.write_migrate.tiers import OWNERSHIP_GRANTED
 from tests.support.caches.backends import Make
 
 PLAIN: list[Any] = [0, 7, -(2**60), 1.5, True, None, "", "7", "Iñtërnâtiônàl", [1, {"a": "b"}]]
@@ -103,6 +105,8 @@ def test_calls_that_do_not_need_the_old_value_survive_a_moved_class(
         method = async_to_sync(getattr(cache, f"a{name}")) if is_async else getattr(cache, name)
         return method("sizes", *args)
 
+    if isinstance(cache, WriteMigrateCache):  # a key's new owner loads the value in advance
+        cache.tiers.listener.handle_message(OWNERSHIP_GRANTED + cache.make_key("sizes").encode())
     assert "sizes" in cache
     assert call("has_key") is True
     assert call("add", [1]) is False

@@ -79,6 +79,7 @@ async def test_task_in_a_cancelled_anyio_scope_waits_without_spinning(run, monke
     async def run_in_scope(call):
         with scope:
             await run(call)
+            pytest.fail("The cancellation was lost.")
 
     call = BlockedCall()
     task = await call.start(run_in_scope)
@@ -90,7 +91,6 @@ async def test_task_in_a_cancelled_anyio_scope_waits_without_spinning(run, monke
     await task
 
     assert was_waiting
-    assert scope.cancelled_caught
     assert len(waits) <= 3
 
 

@@ -2,7 +2,7 @@
 
 # ruff: noqa: S608 - only constants are interpolated
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, Protocol
@@ -22,9 +22,9 @@ COUNT_MAX: Final = 1_000
 """Counting stops at this many counters, locks or messages."""
 PAGE_ROWS: Final = 10_000
 
-_COUNTERS: Final = (
-    f"SELECT name FROM concord_counter WHERE name > %s ORDER BY name LIMIT {PAGE_ROWS}"
-)
+_COUNTERS: Final = f"""
+SELECT name FROM concord_counter WHERE name > %s AND substr(name, 1, %s) = %s
+ORDER BY name LIMIT {PAGE_ROWS}"""
 _LOCKS: Final = """
 SELECT kind, name FROM concord_lock WHERE id IN (SELECT lock_id FROM concord_lock_claim
     WHERE token IS NOT NULL AND until_us > (extract(epoch FROM now()) * 1000000)::bigint)"""
@@ -68,12 +68,15 @@ class DatabaseContents:
 
     using: str
     lock_file: str
+    counter_prefixes: Collection[str]
+    """The server skips the counters whose names start with none of these."""
 
     def counters(self, wanted: Filter) -> Counts:
-        last = ""
-        while rows := statements.run(self.using, _COUNTERS, last):
-            yield from ((name, 1) for (name,) in rows if wanted("counter", name))
-            (last,) = rows[-1]
+        for prefix in self.counter_prefixes:
+            last = ""
+            while rows := statements.run(self.using, _COUNTERS, last, len(prefix), prefix):
+                yield from ((name, 1) for (name,) in rows if wanted("counter", name))
+                (last,) = rows[-1]
 
     def locks(self, wanted: Filter) -> Counts:
         if database.is_postgresql(self.using):

@@ -3,6 +3,7 @@
 The dataclasses are stored as JSON, so a new field needs a default.
 """
 
+import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
@@ -95,6 +96,20 @@ class StoreChange:
         had_any = any(leads_here for _, leads_here in before)
         has_all = all(leads_here for _, leads_here in after)
         return had_any and not has_all and before != after
+
+    def counter_prefixes(self) -> set[str]:
+        """Return texts, with one of which the name of every abandoned counter starts."""
+        if not self.may_abandon("counter"):
+            return set()
+        *before, (_, was_default) = self._before["counter"]
+        *after, (_, is_default) = self._after["counter"]
+        if "counter" in self._unreachable or (was_default and not is_default):
+            return {""}
+        if was_default:
+            patterns = [pattern for pattern, leads_here in after if not leads_here]
+        else:
+            patterns = [pattern for pattern, leads_here in before if leads_here]
+        return {re.split(r"[*?\[]", pattern)[0] for pattern in patterns}
 
     def abandons(self, primitive: str, name: str) -> bool:
         """Return whether the former settings led to this stored object, and the current do not.

@@ -88,7 +88,7 @@ def _search_store(
     consumers = declared_consumers(strict=False)
     compare = partial(StoreChange, current=current, successors=successors, consumers=consumers)
     changes = [compare(alias, former=entry.layout) for entry in entries]
-    contents = _contents(location, successors)
+    contents = _contents(location, successors, changes)
     is_out_of_reach = contents is None
     # The records of a reused alias describe its new store too.
     if is_out_of_reach and alias not in current.stores:
@@ -123,14 +123,17 @@ def _successors(location: StoreLocation, current: StoreLayout) -> list[str]:
     return [alias for alias in current.stores if location_marks.has_mark(alias, location)]
 
 
-def _contents(location: StoreLocation, successors: Sequence[str]) -> StoreContents | None:
+def _contents(
+    location: StoreLocation, successors: Sequence[str], changes: Sequence[StoreChange]
+) -> StoreContents | None:
     """Return a reader of the store, or None if the settings have no connection to it."""
+    prefixes = {prefix for change in changes for prefix in change.counter_prefixes()}
     if not successors:
         using = locations.database_at(location)
-        return None if using is None else DatabaseContents(using, location.lock_file)
+        return None if using is None else DatabaseContents(using, location.lock_file, prefixes)
     store = registry.settings_of(successors[0])
     if store.using:
-        return DatabaseContents(store.using, location.lock_file)
+        return DatabaseContents(store.using, location.lock_file, prefixes)
     return ServerContents(store.alias)
 
 

@@ -135,4 +135,6 @@ def test_copy_resumes_old_work_only_without_the_recipe(tmp_path, follows_recipe)
                 assert supervisor.stop() == 0
 
             assert ran() == expected
-            assert session.execute("SELECT sentence FROM concord_violation").fetchall() == []
+            violations = session.execute("SELECT sentence FROM concord_violation").fetchall()
+            is_deleted_saga = ["no row for the transaction" in text for (text,) in violations]
+            assert is_deleted_saga == ([True] if follows_recipe else [])

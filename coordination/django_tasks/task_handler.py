@@ -287,7 +287,7 @@ class TaskHandler(Handler):
         """Update the row of a task that has raised. Re-raise if the consumer must nack it."""
         if isinstance(error, UnstorableResult):
             self._reject(delivery, row, error.reason)  # a retry would return the same
-        elif postpone_for(delivery, error) is not None:
+        elif postpone_for(delivery, error, written=self.atomic) is not None:
             self._undo_start(delivery, row)
         elif is_rejection(error):
             if self._fail_at_once(delivery, row, error):

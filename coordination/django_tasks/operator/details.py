@@ -45,7 +45,8 @@ def task_values(stored: TaskRow) -> TaskValues:
     return TaskValues(
         args=value_encoding.decode(stored.call["args"]),
         kwargs=value_encoding.decode(stored.call["kwargs"]),
-        value=value_encoding.decode(stored.value),
+        # An atomic task may have saved a value, and then failed to commit.
+        value=value_encoding.decode(stored.value) if stored.status == "SUCCESSFUL" else None,
         errors=stored.errors,
     )
 

@@ -35,7 +35,7 @@ def refuse(monkeypatch):
     monkeypatch.setattr(database_retry, "RETRY_TIMEOUT_S", 0)
     monkeypatch.setattr(outages, "RETRY_INTERVAL_S", 0.01)
 
-    def install(condition, error, times=1_000):
+    def install(condition, error, times=20):
         sql(f"""
             CREATE SEQUENCE refusals;
             CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN

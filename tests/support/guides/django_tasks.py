@@ -1,9 +1,11 @@
 """Checks for the guide to Django's tasks."""
 
+from inspect import unwrap
+
 from django.core.management import call_command
 
 from coordination import queue
-from coordination.django_tasks import TaskCancelled, framework
+from coordination.django_tasks import TaskCancelled, cancel, framework
 from coordination.django_tasks.schedule.status import statuses
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from tests.support.docs.commands import run_until
@@ -46,3 +48,16 @@ def check_failure_is_final(send_receipt):
     result.refresh()
     assert (result.status, result.attempts, len(result.errors)) == ("FAILED", 1, 1)
     assert queue("tasks.mail").stats().dead == 1
+
+
+def check_postponed_and_rejected(sync_customer):
+    statuses_by_id = {1: "pending", 2: "closed"}
+    unwrap(sync_customer.func).__globals__["fetch_status"] = statuses_by_id.get
+    postponed = sync_customer.enqueue(1)
+    rejected = sync_customer.enqueue(2)
+
+    run_worker_until_finished(rejected)
+
+    postponed.refresh()
+    assert (postponed.status, postponed.attempts) == ("READY", 0)
+    assert cancel(postponed.id)

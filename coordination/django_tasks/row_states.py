@@ -10,8 +10,8 @@ from django.db.models import DateTimeField, Func, Q
 from coordination.django_tasks.core.transitions import (
     DEFINITIONS,
     TRANSITIONS,
-    RowFacts,
     TaskEvent,
+    TaskFacts,
     TaskState,
     state_from,
 )
@@ -33,7 +33,7 @@ def state_of(row: TaskRow, *, is_silent: bool | None = None) -> TaskState:
     if is_silent is None:
         is_silent = row.status == "RUNNING" and _has_missed_heartbeats(row)
     last_error = row.errors[-1]["exception_class_path"] if row.errors else ""
-    facts = RowFacts(
+    facts = TaskFacts(
         status=row.status,
         has_receipt=bool(row.receipt),
         is_silent=is_silent,
@@ -76,7 +76,7 @@ def columns_after(event: TaskEvent, at: datetime) -> dict[str, Any]:
     return columns
 
 
-def _condition(facts: RowFacts, using: str) -> Q:
+def _condition(facts: TaskFacts, using: str) -> Q:
     condition = Q(status=facts.status)
     if facts.has_receipt is not None:
         condition &= ~Q(receipt="") if facts.has_receipt else Q(receipt="")

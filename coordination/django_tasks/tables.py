@@ -10,7 +10,8 @@ from typing import Any, Final
 
 from django.core import checks
 from django.db import connections, models
-from django.db.models.functions import Now
+from django.db.models.fields.json import KT
+from django.db.models.functions import Cast, Now
 from django.utils.translation import gettext_lazy as _
 
 from coordination.columns import ExactTextField
@@ -29,6 +30,11 @@ def shared_now(using: str) -> Any:
     if connections[using].vendor == "postgresql":
         return Now()
     return for_database(datetime.now(UTC), using=using)
+
+
+def call_text(key: str) -> Cast:
+    """Return the expression for one item of a task's call, as text."""
+    return Cast(KT(f"call__{key}"), models.TextField())
 
 
 class TaskRow(models.Model):

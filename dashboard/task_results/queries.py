@@ -27,11 +27,10 @@ from coordination.django_tasks.operator.search import SearchCoverage, search_tas
 from coordination.django_tasks.operator.states import (
     READY_STATES,
     STATE_LABELS,
-    call_text,
     in_states,
     listed_tasks,
 )
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import TaskRow, call_text
 
 from ..database import QueryTimeoutError, query_timeout
 from ..format.timestamps import epoch_ms, epoch_us

@@ -49,7 +49,7 @@ class TaskEvent(Enum):
     """The message is gone after the task ran. The error of its last attempt stands."""
 
 
-class RowFacts(NamedTuple):
+class TaskFacts(NamedTuple):
     """What a row's columns say about its state. In a definition, None matches either value."""
 
     status: str
@@ -69,16 +69,16 @@ class TaskTransition(NamedTuple):
     target: TaskState
 
 
-DEFINITIONS: Final[Mapping[TaskState, RowFacts]] = {
-    TaskState.WAITING: RowFacts("READY", has_receipt=False),
-    TaskState.RETRYING: RowFacts("READY", has_receipt=True),
-    TaskState.RUNNING: RowFacts("RUNNING", is_silent=False),
-    TaskState.LOST: RowFacts("RUNNING", is_silent=True, is_last=False),
-    TaskState.LOST_FINALLY: RowFacts("RUNNING", is_silent=True, is_last=True),
-    TaskState.FAILED: RowFacts("FAILED", is_cancelled=False),
-    TaskState.CANCELLED: RowFacts("FAILED", is_cancelled=True, is_discarded=False),
-    TaskState.DISCARDED: RowFacts("FAILED", is_cancelled=True, is_discarded=True),
-    TaskState.SUCCESSFUL: RowFacts("SUCCESSFUL"),
+DEFINITIONS: Final[Mapping[TaskState, TaskFacts]] = {
+    TaskState.WAITING: TaskFacts("READY", has_receipt=False),
+    TaskState.RETRYING: TaskFacts("READY", has_receipt=True),
+    TaskState.RUNNING: TaskFacts("RUNNING", is_silent=False),
+    TaskState.LOST: TaskFacts("RUNNING", is_silent=True, is_last=False),
+    TaskState.LOST_FINALLY: TaskFacts("RUNNING", is_silent=True, is_last=True),
+    TaskState.FAILED: TaskFacts("FAILED", is_cancelled=False),
+    TaskState.CANCELLED: TaskFacts("FAILED", is_cancelled=True, is_discarded=False),
+    TaskState.DISCARDED: TaskFacts("FAILED", is_cancelled=True, is_discarded=True),
+    TaskState.SUCCESSFUL: TaskFacts("SUCCESSFUL"),
 }
 
 IMPLIED_FAILURES: Final[Mapping[TaskState, TaskEvent]] = {
@@ -113,7 +113,7 @@ TRANSITIONS: Final[Mapping[TaskEvent, TaskTransition]] = {
 }
 
 
-def state_from(facts: RowFacts) -> TaskState:
+def state_from(facts: TaskFacts) -> TaskState:
     """Return the one state whose definition matches a row."""
     (state,) = (
         state

@@ -9,8 +9,7 @@ from typing import Any, Final
 from django.db.models.functions import Left
 
 from coordination.django_tasks import value_encoding
-from coordination.django_tasks.operator.states import call_text
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import TaskRow, call_text
 from coordination.security.encryption import key_id_of
 from coordination.security.redaction import redact
 

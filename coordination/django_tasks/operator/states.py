@@ -7,8 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from django.db.models import BooleanField, Case, Func, Q, QuerySet, TextField, Value, When
-from django.db.models.fields.json import KT
-from django.db.models.functions import Cast, Lower, Replace
+from django.db.models.functions import Lower, Replace
 from django.utils import timezone
 from django.utils.translation import pgettext_lazy
 
@@ -20,7 +19,7 @@ from coordination.django_tasks.core.transitions import (
     TaskState,
     reported,
 )
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import TaskRow, call_text
 from coordination.translatable import Text
 
 STATE_LABELS: Final[dict[str, Text]] = {
@@ -76,11 +75,6 @@ def with_status(status: str) -> Q:
     if status in row_states.OPEN_STATUSES:
         return Q(status=status, finished_at=None)
     return Q(status=status)
-
-
-def call_text(key: str) -> Cast:
-    """Return the expression for one item of a task's call, as text."""
-    return Cast(KT(f"call__{key}"), TextField())
 
 
 def _conditions(using: str) -> dict[str, Q]:

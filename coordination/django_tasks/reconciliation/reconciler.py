@@ -20,9 +20,8 @@ from coordination.django_tasks.core.transitions import (
     QUEUED,
     TaskEvent,
 )
-from coordination.django_tasks.operator.states import call_text
 from coordination.django_tasks.reconciliation.message_search import MessageSearch, Whereabouts
-from coordination.django_tasks.tables import IS_OPEN, TaskRow
+from coordination.django_tasks.tables import IS_OPEN, TaskRow, call_text
 from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.queues.bulk.steps import run_steps

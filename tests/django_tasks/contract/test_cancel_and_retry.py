@@ -24,7 +24,9 @@ from coordination.django_tasks.results import WorkerVanished
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import InvalidArgument, QueueFull
 from coordination.models import Event
+from coordination.queues import operations
 from coordination.queues.bulk.signals import messages_moved
+from coordination.queues.bulk.tables import BulkAction
 from coordination.queues.observe.projection import intervention_row
 from coordination.queues.outbox import relay
 from tests.support.databases import ALIASES
@@ -390,3 +392,12 @@ def test_purged_task_that_has_run_ends_with_its_own_error(database, name):
     TaskReconciler(database).step()
 
     assert state(result) == ["FAILED", ValueError]
+
+
+def test_task_that_an_operator_redrives_waits_again(database, name):
+    result = dead_lettered(database, name)
+    place = operations.QueueRef(store=database.store, name=f"tasks.{name}")
+    request = operations.BulkRequest(op=name, verb=BulkAction.REDRIVE, place=place, at_most=1)
+    operations.start_bulk(request, actor="ada", reason="the fault is fixed")
+
+    assert state(result) == ["READY", ValueError]

@@ -6,8 +6,8 @@ import pytest
 
 from coordination.django_tasks.core.attempt_rules import other_worker_delay_ms, was_released
 from coordination.django_tasks.core.transitions import (
-    RowFacts,
     TaskEvent,
+    TaskFacts,
     TaskState,
     allows,
     state_from,
@@ -21,7 +21,7 @@ def events_of(state):
 
 def test_every_row_has_exactly_one_state():
     rows = product(["READY", "RUNNING", "FAILED", "SUCCESSFUL"], *[[False, True]] * 5)
-    assert {state_from(RowFacts(*row)) for row in rows} == set(TaskState)
+    assert {state_from(TaskFacts(*row)) for row in rows} == set(TaskState)
 
 
 def test_success_is_final():

@@ -6,7 +6,7 @@ from coordination.caches.admin import CacheRecordAdmin
 from coordination.counters.admin import CounterRecordAdmin
 from coordination.django_tasks.operator.admin import TaskAdmin
 from coordination.django_tasks.operator.message_admin import TaskMessageAdmin
-from coordination.django_tasks.schedule.admin import ScheduleAdmin
+from coordination.django_tasks.operator.schedule_admin import ScheduleAdmin
 from coordination.locks.admin import LockGrantAdmin, LockRecordAdmin
 from coordination.queues.admin import MessageRecordAdmin, QueueRecordAdmin, QueueSweepAdmin
 from coordination.transactions.admin import BranchAdmin, TransactionAdmin

@@ -18,7 +18,8 @@ from coordination import conf
 from coordination.audit import chain
 from coordination.audit.actions import EntryStatus
 from coordination.audit.chain import Entry
-from coordination.connections.django_db.errors import StatementError
+from coordination.connections import sqlstates
+from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.postgresql.pool import PostgreSQLPool, Row, Value
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
 from coordination.runtime import clock, testmode
@@ -34,7 +35,6 @@ REFUSALS_MAX: Final = 100
 A user needs no permission to be refused, and entries are never deleted.
 """
 _REMOTE_ENTRY_POINTS: Final = ("dashboard", "admin", "task")
-_UNDEFINED_TABLE: Final = "42P01"
 
 # Times are cut to milliseconds, because `dumpdata` keeps no more.
 _READ_END: Final = """
@@ -191,8 +191,7 @@ def _run(sql: str, *params: Value, until: float | None = None) -> list[Row]:
     try:
         return _pool(using).rows(sql, params, deadline_ms=left_ms)
     except StoreUnavailable as error:
-        cause = error.__cause__
-        if isinstance(cause, StatementError) and cause.sqlstate == _UNDEFINED_TABLE:
+        if sqlstate_of(error) == sqlstates.UNDEFINED_TABLE:
             raise NoAuditLog(
                 f"The audit log's tables do not exist. Run manage.py migrate --database={using}."
             ) from error

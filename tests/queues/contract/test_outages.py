@@ -8,7 +8,7 @@ import pytest
 from django.db import connection, connections, transaction
 
 from coordination import OutcomeUnknown, StoreUnavailable
-from coordination.queues.client import consumer, outage_probe
+from coordination.queues.client import consumer, lease_renewal, outage_probe
 from coordination.queues.core import outage_rules
 from tests.support.connections.database_outage import database_outage
 from tests.support.databases import ALIASES
@@ -158,7 +158,12 @@ def test_stopping_consumer_releases_the_messages_of_a_lost_reply(made, store, mo
 
 
 @on_postgresql
-def test_lease_outlasts_an_outage_of_the_queues_database(made):
+def test_lease_outlasts_an_outage_of_the_queues_database(made, monkeypatch):
+    # Without the grace period, a reserve now comes before the renewal.
+    monkeypatch.setattr(consumer, "BACKOFF_MS", 20)
+    monkeypatch.setattr(consumer, "BACKOFF_MS_MAX", 20)
+    monkeypatch.setattr(lease_renewal, "RETRY_S", 1)
+    monkeypatch.setattr(consumer, "GRACE_S", 3)
     q = made(max_attempts=1, visibility=2)
     q.publish("slow")
     started = threading.Event()

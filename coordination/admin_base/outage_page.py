@@ -18,10 +18,7 @@ from django.utils.log import log_response
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-)
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.connections.django_db.errors import UNREACHABLE
 from coordination.translatable import Text

@@ -8,13 +8,9 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination.checks.registration import TAG, with_settings
 from coordination.connections.backend_settings import task_entries
-from coordination.django_tasks.schedule.declarations import (
-    TASK_MODULES,
-    PeriodicTask,
-    periodic_tasks,
-)
+from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
 from coordination.kernel.settings.values import DATABASE, Settings
-from coordination.queues.app_modules import CONSUMER_MODULES
+from coordination.queues.app_modules import CONSUMER_MODULES, TASK_MODULES
 
 
 @register(TAG)

@@ -18,12 +18,11 @@ from coordination import conf
 from coordination.checks import shared_commit_messages as messages
 from coordination.checks.capabilities import CAPABILITY_IDS, MissingCapability
 from coordination.checks.registration import TAG, with_settings
-from coordination.django_tasks.schedule.declarations import TASK_MODULES
 from coordination.doctor import commit_facts
 from coordination.doctor.commit_obstacles import DatabaseFacts, Obstacle, Reason, find_obstacles
 from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.kernel.suggestions import unknown_message
-from coordination.queues.app_modules import CONSUMER_MODULES
+from coordination.queues.app_modules import CONSUMER_MODULES, TASK_MODULES
 
 ReadFacts = Callable[[str], DatabaseFacts]
 

@@ -18,9 +18,7 @@ from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import result_changes
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.configured_backends import task_backends
-from coordination.django_tasks.core.transitions import (
-    TaskEvent,
-)
+from coordination.django_tasks.core.transitions import TaskEvent
 from coordination.django_tasks.reconciliation.redrives import waiting_messages
 from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow

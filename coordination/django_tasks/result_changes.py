@@ -12,10 +12,7 @@ from django.utils import timezone
 
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import results, row_states
-from coordination.django_tasks.core.transitions import (
-    TaskEvent,
-    allows,
-)
+from coordination.django_tasks.core.transitions import TaskEvent, allows
 from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
 from coordination.django_tasks.row_encryption import converted, with_current_key
 from coordination.django_tasks.tables import TaskRow

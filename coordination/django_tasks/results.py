@@ -16,10 +16,7 @@ from django.db.models import Q
 from django.utils import timezone
 
 from coordination import conf
-from coordination.connections.database_errors import (
-    DATABASE_ERRORS,
-    is_transient,
-)
+from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
 from coordination.django_tasks import row_states, value_encoding
 from coordination.django_tasks.core.attempt_rules import was_released

@@ -13,19 +13,10 @@ from functools import partial
 from typing import Any, Final
 
 from coordination import conf
-from coordination.connections.database_errors import (
-    DATABASE_ERRORS,
-    ErrorKind,
-    classify,
-)
+from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.database import is_postgresql
-from coordination.django_tasks import (
-    batched_results,
-    remote_results,
-    results,
-    return_values,
-)
+from coordination.django_tasks import batched_results, remote_results, results, return_values
 from coordination.django_tasks.attempt_recorder import AttemptRecorder, UnstorableResult
 from coordination.django_tasks.batched_results import Start, Success
 from coordination.django_tasks.core.attempt_rules import other_worker_delay_ms

@@ -11,9 +11,7 @@ from threading import Event as Flag
 
 from django.db import connections
 
-from coordination.connections.database_errors import (
-    DATABASE_ERRORS,
-)
+from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.connections.sqlite.django_file import close_replaced_files

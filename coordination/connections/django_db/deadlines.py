@@ -22,11 +22,7 @@ from psycopg.pq import TransactionStatus
 from psycopg.waiting import Ready, Wait, wait_poll
 
 from coordination.connections import psycopg_patches
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-    ends_session,
-)
+from coordination.connections.database_errors import ErrorKind, classify, ends_session
 from coordination.connections.django_db import lazy_transaction, lost_sessions, patches
 from coordination.connections.django_db.connecting import cancel_within, connect_by
 from coordination.connections.django_db.database import (
@@ -34,10 +30,7 @@ from coordination.connections.django_db.database import (
     in_transaction,
     require_time_left,
 )
-from coordination.connections.django_db.errors import (
-    DatabaseOutcomeUnknown,
-    DatabaseUnavailable,
-)
+from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, DatabaseUnavailable
 from coordination.connections.django_db.lifecycle import expire_if_read_only, reconnect_after
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.django_db.polling import (

@@ -12,11 +12,7 @@ from typing import TypeVar
 from django.db import OperationalError, connections
 
 from coordination.connections import sqlstates
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-    sqlstate_of,
-)
+from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts

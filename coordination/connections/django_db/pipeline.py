@@ -27,11 +27,7 @@ from psycopg.pq.abc import PGresult
 
 from coordination.connections import sqlstates
 from coordination.connections.django_db import isolation, lost_sessions, patches
-from coordination.connections.django_db.errors import (
-    ConnectionLost,
-    discard,
-    translate_error,
-)
+from coordination.connections.django_db.errors import ConnectionLost, discard, translate_error
 from coordination.connections.django_db.lifecycle import is_pooled
 from coordination.connections.django_db.polling import poll_until
 from coordination.connections.statements import AdaptContext, Statement, bind

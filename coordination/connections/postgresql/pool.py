@@ -14,10 +14,7 @@ from django.db import connections
 from coordination import runtime
 from coordination.connections import sqlstates
 from coordination.connections.bounded_pool import Loan, PoolExhausted
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-)
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db.errors import StatementError
 from coordination.connections.django_db.polling import NO_TIME_LEFT
 from coordination.connections.idle_pool import SILENCE_S

@@ -19,10 +19,7 @@ import django.db
 from django.db import connections
 
 from coordination import runtime
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-)
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import database
 from coordination.connections.sqlite.sidecar import (
     file_identity,

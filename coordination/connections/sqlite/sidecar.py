@@ -16,10 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from coordination import runtime
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-)
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.sqlite.network_mounts import network_filesystem
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines

@@ -16,10 +16,7 @@ from django.utils import timezone
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import remote_results, result_changes, results, row_states
 from coordination.django_tasks.backend import QueueBackend
-from coordination.django_tasks.core.transitions import (
-    QUEUED,
-    TaskEvent,
-)
+from coordination.django_tasks.core.transitions import QUEUED, TaskEvent
 from coordination.django_tasks.reconciliation.message_search import MessageSearch, Whereabouts
 from coordination.django_tasks.tables import IS_OPEN, TaskRow, call_text
 from coordination.observing.poller import Poller

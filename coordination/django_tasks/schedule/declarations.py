@@ -1,4 +1,4 @@
-"""`@periodic`, and the discovery of each app's `tasks.py`."""
+"""`@periodic`, which declares the schedule of a task."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from django.conf import settings
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
-from coordination.queues.app_modules import TASK_MODULES as TASK_MODULES  # noqa: PLC0414
 
 if TYPE_CHECKING:
     from coordination.django_tasks.framework import Task

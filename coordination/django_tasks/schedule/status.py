@@ -8,15 +8,12 @@ from coordination.connections.django_db.deadlines import translate_connection_er
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.schedule import repository
-from coordination.django_tasks.schedule.declarations import (
-    TASK_MODULES,
-    PeriodicTask,
-    periodic_tasks,
-)
+from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.schedule.timetables import CronTimetable
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.suggestions import unknown_message
+from coordination.queues.app_modules import TASK_MODULES
 
 OVERDUE_US: Final = 30_000_000
 

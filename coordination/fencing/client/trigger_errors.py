@@ -6,9 +6,7 @@ from contextlib import contextmanager
 
 from django.db import DatabaseError
 
-from coordination.connections.database_errors import (
-    sqlstate_of,
-)
+from coordination.connections.database_errors import sqlstate_of
 from coordination.exceptions import StaleToken
 from coordination.fencing.client.stale_write_reports import report_stale_writes
 

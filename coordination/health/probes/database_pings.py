@@ -11,11 +11,7 @@ from django.db import connections
 
 from coordination import registry
 from coordination.connections import sqlstates
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-    sqlstate_of,
-)
+from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import queries

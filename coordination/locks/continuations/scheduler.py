@@ -22,9 +22,7 @@ from django.db.models import F
 from django.db.models.functions import Now
 
 from coordination import conf
-from coordination.connections.database_errors import (
-    DATABASE_ERRORS,
-)
+from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.exceptions import CoordinationError

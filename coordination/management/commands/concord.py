@@ -17,9 +17,7 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from coordination.celery_support import application
-from coordination.connections.database_errors import (
-    DATABASE_ERRORS,
-)
+from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.management.subcommands import load_subcommand, subcommand_names

@@ -14,12 +14,12 @@ from coordination import conf
 from coordination.caches.client import pending_deletions
 from coordination.connections.django_db import database
 from coordination.connections.django_db.introspection import writable_aliases
-from coordination.django_tasks.schedule.declarations import TASK_MODULES
 from coordination.exceptions import CoordinationError
 from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.incident_threads import make_incident_threads
 from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import run_poller
+from coordination.queues.app_modules import TASK_MODULES
 from coordination.queues.bulk import runner
 from coordination.queues.outbox import relay
 from coordination.runtime import clock, deadlines, shutdown

@@ -11,10 +11,7 @@ from weakref import WeakKeyDictionary
 import django.db
 from django.db import connections, transaction
 
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-)
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import atomic_blocks, database, patches, testcase
 from coordination.connections.django_db.deadlines import (
     cancel_running_statement,

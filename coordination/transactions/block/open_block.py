@@ -16,9 +16,7 @@ from django.db import connections
 from django.utils.asyncio import async_unsafe
 
 from coordination import runtime
-from coordination.connections.database_errors import (
-    is_transient,
-)
+from coordination.connections.database_errors import is_transient
 from coordination.connections.django_db import atomic_blocks, patches, transaction_events
 from coordination.connections.django_db.deadlines import set_block_limit
 from coordination.connections.django_db.errors import as_database_error

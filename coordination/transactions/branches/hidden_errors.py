@@ -4,10 +4,7 @@ The description is stored in clear as a vote's reason or a branch's error.
 """
 
 from coordination.connections import sqlstates
-from coordination.connections.database_errors import (
-    driver_error,
-    sqlstate_of,
-)
+from coordination.connections.database_errors import driver_error, sqlstate_of
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.security import encryption
 from coordination.transactions.errors import violated_constraint

@@ -15,11 +15,7 @@ import django.db
 from django.db import DatabaseError, connections, transaction
 from django.utils import timezone
 
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-    sqlstate_of,
-)
+from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
 from coordination.connections.django_db import (
     atomic_blocks,
     database,

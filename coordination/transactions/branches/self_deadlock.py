@@ -18,9 +18,7 @@ from django.db import DatabaseError, connections
 from django.utils import translation
 
 from coordination.connections import sqlstates
-from coordination.connections.database_errors import (
-    sqlstate_of,
-)
+from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.django_db import database
 from coordination.connections.django_db.deadlines import CANCEL_S, custom_deadline
 from coordination.connections.django_db.lifecycle import without_pool

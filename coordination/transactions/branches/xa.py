@@ -11,9 +11,7 @@ Source: PostgreSQL manual, PREPARE TRANSACTION and COMMIT PREPARED.
 import re
 
 from coordination.connections import sqlstates
-from coordination.connections.database_errors import (
-    sqlstate_of,
-)
+from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import (
     UNREACHABLE,

@@ -5,9 +5,7 @@ from contextlib import contextmanager
 
 import django.db
 
-from coordination.connections.database_errors import (
-    is_transient,
-)
+from coordination.connections.database_errors import is_transient
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import DatabaseUnavailable
 

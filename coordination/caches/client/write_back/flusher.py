@@ -30,10 +30,7 @@ from coordination.caches.stores.redis.write_back.journal import (
     ShardLeases,
     WriteBackJournal,
 )
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-)
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.exceptions import ConflictError, CoordinationError
 from coordination.kernel.text_sanitizer import storable

@@ -18,11 +18,7 @@ import django.db
 from django.db import connections, transaction
 
 from coordination import conf
-from coordination.connections.database_errors import (
-    ErrorKind,
-    classify,
-    is_transient,
-)
+from coordination.connections.database_errors import ErrorKind, classify, is_transient
 from coordination.connections.django_db import database, deadlines, lost_sessions
 from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
 from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline

@@ -23,6 +23,8 @@ logger = logging.getLogger(__name__)
 
 ROW_PAUSES_S: Final = (0, 0.02, 0.2, 0.8)
 """The pauses before each look for a result row, which is inserted just after the publish."""
+NEW_MESSAGE_S: Final = 5
+"""An older message gets one look, or another project's backlog would occupy every thread."""
 
 
 def foreign_sender(delivery: Delivery, *, using: str, accepted: Sequence[str]) -> str | None:
@@ -43,7 +45,7 @@ def foreign_sender(delivery: Delivery, *, using: str, accepted: Sequence[str]) -
     if same_node and row_decides and not is_identified:
         return _unidentified_sender(delivery, using, own)
     may_be_ours = same_database or (same_node and row_decides)
-    if (same_database and is_identified) or (may_be_ours and _has_row(delivery.id, using)):
+    if (same_database and is_identified) or (may_be_ours and _has_row(delivery, using)):
         _warn_once(label)
         return None
     return label
@@ -54,7 +56,7 @@ def _unidentified_sender(delivery: Delivery, using: str, own: ProjectIdentity) -
 
     The task's row may have been lost.
     """
-    if _has_row(delivery.id, using):
+    if _has_row(delivery, using):
         return None
     for each in neighbours_of(delivery.queue.store.alias):
         if not each.shares_database(own):
@@ -63,9 +65,10 @@ def _unidentified_sender(delivery: Delivery, using: str, own: ProjectIdentity) -
     return None
 
 
-def _has_row(message_id: str, using: str) -> bool:
-    id_ = original_of(message_id)
-    for pause_s in ROW_PAUSES_S:
+def _has_row(delivery: Delivery, using: str) -> bool:
+    id_ = original_of(delivery.id)
+    is_new = time.time() - delivery.published_at.timestamp() < NEW_MESSAGE_S
+    for pause_s in ROW_PAUSES_S if is_new else (0,):
         time.sleep(pause_s)
         if retry_during_outage(TaskRow.objects.using(using).filter(pk=id_).exists, using=using):
             return True

@@ -58,6 +58,7 @@ from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime.retry import RetryPace
 from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
 from coordination.security.tracebacks import error_text
 
@@ -101,6 +102,8 @@ class TaskHandler(Handler):
         self._maintainer, self._using = maintainer, maintainer.using
         self._accepted, self.atomic = accepted_nodes, atomic
         self._is_batched = is_postgresql(self._using)
+        self._pace = RetryPace()
+        """For the tasks that this worker cannot run."""
 
     def label(self, delivery: Delivery) -> str:
         return str(delivery.body["task"]).removesuffix(ENCODED) if is_call(delivery.body) else ""
@@ -230,7 +233,7 @@ class TaskHandler(Handler):
             results.mark_started(row, receipt=receipt, is_last=is_last, at=at, worker=worker)
             return row
         if sender := foreign_sender(delivery, using=self._using, accepted=self._accepted):
-            _hand_back(delivery, sender)
+            _hand_back(delivery, sender, self._pace)
             return None
         if self.atomic and delivery.suspect and is_running_elsewhere(delivery, using=self.atomic):
             delivery._postpone(RUNNING_ELSEWHERE)
@@ -251,7 +254,7 @@ class TaskHandler(Handler):
             task = task_of(delivery.body)
         except InvalidTask as error:
             # The enqueuing process may run newer code than this worker.
-            if _leave_to_another_worker(delivery, str(error)):
+            if _leave_to_another_worker(delivery, str(error), self._pace):
                 self._undo_start(delivery, row)
                 return
             logger.warning("%r: %s", delivery, error)
@@ -411,14 +414,14 @@ def _call_to_store(delivery: Delivery) -> TaskCall:
     return {**call, remote_results.REPLY_TO: remote_results.queue_name(sender)}
 
 
-def _leave_to_another_worker(delivery: Delivery, reason: str) -> bool:
+def _leave_to_another_worker(delivery: Delivery, reason: str, pace: RetryPace) -> bool:
     """Postpone a task that this worker cannot run. Return False if it has waited for too long."""
     due_s = delivery.published_at.timestamp()
     with suppress(TypeError, ValueError):  # no `run_after`, or not one that `enqueue` wrote
         due_s = max(due_s, datetime.fromisoformat(delivery.body["run_after"]).timestamp())
     delay_ms = other_worker_delay_ms(time.time() - due_s)
     if delay_ms is not None:
-        delivery._postpone(reason, delay_ms=delay_ms)
+        delivery._postpone(reason, delay_ms=delay_ms + round(pace.next_extra_s() * 1000))
     return delay_ms is not None
 
 
@@ -427,14 +430,14 @@ def _is_recent(started: Start) -> bool:
     return time.time() - started[0].timestamp() < BATCH_START_AGE_MAX_S
 
 
-def _hand_back(delivery: Delivery, sender: str) -> None:
+def _hand_back(delivery: Delivery, sender: str, pace: RetryPace) -> None:
     """Leave a task to its own project. If that never receives it, it becomes a dead letter."""
     error = (
         f"node {conf.current().node!r} did not run this task, because another project enqueued it: "
         f"{sender}. Give each project its own store or PREFIX, or list the sender in the option "
         "ACCEPT_FROM in TASKS."
     )
-    if _leave_to_another_worker(delivery, error):
+    if _leave_to_another_worker(delivery, error, pace):
         return
     logger.warning("%r: %s", delivery, error)
     delivery.nack(delay=FOREIGN_TASK_DELAY_S * delivery.attempts, error=error)

@@ -41,6 +41,27 @@ class RetryBackoff:
         self._next_s = self._first_s
 
 
+class RetryPace:
+    """Spaces out messages that wait for one thing. A race between threads shortens one delay.
+
+    A postponed message returns to its old place in the queue. Without the spacing, a thousand tasks
+    of one customer would keep a worker busy with retries, and it would never reach the others.
+    """
+
+    SPACING_S = 0.05
+    EXTRA_S_MAX = 600.0
+
+    def __init__(self) -> None:
+        self._free_at = 0.0
+
+    def next_extra_s(self) -> float:
+        """Take the next free slot, and return the time until it."""
+        now = clock.monotonic()
+        extra_s = min(max(0.0, self._free_at - now), self.EXTRA_S_MAX)
+        self._free_at = now + extra_s + self.SPACING_S
+        return extra_s
+
+
 T = TypeVar("T")
 
 

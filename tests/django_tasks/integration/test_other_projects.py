@@ -17,6 +17,7 @@ from coordination.django_tasks.message_body import serialize_call
 from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
 from coordination.django_tasks.tables import TaskRow
 from coordination.doctor import neighbours
+from coordination.runtime.retry import RetryPace
 from coordination.security.project_identity import HEADER, ProjectIdentity
 from coordination.workers.neighbours import announce
 from tests.support.connections.own_redis import own_redis
@@ -24,8 +25,10 @@ from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.django_tasks.task_bodies import add
 from tests.support.django_tasks.task_queues import attempt_next, backend
+from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import sqlite_queues
+from tests.support.waiting import until
 
 __all__ = ["backend", "own_redis", "sqlite_queues"]
 
@@ -103,6 +106,23 @@ def test_another_projects_worker_uses_no_attempt_at_first(become, monkeypatch):
 
     become("production")
     assert runs_next_task()
+
+
+@pytest.mark.slow
+def test_another_projects_backlog_does_not_starve_an_own_task(become, monkeypatch):
+    monkeypatch.setattr(task_handler, "other_worker_delay_ms", lambda overdue_s: 1)
+    monkeypatch.setattr(RetryPace, "SPACING_S", 30)
+    monkeypatch.setattr(ownership, "NEW_MESSAGE_S", 0)
+    monkeypatch.setattr(ownership, "ROW_PAUSES_S", (100,))
+    become("production")
+    for number in range(10):
+        add.enqueue(number)
+    tasks = become("production", "bank_a")
+    own = add.enqueue(1)
+
+    handler = task_handler.TaskHandler(ResultMaintainer(tasks.database))
+    with running(tasks.queue("default"), handler, concurrency=1):
+        until(lambda: tasks.get_result(own.id).status == "SUCCESSFUL")
 
 
 @pytest.mark.parametrize("become", ["redis", "rabbitmq"], indirect=True)

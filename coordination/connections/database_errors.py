@@ -57,7 +57,7 @@ _FATAL_SEVERITIES: Final = ("FATAL", "PANIC")
 _POSTGRESQL_PREFIXES: Final[dict[ErrorKind, tuple[str, ...]]] = {
     ErrorKind.UNREACHABLE: (*sqlstates.CONNECTION_FAILURES, "40003", "53300", "57P04", "58"),
     ErrorKind.READ_ONLY: (sqlstates.READ_ONLY,),
-    ErrorKind.FULL: ("53000", "53100", "53200"),
+    ErrorKind.FULL: ("53000", "53100", sqlstates.OUT_OF_MEMORY),
     ErrorKind.CONFLICT: (sqlstates.SERIALIZATION_FAILURE, "40P01"),
     ErrorKind.TIMEOUT: sqlstates.TIMEOUTS,
     ErrorKind.BAD_VALUE: ("22", "54"),

@@ -11,7 +11,14 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import conf
-from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify, is_outage
+from coordination.connections import sqlstates
+from coordination.connections.database_errors import (
+    DATABASE_ERRORS,
+    ErrorKind,
+    classify,
+    is_outage,
+    sqlstate_of,
+)
 from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.connections.django_db.errors import close_if_standby
 from coordination.connections.django_db.lifecycle import without_pool
@@ -70,6 +77,8 @@ def drop_read_only_sessions() -> None:
 
 
 def _examine(error: BaseException, written: str | None) -> OutageFinding | None:
+    if sqlstate_of(error) == sqlstates.OUT_OF_MEMORY:  # usually the statement's own size or locks
+        return OutageFinding(error, OutageEvidence.GONE)
     kind = classify(error)
     if kind is ErrorKind.FULL or _is_from_another_store(error):
         return OutageFinding(error, OutageEvidence.UNTESTABLE)

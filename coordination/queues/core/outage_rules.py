@@ -25,6 +25,8 @@ class OutageEvidence(Enum):
 
 FREE_RETRIES: Final = {OutageEvidence.GONE: 3, OutageEvidence.UNTESTABLE: 120}
 """How often a message is retried without a confirmed outage. The second is about an hour."""
+FREE_OUTAGES: Final = 5
+"""A message that meets more separate outages may cause them, as by exhausting a server's memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +37,7 @@ class OutageRecord:
     database: str | None = None
     """The database that must work again before the handler is called."""
     free_retries: int = 0
+    confirmed_outages: int = 0
 
     @property
     def delay_ms(self) -> int:
@@ -48,7 +51,10 @@ def after_outage(
 ) -> OutageRecord | None:
     """Return the message's new record, or None if this error uses an attempt."""
     if evidence is OutageEvidence.CONFIRMED:
-        return replace(record, error=error, database=database)
+        outages = record.confirmed_outages + 1
+        if outages > FREE_OUTAGES:
+            return None
+        return replace(record, error=error, database=database, confirmed_outages=outages)
     if record.free_retries >= FREE_RETRIES[evidence]:
         return None
-    return OutageRecord(error=error, free_retries=record.free_retries + 1)
+    return replace(record, error=error, database=None, free_retries=record.free_retries + 1)

@@ -86,6 +86,7 @@ def run_body(alias, message):
 @pytest.mark.parametrize(
     ("sql", "pool", "calls"),
     [
+        ("DO $$ BEGIN RAISE out_of_memory; END $$", "threads", 4),
         ("SET LOCAL statement_timeout = 1; SELECT pg_sleep(5)", "threads", 1),
         ("SET TRANSACTION READ ONLY; CREATE TABLE never ()", "threads", 4),
         ("SELECT pg_terminate_backend(pg_backend_pid())", "processes", 4),

@@ -67,3 +67,11 @@ def test_outage_that_cannot_be_probed_is_free_for_about_an_hour():
     while record := after_outage(record, OutageEvidence.UNTESTABLE, error="", database=None):
         waited_ms += record.delay_ms
     assert waited_ms == pytest.approx(3_600_000, rel=0.05)
+
+
+def test_message_that_meets_one_outage_after_another_uses_attempts():
+    record = OutageRecord()
+    for evidence in [OutageEvidence.CONFIRMED] * 5 + [OutageEvidence.GONE]:
+        record = after_outage(record, evidence, error="", database="default")
+        assert record is not None
+    assert after_outage(record, OutageEvidence.CONFIRMED, error="", database="default") is None

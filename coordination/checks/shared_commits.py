@@ -22,7 +22,7 @@ from coordination.doctor import commit_facts
 from coordination.doctor.commit_obstacles import DatabaseFacts, Obstacle, Reason, find_obstacles
 from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.kernel.suggestions import unknown_message
-from coordination.queues.app_modules import CONSUMER_MODULES, TASK_MODULES
+from coordination.queues.app_modules import load_declarations
 
 ReadFacts = Callable[[str], DatabaseFacts]
 
@@ -107,8 +107,7 @@ def _check_decorators(
 
 def _load_decorated_functions() -> Iterator[CheckMessage]:
     """Import the tasks, the consumers and the views. Warn if the URLconf cannot be loaded."""
-    TASK_MODULES.load()
-    CONSUMER_MODULES.load()
+    load_declarations()
     if not getattr(django_settings, "ROOT_URLCONF", None):
         return
     try:

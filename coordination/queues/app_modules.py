@@ -95,6 +95,12 @@ TASK_MODULES: Final = AppModules(
 )
 
 
+def load_declarations() -> None:
+    """Import both kinds of module, because a periodic task may be reached from either."""
+    CONSUMER_MODULES.load()
+    TASK_MODULES.load()
+
+
 def _files_of(module: str) -> list[Path]:
     spec = find_spec(module)
     if spec is None:

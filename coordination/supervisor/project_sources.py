@@ -12,12 +12,9 @@ from coordination.kernel.decorator_uses import ModuleSource
 
 _LIBRARIES: Final = frozenset({"django", "coordination"})
 _INSTALL_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
-_IGNORED: Final = frozenset(
-    {
-        *("test", "tests", "conftest", "migrations", "management", "__pycache__"),
-        *("static", "templates", "locale", "media", "node_modules"),
-    }
-)
+_IGNORED: Final = frozenset({"test", "tests", "conftest", "__pycache__", "node_modules"})
+_IGNORED_IN_APP: Final = frozenset({"migrations", "management", "static", "templates", "locale"})
+"""Django's folders at the top of an app. Elsewhere, a module may have any of these names."""
 _OTHER_CODE: Final = ("apps.py", "models.py", "manage.py")
 """Outside the installed apps, these files mark an app that is not in use, or another project."""
 
@@ -59,6 +56,8 @@ def _walk(folder: Path, package: tuple[str, ...], *, is_in_app: bool) -> Iterato
             yield path, ".".join(package)
         elif path.suffix == ".py":
             yield path, ".".join((*package, name))
+        elif name in _IGNORED_IN_APP and apps.is_installed(".".join(package)):
+            continue
         elif entry.is_dir(follow_symlinks=False) and (is_in_app or _is_plain_package(path)):
             yield from _walk(path, (*package, name), is_in_app=is_in_app)
 

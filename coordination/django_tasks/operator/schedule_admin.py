@@ -18,7 +18,7 @@ from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.admin import DatabaseFilter
 from coordination.django_tasks.schedule.declarations import periodic_tasks
 from coordination.django_tasks.schedule.tables import ScheduleRow
-from coordination.queues.app_modules import TASK_MODULES
+from coordination.queues.app_modules import load_declarations
 
 SCHEDULE = AdminColumns(
     {
@@ -70,7 +70,7 @@ class ScheduleAdmin(InterventionAdmin):
 
 
 def _databases_by_name() -> dict[str, str]:
-    TASK_MODULES.load()
+    load_declarations()
     return {
         name: backend.database
         for backend in task_backends().usable

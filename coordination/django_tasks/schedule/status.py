@@ -13,7 +13,7 @@ from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.schedule.timetables import CronTimetable
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.suggestions import unknown_message
-from coordination.queues.app_modules import TASK_MODULES
+from coordination.queues.app_modules import load_declarations
 
 OVERDUE_US: Final = 30_000_000
 
@@ -41,7 +41,7 @@ class ScheduleStatus:
 
 def statuses() -> list[ScheduleStatus]:
     """Return the project's schedules. Raises StoreUnavailable or OutcomeUnknown."""
-    TASK_MODULES.load()
+    load_declarations()
     found = []
     for backend in task_backends(strict=True).usable:
         tasks = periodic_tasks(backend.alias)
@@ -68,7 +68,7 @@ def run_now(name: str) -> str:
 
 def find(name: str) -> tuple[PeriodicTask, str]:
     """Return a periodic task and the database alias of its row. Raises InvalidArgument."""
-    TASK_MODULES.load()
+    load_declarations()
     backends = {backend.alias: backend for backend in task_backends(strict=True).usable}
     tasks = periodic_tasks(*backends) if backends else {}
     if name not in tasks:

@@ -19,7 +19,7 @@ from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.incident_threads import make_incident_threads
 from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import run_poller
-from coordination.queues.app_modules import TASK_MODULES
+from coordination.queues.app_modules import TASK_MODULES, load_declarations
 from coordination.queues.bulk import runner
 from coordination.queues.outbox import relay
 from coordination.runtime import clock, deadlines, shutdown
@@ -108,6 +108,7 @@ def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | T
     from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
     from coordination.django_tasks.schedule.scheduler import TaskScheduler
 
+    load_declarations()
     for module, error in TASK_MODULES.load_errors():
         logger.error("The periodic tasks of %s do not run.", module, exc_info=error)
     jobs: list[TaskReconciler | TaskScheduler] = []

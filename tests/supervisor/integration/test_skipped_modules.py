@@ -31,12 +31,12 @@ FILES = {
     "common.py": WRAPPERS,
     "orders/tasks/__init__.py": "from . import imported",
     "orders/tasks/imported.py": SCHEDULE,
-    "orders/tasks/cleanup.py": SCHEDULE,
+    "orders/tasks/templates.py": SCHEDULE,
     "orders/jobs.py": SCHEDULE,
     "orders/tests.py": SCHEDULE,
     "orders/consumers.py": f"import a_missing_package\n{CONSUMER}",
 }
-SKIPPED = ["orders.consumers", "orders.jobs", "orders.tasks.cleanup"]
+SKIPPED = ["orders.consumers", "orders.jobs", "orders.tasks.templates"]
 HEALTH = """
 from coordination.health.api import read_health
 problems = read_health(fresh=True).problems_and_symptoms
@@ -66,7 +66,15 @@ def test_health_names_a_module_that_only_the_web_process_imports(tmp_path):
     stores = {"NODE": f"n{secrets.token_hex(4)}", "STORES": {"redis": os.environ["REDIS_URL"]}}
     project = create(tmp_path, f"COORDINATION = {stores!r}")
     assert project.manage("migrate").returncode == 0
-    assert "orders.tasks.cleanup" in project.manage("concord", "doctor").stdout
+    assert "orders.tasks.templates" in project.manage("concord", "doctor").stdout
     with project.run("--only=sweep") as supervisor:
         supervisor.wait_for("The declarations in orders.jobs do not run")
         until(lambda: str(SKIPPED) in project.shell(f"import orders.jobs\n{HEALTH}").stdout)
+
+
+def test_schedule_in_a_consumers_module_can_be_paused(tmp_path):
+    project = UserProject(tmp_path, TASKS, {"common.py": WRAPPERS, "orders/consumers.py": SCHEDULE})
+    assert project.manage("migrate").returncode == 0
+    pause = "import coordination.django_tasks as t\n"
+    pause += "print(t.pause_schedule('orders.consumers.clean'))"
+    assert project.shell(pause).stdout.strip() == "True"

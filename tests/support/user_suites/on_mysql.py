@@ -94,5 +94,6 @@ class OnMySQL(ConcordTestMixin, TransactionTestCase):
         request.user = User(is_superuser=True)
         pages = [page for page in admin.site._registry.values() if "concord" in page.opts.db_table]
 
-        assert pages
-        assert not any(page.has_view_permission(request) for page in pages)
+        (shown,) = (page for page in pages if page.has_view_permission(request))
+        assert shown.opts.db_table == "concord_schedule"
+        assert list(shown.model.objects.all()) == []

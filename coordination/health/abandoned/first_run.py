@@ -11,7 +11,6 @@ from coordination.exceptions import CoordinationError
 from coordination.health.abandoned import locations, repository, statements
 from coordination.health.abandoned.history import FormerLayout, LayoutHistory
 from coordination.health.abandoned.layouts import StoreLayout, StoreLocation
-from coordination.health.abandoned.location_marks import FIND_MARK
 from coordination.kernel.settings.parser import DEFAULT_NODE
 from coordination.kernel.settings.values import DATABASE
 from coordination.observing.losses.monitor import database_store_address, store_address
@@ -19,6 +18,7 @@ from coordination.runtime import clock, deadlines
 
 _SCAN_S: Final = 2.0
 _USED_KEYS: Final = ("concord:{lock-*", "concord:{counter-*}:events", "concord:{queue-*")
+_FIND_MARK: Final = "SELECT 1 FROM concord_store_mark WHERE name = %s"
 _MARKS: Final = "SELECT name, epoch FROM concord_cursor WHERE name LIKE %s ORDER BY updated_at"
 
 
@@ -93,4 +93,4 @@ def _observed_stores(current: StoreLayout) -> Mapping[str, StoreLocation]:
 def _moved_database(mark: str) -> StoreLocation | None:
     """Return the coordinator's database if it has this mark, from the time at another address."""
     using = conf.current().transactions.using
-    return locations.database_location(using) if statements.run(using, FIND_MARK, mark) else None
+    return locations.database_location(using) if statements.run(using, _FIND_MARK, mark) else None

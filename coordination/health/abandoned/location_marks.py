@@ -17,7 +17,7 @@ from coordination.runtime import clock, deadlines
 logger = logging.getLogger(__name__)
 
 _HASH_TAG: Final = "location"
-FIND_MARK: Final = "SELECT 1 FROM concord_store_mark WHERE name = %s"
+_FIND: Final = f"SELECT 1 FROM concord_store_mark WHERE {statements.NAME_PREFIX} = %s"  # noqa: S608
 _WRITE: Final = "INSERT INTO concord_store_mark VALUES (%s, 1) ON CONFLICT DO NOTHING"
 
 
@@ -45,15 +45,15 @@ def _attempt(
 
 def _read(store: StoreSettings, state: MarkState) -> bool:
     if store.backend == DATABASE:
-        return bool(statements.run(store.using, FIND_MARK, state.name))
+        return bool(statements.run(store.using, _FIND, f"{state.name}:"))
     return bool(_server_marks(store).read(_HASH_TAG, state).mark)
 
 
 def _write(store: StoreSettings, state: MarkState) -> bool:
-    if store.backend == DATABASE:
-        statements.run(store.using, _WRITE, state.name, writes=True)
-    else:
+    if store.backend != DATABASE:
         _server_marks(store).write(_HASH_TAG, state)
+    elif not _read(store, state):
+        statements.run(store.using, _WRITE, statements.new_row_name(f"{state.name}:"), writes=True)
     return _read(store, state)
 
 

@@ -1,5 +1,7 @@
 """Keeps each node's `LayoutHistory` in one row of the coordinator's database."""
 
+# ruff: noqa: S608 - only constants are interpolated
+
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, fields
@@ -12,17 +14,21 @@ from coordination.health.abandoned.layouts import StoreLayout, StoreLocation
 
 T = TypeVar("T", AbandonedData, FormerLayout, LayoutHistory, StoreLayout, StoreLocation)
 
-_READ: Final = "SELECT coalesce(max(epoch), '') FROM concord_cursor WHERE name = %s"
-_COUNT: Final = "SELECT count(*) FROM concord_cursor WHERE name LIKE %s"
-_REPLACE: Final = """
-INSERT INTO concord_cursor (name, seq, epoch, updated_at) VALUES (%s, 0, %s, CURRENT_TIMESTAMP)
+# After a restore into a migrated database, the oldest row is the one that describes the data.
+_ROW: Final = f"(SELECT min(name) FROM concord_cursor WHERE {statements.NAME_PREFIX} = %s)"
+_READ: Final = f"SELECT coalesce(max(epoch), '') FROM concord_cursor WHERE name = {_ROW}"
+_COUNT: Final = f"""
+SELECT count(DISTINCT {statements.NAME_PREFIX}) FROM concord_cursor WHERE name LIKE %s"""
+_REPLACE: Final = f"""
+INSERT INTO concord_cursor (name, seq, epoch, updated_at)
+VALUES (coalesce({_ROW}, %s), 0, %s, CURRENT_TIMESTAMP)
 ON CONFLICT (name) DO UPDATE SET epoch = excluded.epoch, updated_at = excluded.updated_at
 WHERE concord_cursor.epoch = %s RETURNING 1"""
 
 
 def read(node: str) -> str | None:
     """Return a node's history as JSON, "" if it has none, or None if the table does not exist."""
-    rows = statements.run(conf.current().transactions.using, _READ, f"layout:{node}")
+    rows = statements.run(conf.current().transactions.using, _READ, _prefix(node))
     return rows[0][0] if rows else None
 
 
@@ -35,7 +41,8 @@ def count_nodes() -> int:
 def save(history: LayoutHistory, *, replacing: str) -> bool:
     """Save this node's history. Return False if another process has changed it since `read`."""
     settings = conf.current()
-    params = (f"layout:{settings.node}", json.dumps(asdict(history)), replacing)
+    prefix = _prefix(settings.node)
+    params = (prefix, statements.new_row_name(prefix), json.dumps(asdict(history)), replacing)
     return bool(statements.run(settings.transactions.using, _REPLACE, *params, writes=True))
 
 
@@ -46,6 +53,10 @@ def parse(text: str) -> LayoutHistory:
     findings = [_build(AbandonedData, each) for each in data["findings"]]
     current = _layout(data["current"])
     return _build(LayoutHistory, data, current=current, former=former, findings=findings)
+
+
+def _prefix(node: str) -> str:
+    return f"layout:{node}:"
 
 
 def _layout(data: Mapping[str, Any]) -> StoreLayout:

@@ -165,7 +165,7 @@ def test_server_out_of_reach_is_reported_without_its_credentials(deploy, redis):
     assert deploy(redis=redis) == {}
     assert deploy() == {"redis": {}}
     password = redis["LOCATION"].partition("@")[0].rpartition(":")[2]
-    assert password not in Cursor.objects.get(name="layout:shop").epoch
+    assert password not in Cursor.objects.get(name__startswith="layout:shop:").epoch
 
 
 def test_store_that_was_seen_empty_can_be_removed(deploy, redis):

@@ -64,6 +64,7 @@ def test_data_only_dump_is_restored_whole():
     with scratch_database(server, names[0]) as first, scratch_database(server, names[1]) as second:
         migrate(first, source, "fill")
         migrate(second, copy, "stay empty")
+        (own_layout,) = contents(copy)[f"{SCHEMA}.concord_cursor"]
         excluded = [
             f"--exclude-table-data=*.{each}" for each in ("concord_queue_depth", "django_*")
         ]
@@ -73,7 +74,9 @@ def test_data_only_dump_is_restored_whole():
         )
 
         assert loaded.stderr == b""
-        assert contents(copy) == contents(source)
+        restored = contents(copy)
+        restored[f"{SCHEMA}.concord_cursor"].remove(own_layout)
+        assert restored == contents(source)
 
 
 @pytest.mark.django_db

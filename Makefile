@@ -30,7 +30,7 @@ ifneq ($(filter test% quick check matrix% soak,$(MAKECMDGOALS)),)
 unexport DATABASE_URL BANK_A_URL BANK_B_URL REDIS_URL RABBITMQ_URL ZOOKEEPER_HOSTS
 endif
 
-.PHONY: help setup up test test-all test-rest matrix quick check docs references translations bench soak services services-stop static-checks servers test-servers
+.PHONY: help setup up test test-all test-rest test-ci-rest matrix quick check docs references translations bench soak services services-stop static-checks servers test-servers
 
 help: ## Show these lines
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -54,6 +54,10 @@ endif
 
 test-rest: test-servers ## Run the tests that make test-all adds to make test
 	$(call BOTH_RUNS,--tier rest $(TESTS))
+
+# With all of test-rest, CI takes more than its 90 minutes on two 2 GHz cores.
+test-ci-rest: test-servers ## Run test-rest without the dashboard and the tests that need a quiet machine
+	$(BIN)/pytest --tier rest $(PARALLEL) --ignore tests/dashboard
 
 # The usual tests take one core on each end. Chosen tests take the whole machine.
 matrix: test-servers ## Test the wheel on the oldest and newest versions (END=newest TESTS=tests/locks)

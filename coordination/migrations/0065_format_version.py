@@ -1,0 +1,8 @@
+"""Reserves this migration's number."""
+
+from django.db import migrations
+
+
+class Migration(migrations.Migration):
+    dependencies = [("coordination", "0064_schedule_states")]
+    operations = []

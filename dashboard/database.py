@@ -17,6 +17,7 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
+from coordination.admin_base.windows import up_to_cap
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db.database import is_postgresql
 
@@ -112,3 +113,8 @@ def aggregate_each(**parts: tuple[str, QuerySet[Any, Any]]) -> dict[str, Any]:
 def count_of(rows: QuerySet[Any], limit: int | None = None) -> tuple[str, QuerySet[Any, Any]]:
     """Return the argument of `aggregate_each()` that counts `rows`, up to `limit`."""
     return "count(*)", rows.order_by().values("pk")[:limit]
+
+
+def capped_counts(**parts: QuerySet[Any]) -> dict[str, int]:
+    """Count each part to just above `COUNT_MAX`, in one statement. May raise QueryTimeoutError."""
+    return aggregate_each(**{name: ("count(*)", up_to_cap(rows)) for name, rows in parts.items()})

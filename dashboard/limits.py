@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from coordination.admin_base import windows
+
 # Pages and queries.
 PAGE_ROWS: Final = 50
-COUNT_MAX: Final = 10_000
-"""The maximum number of rows to count. A larger total is displayed as "10,000+".
-
-The limit keeps a count query from costing more than loading a page.
-"""
+COUNT_MAX: Final = windows.COUNT_MAX
 QUERY_S: Final = 2.0
 TRANSACTION_EVENTS: Final = 2_000
 """The maximum number of events on a transaction's page."""

@@ -10,7 +10,7 @@ from django.db.models import BooleanField, F, Func, Q, Value
 from coordination.kernel.timestamps import from_us
 
 from .filters import FilterTerm, RowFilter
-from .globs import glob_pattern
+from .globs import glob_pattern, is_literal
 
 
 def time_at(*, ms: int = 0, us: int = 0) -> datetime:
@@ -27,7 +27,7 @@ def filter_to_q(row_filter: RowFilter, condition: Callable[[FilterTerm], Q | Non
             be tested in memory. It is not called for `since:` and `until:`.
     """
     query = Q()
-    for term in row_filter.terms:
+    for term in row_filter.conditions:
         term_query = _within_time(term.time.column, term) if term.time else condition(term)
         if term_query is not None:
             query &= ~term_query if term.negated else term_query
@@ -48,9 +48,12 @@ def any_of(conditions: Iterable[Q]) -> Q:
     return query
 
 
-def name_matches(term: FilterTerm) -> Q:
-    """Return a `Q` that matches rows whose `name` fits any glob pattern of the filter term."""
-    return any_of(Q(name__regex=glob_pattern(value)) for value in term.values)
+def name_matches(term: FilterTerm, column: str = "name") -> Q:
+    """Return a `Q` that matches rows whose `column` fits any glob pattern of the filter term."""
+    return any_of(
+        Q((column, value)) if is_literal(value) else Q((f"{column}__regex", glob_pattern(value)))
+        for value in term.values
+    )
 
 
 def any_member_matches(column: str, member: str, term: FilterTerm) -> Q:

@@ -14,8 +14,12 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy as _
 
+from coordination.admin_base.windows import WINDOW_KEY, Coverage
+
+from ..format.timestamps import epoch_ms
 from .filters import FilterGrammar, FilterTerm, RowFilter
 from .sorting import SortColumn, SortOrder
+from .times import iso_utc
 
 ZONE_COOKIE: Final = "concord_zone"
 """The cookie in which the browser reports its time zone."""
@@ -32,6 +36,7 @@ _EXAMPLES: Final = {
     "until": ("15m", "1h", "24h", "yesterday"),
     "age": (">30s", ">5m", "<1s"),
     "value": (">0", "<0"),
+    WINDOW_KEY: ("50000", "all"),
     **dict.fromkeys(("queue", "dead", "ready"), (">0", ">10")),
 }
 
@@ -121,6 +126,21 @@ def time_range(address: ListAddress) -> dict[str, Any]:
         "others": str(RowFilter(terms=others)),
         "since_ms": bounds.get("since", ""),
         "until_ms": bounds.get("until", ""),
+    }
+
+
+def window_notice(address: ListAddress, coverage: Coverage) -> dict[str, str] | None:
+    """Return the template data that states a partial window, with the links that reach further."""
+    if not coverage.is_partial:
+        return None
+    row_filter = address.row_filter
+    until = FilterTerm(key="until", values=(iso_utc(epoch_ms(coverage.start) or 0),))
+    others = [term for term in row_filter.terms if term.key != "until" or term.negated]
+    return {
+        "notice": coverage.notice,
+        "wider_label": coverage.wider_label,
+        "wider": address.filtered(row_filter.with_window(coverage.window.wider)),
+        "older": address.filtered(RowFilter(terms=(*others, until))),
     }
 
 

@@ -18,6 +18,8 @@ from typing import Final, Protocol
 
 from django.utils.translation import gettext as _
 
+from coordination.admin_base.windows import WINDOW_KEY, Window
+
 from ..format import timestamps
 from ..limits import FILTER_CHARS, FILTER_TERMS
 from .times import SPACED_TIME, TimeContext, iso_utc, parse_ago_ms, parse_moment_ms
@@ -141,6 +143,27 @@ class RowFilter:
         return bool(self.terms)
 
     @property
+    def conditions(self) -> tuple[FilterTerm, ...]:
+        """The terms that test a row, which are all but `window:`."""
+        return tuple(term for term in self.terms if term.key != WINDOW_KEY)
+
+    @property
+    def texts(self) -> list[str]:
+        """The plain texts that a row must contain."""
+        return [term.values[0] for term in self.terms if term.key == "text" and not term.negated]
+
+    @property
+    def window(self) -> Window:
+        """The window that the last `window:` term asks for, or else the default one."""
+        sizes = [term.values[0] for term in self.terms if term.key == WINDOW_KEY]
+        return Window.parse(sizes[-1]) if sizes else Window()
+
+    def with_window(self, window: Window) -> RowFilter:
+        """Return a copy that asks for another window."""
+        term = FilterTerm(key=WINDOW_KEY, values=(str(window),))
+        return RowFilter(terms=(*self.conditions, term))
+
+    @property
     def depends_on_time(self) -> bool:
         """Whether a row can start or stop matching only because time passes."""
         return any(term.key in {"age", "state"} for term in self.terms)
@@ -152,7 +175,7 @@ class RowFilter:
 
     def matches(self, row: FilterableRow, now_ms: int) -> bool:
         """Return whether the row matches every term."""
-        return all(term.matches(row, now_ms) for term in self.terms)
+        return all(term.matches(row, now_ms) for term in self.conditions)
 
     def without(self, index: int) -> RowFilter:
         """Return a copy without the term at `index`."""
@@ -185,6 +208,8 @@ def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFi
     while text:
         negated = text.startswith("-") and text[1:2].strip() != ""
         term, text = _read_term(text[negated:], grammar, context)
+        if term.key == WINDOW_KEY and negated:
+            raise FilterError(_("“{term}” cannot be negated. Remove the minus.").format(term=term))
         if term.key == "since" and not negated:
             context = replace(context, since_ms=term.bound_ms())
         terms.append(replace(term, negated=negated))
@@ -208,7 +233,7 @@ def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilte
     """
     found = []
     for index, term in enumerate(row_filter.terms):
-        if term.key not in {"text", "name", *_AMOUNTS, *TIME_KEYS, *grammar.choices}:
+        if term.key not in {"text", "name", WINDOW_KEY, *_AMOUNTS, *TIME_KEYS, *grammar.choices}:
             terms = list(row_filter.terms)
             terms[index] = replace(
                 term, key="text", values=(f"{term.key}:{','.join(term.values)}",)
@@ -257,6 +282,8 @@ def _keyed_term(key: str, value: str, grammar: FilterGrammar, context: TimeConte
         raise FilterError(_("“{key}:” needs a value.").format(key=key))
     if key in TIME_KEYS:
         return replace(_time_term(key, value, context), time=grammar.time)
+    if key == WINDOW_KEY:
+        return _window_term(value)
     if key in _AMOUNTS:
         return _AMOUNTS[key](value)
     if key in grammar.choices:
@@ -304,6 +331,13 @@ def _check_range(terms: list[FilterTerm]) -> None:
     if since and until and since.bound_ms() > until.bound_ms():
         message = _("The time range is empty, because “{since}” is later than “{until}”.")
         raise FilterError(message.format(since=since, until=until))
+
+
+def _window_term(value: str) -> FilterTerm:
+    try:
+        return FilterTerm(key=WINDOW_KEY, values=(str(Window.parse(value)),))
+    except ValueError as error:
+        raise FilterError(str(error)) from None
 
 
 def _age(value: str) -> FilterTerm:

@@ -12,6 +12,11 @@ def glob_pattern(glob: str) -> str:
     return "^" + re.escape(glob).replace(r"\*", ".*").replace(r"\?", ".") + "$"
 
 
+def is_literal(glob: str) -> bool:
+    """Return whether a glob has no wildcard, so that an index can find its one match."""
+    return "*" not in glob and "?" not in glob
+
+
 def matches_any_glob(name: str, globs: Iterable[str]) -> bool:
     """Return whether any of the globs matches the whole name."""
     return any(_compiled(glob).match(name) for glob in globs)

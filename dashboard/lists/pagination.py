@@ -141,6 +141,9 @@ def seek(
         ):
             beyond |= tie & Q(**{f"{column}__{'lt' if is_descending else 'gt'}": value})
             tie &= Q(**{column: value})
+        # An index scan cannot start at a position that is given only by alternatives.
+        first, is_descending = next(iter(descending.items()))
+        beyond &= Q(**{f"{first}__{'lte' if is_descending else 'gte'}": cursor.sort_values[0]})
     return queryset.filter(beyond).order_by(
         *(f"-{c}" if is_descending else c for c, is_descending in descending.items())
     )

@@ -14,11 +14,14 @@ from typing import Any, Final, Generic, TypeVar
 from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 
+from coordination.admin_base.windows import Coverage, Window
+
 from ..database import query_timeout
 from .export import ExportValue
 from .filters import RowFilter
 from .pagination import ListQueries, columns, scan
 from .sorting import SORT_VALUE, SortColumn, SortOrder, ValueCursor, sorted_parts
+from .windows import ListWindow
 
 SUGGESTED_VALUES: Final = 10
 _SCANNED_VALUES: Final = 5_000
@@ -52,6 +55,8 @@ class RecordTable(Generic[Row]):
     """An optional function that takes rows and the current time in epoch milliseconds, and returns
     the rows with data from other tables added.
     """
+    window: ListWindow | None = None
+    """Bounds the searches and sorts of a table that grows. The grammar needs the key `window`."""
     sorts: Sequence[SortColumn] = ()
     exports: Mapping[str, ExportValue] = field(default_factory=dict)
     suggestions: Mapping[str, str | Callable[[Row], Iterable[str]]] = field(default_factory=dict)
@@ -68,6 +73,13 @@ class RecordTable(Generic[Row]):
             cursor_from=ValueCursor.parse,
             counts=lambda now: {},
         )
+
+    def coverage(self, row_filter: RowFilter, order: SortOrder | None, now_ms: int) -> Coverage:
+        """Return the rows that a filter covers in an order. May raise QueryTimeoutError."""
+        if self.window is None:
+            return Coverage()
+        with query_timeout() as using:
+            return self.window.cover(using, row_filter, now_ms, order)
 
     def rows_by_id(self, ids: Sequence[str], now_ms: int) -> Sequence[Row]:
         """Return the rows with these primary keys, in the given order. Unknown ids are skipped."""
@@ -91,6 +103,9 @@ class RecordTable(Generic[Row]):
             return []
         with query_timeout() as using:
             records = self.records(using, RowFilter(), now_ms).order_by()
+            if self.window is not None:
+                also = self.window.also(using, RowFilter())
+                records = Window().cover(records, self.window.column, also=also).restrict(records)
             if isinstance(source, str):
                 matching = records.filter(**{f"{source}__icontains": text})
                 values = set(matching.values_list(source, flat=True)[:_SCANNED_VALUES])
@@ -113,10 +128,11 @@ class RecordTable(Generic[Row]):
         limit: int,
     ) -> list[PositionedRow[Row]]:
         sorted_ms = now_ms if cursor is None else cursor.now_ms
+        coverage = self.coverage(row_filter, order, now_ms)
         with query_timeout() as using:
             records = self.records(using, row_filter, now_ms)
             parts = sorted_parts(records, order, cursor, backwards=backwards, now_ms=sorted_ms)
-            candidates = self._positioned(parts, sorted_ms, limit)
+            candidates = self._positioned(map(coverage.restrict, parts), sorted_ms, limit)
             matching = (each for each in candidates if _matches(each.row, row_filter, now_ms))
             found = list(islice(matching, limit))
             rows = self._complete([each.row for each in found], now_ms)

@@ -21,6 +21,7 @@ from django.http import (
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods
 
+from coordination.admin_base.windows import Coverage, Window
 from coordination.runtime.clock import monotonic
 from coordination.translatable import Text
 
@@ -149,8 +150,14 @@ class ListPage(Generic[Row, Cursor]):
         return response
 
     def has_match(self, row_filter: RowFilter) -> bool:
-        """Return whether any row matches the filter. May raise QueryTimeoutError."""
+        """Return whether any covered row matches the filter. May raise QueryTimeoutError."""
         return bool(self._queries(None).first(row_filter, now_ms=_data_ms(), limit=1)[0])
+
+    def coverage(self, row_filter: RowFilter, sort: SortOrder | None, now: int) -> Coverage:
+        """Return the rows that a filter covers in an order. May raise QueryTimeoutError."""
+        if self.table is None:
+            return Coverage()
+        return self.table.coverage(row_filter, sort or self._parse_sort(self.default_sort), now)
 
     def _check_typos(self, row_filter: RowFilter) -> None:
         """Raise FilterError for a search text that looks like a misspelled key, such as `nmae:x`.
@@ -190,7 +197,9 @@ class ListPage(Generic[Row, Cursor]):
         count = self.queries.counts if self.queries else self.counts
         rows = [_bare(row) for row in page.rows]
         meant = [] if rows else alternatives(address.row_filter, self.grammar)
+        coverage = self.coverage(address.row_filter, address.sort, now)
         page_context = {
+            "window": controls.window_notice(address, coverage),
             "rows": [self.make_item(row, now) for row in rows],
             "chips": chips(address.row_filter, address.filtered),
             "older": address.url(older=page.older) if page.older else "",
@@ -250,6 +259,7 @@ class ListPage(Generic[Row, Cursor]):
             "exports": [(each, address.url(format=each)) for each in exports],
             "export_rows": EXPORT_ROWS,
             "alternatives": [],
+            "window": None,
             "facets": self.facets.to_context(address.row_filter, counts or {}, address.filtered),
         }
         return render_page(request, self.template or f"{self.name}.html", **list_context | context)
@@ -269,7 +279,11 @@ class ListPage(Generic[Row, Cursor]):
         return self.table
 
     def _export(self, address: ListAddress, file_format: str) -> HttpResponse:
-        columns = self._export_table(file_format).exports
+        table = self._export_table(file_format)
+        columns = table.exports
+        row_filter = address.row_filter
+        if table.window is not None:
+            row_filter = row_filter.with_window(Window(None))
         now, queries, deadline = _data_ms(), self._queries(address.sort), monotonic() + _EXPORT_S
         # A row that moves between two batches is read twice, so the rows are kept by id.
         values: dict[object, list[object]] = {}
@@ -277,9 +291,7 @@ class ListPage(Generic[Row, Cursor]):
         while more and len(values) < EXPORT_ROWS and monotonic() < deadline:
             limit = min(_EXPORT_BATCH, EXPORT_ROWS - len(values))
             found = list(
-                queries.read(
-                    address.row_filter, cursor, backwards=False, now_ms=now, limit=limit + 1
-                )
+                queries.read(row_filter, cursor, backwards=False, now_ms=now, limit=limit + 1)
             )
             more, found = len(found) > limit, found[:limit]
             values |= {row.id: export_values(row, columns, now) for row in map(_bare, found)}

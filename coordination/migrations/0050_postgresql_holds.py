@@ -7,9 +7,10 @@ import re
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._online import OnlineMigration
+from coordination.migrations._postgresql import COPY_GRANTS, exists
 from coordination.migrations._schema_code import RunSchemaCode
 
 SQL = Path(__file__).parent / "sql"
@@ -17,18 +18,6 @@ REPLACED_FUNCTIONS = re.compile(
     r"CREATE OR REPLACE FUNCTION concord_(?:counter_change|queue_publish|queue_held)\(.*?END \$\$;",
     re.DOTALL,
 )
-# Running processes start to read the new table, so their role needs the same access as to counters.
-COPY_GRANTS = """
-DO $$ DECLARE
-    g record;
-BEGIN
-    FOR g IN SELECT a.* FROM pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) a
-        WHERE c.oid = 'concord_counter'::regclass
-    LOOP
-        EXECUTE format('GRANT %s ON {table} TO %s', g.privilege_type,
-            CASE WHEN g.grantee = 0 THEN 'PUBLIC' ELSE g.grantee::regrole::text END);
-    END LOOP;
-END $$"""
 DROP = """
 ALTER FUNCTION concord_counter_change
     SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off;
@@ -45,7 +34,9 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         table = model._meta.db_table
         if table not in tables:  # The router of earlier releases allowed it only on SQLite.
             schema_editor.create_model(model)
-            schema_editor.execute(COPY_GRANTS.format(table=table), params=None)
+            schema_editor.execute(
+                COPY_GRANTS.format(table=table, like="concord_counter"), params=None
+            )
         schema_editor.execute((SQL / f"0050_{kind}_holds.sql").read_text(), params=None)
 
 
@@ -60,18 +51,10 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 
 def _is_postgresql_store(schema_editor: BaseDatabaseSchemaEditor) -> bool:
-    connection = schema_editor.connection
-    if connection.vendor != "postgresql":
-        return False
-    # Only the current schema is listed, so a tenant's migration leaves the shared functions alone.
-    if "concord_counter" not in connection.introspection.table_names():
-        return False
     # Without Concord's router, the tables also exist in databases that are no store.
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT to_regproc('concord_counter_change') IS NOT NULL")
-        return bool(cursor.fetchone()[0])
+    return exists(schema_editor, "concord_counter", "concord_counter_change")
 
 
-class Migration(migrations.Migration):
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0049_step_results")]
     operations = [RunSchemaCode(create, drop, elidable=False)]

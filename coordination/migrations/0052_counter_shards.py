@@ -1,10 +1,9 @@
 """Lets an addition to a sharded counter use any free row, so that it waits for no transaction."""
 
-from django.db import migrations
-
 from coordination.migrations._functions import ReplaceFunctions
+from coordination.migrations._online import OnlineMigration
 
 
-class Migration(migrations.Migration):
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0051_queue_scans")]
     operations = [ReplaceFunctions("0052_counter_shards.sql", requires="concord_counter_change")]

@@ -3,17 +3,16 @@
 The table has no model, because a fixture must not carry the processes of another deployment.
 """
 
-from importlib import import_module
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._online import OnlineMigration
+from coordination.migrations._postgresql import COPY_GRANTS, exists
 from coordination.migrations._schema_code import RunSchemaCode
 
 FUNCTIONS = Path(__file__).parent / "sql" / "0055_heartbeats.sql"
-COPY_GRANTS = import_module("coordination.migrations.0050_postgresql_holds").COPY_GRANTS
 TABLE = """
 CREATE TABLE concord_heartbeat (
     hour timestamptz,
@@ -38,24 +37,22 @@ DELETE FROM concord_cursor WHERE name = 'heartbeats_added'"""
 
 
 def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    if schema_editor.connection.vendor != "postgresql":
+    if not exists(schema_editor, "concord_cursor"):
         return
-    # Only the current schema is listed, so a tenant's migration leaves the shared table alone.
-    tables = schema_editor.connection.introspection.table_names()
-    if "concord_cursor" not in tables:
-        return
-    if "concord_heartbeat" not in tables:
+    if schema_editor.collect_sql or not exists(schema_editor, "concord_heartbeat"):
         schema_editor.execute(TABLE)
-        schema_editor.execute(COPY_GRANTS.format(table="concord_heartbeat"), params=None)
+        schema_editor.execute(
+            COPY_GRANTS.format(table="concord_heartbeat", like="concord_counter"), params=None
+        )
         schema_editor.execute(RECORD_UPGRADE)
     schema_editor.execute(FUNCTIONS.read_text(), params=None)
 
 
 def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    if "concord_heartbeat" in schema_editor.connection.introspection.table_names():
+    if exists(schema_editor, "concord_heartbeat"):
         schema_editor.execute(DROP, params=None)
 
 
-class Migration(migrations.Migration):
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0054_task_transitions")]
     operations = [RunSchemaCode(create, drop, elidable=False)]

@@ -1,11 +1,10 @@
 """Lets registers and loss detection work on hosted servers. No table or row changes."""
 
-from django.db import migrations
-
 from coordination.migrations._functions import ReplaceFunctions
+from coordination.migrations._online import OnlineMigration
 
 
-class Migration(migrations.Migration):
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0055_heartbeats")]
     operations = [
         ReplaceFunctions("0056_server_identity.sql", requires="concord_consensus_host"),

@@ -8,6 +8,8 @@ from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._functions import SOURCES, ReplaceFunctions
+from coordination.migrations._online import OnlineMigration
+from coordination.migrations._postgresql import CopyGrants, exists
 from coordination.migrations._schema_code import RunSchemaCode
 
 PACKED_TABLES = (
@@ -26,18 +28,6 @@ EXCEPTION WHEN duplicate_object THEN NULL;
 END $$;
 ALTER TABLE concord_packed_record
     ADD IF NOT EXISTS ids int8range, ADD IF NOT EXISTS {table} {table}_packed[]"""
-COPY_GRANTS = """
-DO $$ DECLARE
-    g record;
-BEGIN
-    FOR g IN SELECT a.* FROM pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) a
-        WHERE c.oid = 'concord_lock_record'::regclass
-    LOOP
-        EXECUTE format('GRANT %s ON concord_packed_record, concord_name_record TO %s',
-            g.privilege_type,
-            CASE WHEN g.grantee = 0 THEN 'PUBLIC' ELSE g.grantee::regrole::text END);
-    END LOOP;
-END $$"""
 UNPACK_RECORDS = """
 INSERT INTO {table} SELECT r.* FROM concord_packed_record b, unnest(b.{table}) packed,
     jsonb_populate_record(NULL::{table}, to_jsonb(packed)) r
@@ -54,32 +44,24 @@ HIDDEN = {"default_permissions": (), "base_manager_name": "objects"}
 
 
 def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    if _has_tables(schema_editor, "concord_event_batch"):
+    if exists(schema_editor, "concord_event_batch"):
         schema_editor.execute((SOURCES / "0057_event_actors.sql").read_text(), params=None)
-    if _has_tables(schema_editor, "concord_packed_record", *PACKED_TABLES):
+    if exists(schema_editor, "concord_packed_record", *PACKED_TABLES):
         for table in PACKED_TABLES:
             schema_editor.execute(ADD_ARRAY.format(table=table), params=None)
-        schema_editor.execute(COPY_GRANTS, params=None)
 
 
 def unpack(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     """Turn the history into rows again. The view stays, because it also reads earlier batches."""
-    if _has_tables(schema_editor, "concord_packed_record", *PACKED_TABLES):
+    if exists(schema_editor, "concord_packed_record", *PACKED_TABLES):
         for table in PACKED_TABLES:
             schema_editor.execute(UNPACK_RECORDS.format(table=table), params=None)
         schema_editor.execute(UNPACK_EVENTS, params=None)
 
 
-def _has_tables(schema_editor: BaseDatabaseSchemaEditor, *tables: str) -> bool:
-    connection = schema_editor.connection
-    if connection.vendor != "postgresql":
-        return False
-    # Only the current schema is listed, so a tenant's migration leaves the shared tables alone.
-    return set(tables) <= set(connection.introspection.table_names())
-
-
-class Migration(migrations.Migration):
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0056_hosted_acceptors")]
+    locked_tables = ["concord_batched_event"]
     operations = [
         migrations.CreateModel(
             name="RecordBatchTable",
@@ -113,5 +95,7 @@ class Migration(migrations.Migration):
             options={**HIDDEN, "db_table": "concord_name_record"},
         ),
         RunSchemaCode(create, unpack, elidable=False),
+        CopyGrants("concord_packed_record", like="concord_lock_record"),
+        CopyGrants("concord_name_record", like="concord_lock_record"),
         ReplaceFunctions("0057_lock_version.sql", requires="concord_last_lock_version"),
     ]

@@ -3,29 +3,18 @@
 The new columns have defaults in the database, because running processes do not write them.
 """
 
-from importlib import import_module
-
-from django.apps.registry import Apps
 from django.db import migrations, models
-from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.columns import ExactTextField
 from coordination.migrations._functions import ReplaceFunctions
-from coordination.migrations._schema_code import RunSchemaCode
-
-COPY_GRANTS = import_module("coordination.migrations.0050_postgresql_holds").COPY_GRANTS
-
-
-def copy_grants(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    connection = schema_editor.connection
-    if connection.vendor != "postgresql":
-        return
-    if {"concord_counter", "concord_schedule"} <= set(connection.introspection.table_names()):
-        schema_editor.execute(COPY_GRANTS.format(table="concord_schedule"), params=None)
+from coordination.migrations._indexes import AddIndexOnline
+from coordination.migrations._online import OnlineMigration
+from coordination.migrations._postgresql import CopyGrants
 
 
-class Migration(migrations.Migration):
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0057_packed_history")]
+    locked_tables = ["concord_task"]
     operations = [
         migrations.CreateModel(
             name="ScheduleRow",
@@ -40,7 +29,7 @@ class Migration(migrations.Migration):
             ],
             options={"db_table": "concord_schedule", "default_permissions": ()},
         ),
-        RunSchemaCode(copy_grants, RunSchemaCode.noop, elidable=False),
+        CopyGrants("concord_schedule", like="concord_counter"),
         migrations.AddField(
             "taskrow", "is_cancelled", models.BooleanField(default=False, db_default=False)
         ),
@@ -48,7 +37,7 @@ class Migration(migrations.Migration):
         migrations.AddField(
             "taskrow", "has_obsolete_message", models.BooleanField(default=False, db_default=False)
         ),
-        migrations.AddIndex(
+        AddIndexOnline(
             "taskrow",
             models.Index(
                 fields=["enqueued_at"],

@@ -2,8 +2,10 @@
 
 from django.db import migrations
 
+from coordination.migrations._online import OnlineMigration
 
-class Migration(migrations.Migration):
+
+class Migration(OnlineMigration):
     dependencies = [
         ("coordination", "0058_task_control"),
     ]

@@ -2,17 +2,20 @@
 
 from django.db import migrations, models
 
+from coordination.migrations._indexes import AddIndexOnline
+from coordination.migrations._online import OnlineMigration
 
-class Migration(migrations.Migration):
+
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0059_admin_names")]
     operations = [
         migrations.AlterModelOptions(
             "taskrow", {"verbose_name": "task", "verbose_name_plural": "tasks"}
         ),
-        migrations.AddIndex(
+        AddIndexOnline(
             "taskrow", models.Index(fields=["enqueued_at"], name="concord_task_enqueued")
         ),
-        migrations.AddIndex(
+        AddIndexOnline(
             "taskrow",
             models.Index(
                 fields=["is_cancelled", "enqueued_at"],

@@ -1,8 +1,7 @@
 """Overrides `synchronous_commit = off` in transactions, and refuses writes to foreign tables."""
 
-from django.db import migrations
-
 from coordination.migrations._functions import ReplaceFunctions
+from coordination.migrations._online import OnlineMigration
 
 # The earlier definitions lack the settings that migration 0038 added.
 RESTORE_PLANS = "".join(
@@ -11,7 +10,7 @@ RESTORE_PLANS = "".join(
 )
 
 
-class Migration(migrations.Migration):
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0062_claim_plans")]
     operations = [
         ReplaceFunctions("0063_branches.sql", requires="concord_seal"),

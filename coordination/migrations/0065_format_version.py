@@ -1,8 +1,8 @@
 """Reserves this migration's number."""
 
-from django.db import migrations
+from coordination.migrations._online import OnlineMigration
 
 
-class Migration(migrations.Migration):
+class Migration(OnlineMigration):
     dependencies = [("coordination", "0064_schedule_states")]
     operations = []

@@ -6,18 +6,13 @@ from pathlib import Path
 from django.apps.registry import Apps
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._postgresql import exists
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCES = Path(__file__).parent / "sql"
 DEFINITION = re.compile(
     r"^CREATE (?:OR REPLACE )?(FUNCTION (\w+)\(.*?\$\$.*?\$\$;)", re.DOTALL | re.MULTILINE
 )
-# Only the current schema counts, so a tenant's migration leaves the shared functions alone.
-HAS_FUNCTION = """
-SELECT EXISTS (
-    SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
-    WHERE p.proname = %s AND n.nspname = current_schema()
-)"""
 
 
 class ReplaceFunctions(RunSchemaCode):
@@ -40,12 +35,16 @@ class ReplaceFunctions(RunSchemaCode):
         self._requires = requires
         self._reverse_sql = reverse_sql
 
+    def describe(self) -> str:
+        """Return the heading that `sqlmigrate` prints."""
+        return f"Replace the functions of {self._source}"
+
     def _install(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-        if self._applies(schema_editor):
+        if exists(schema_editor, self._requires):
             schema_editor.execute((SOURCES / self._source).read_text(), params=None)
 
     def _restore(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-        if not self._applies(schema_editor):
+        if not exists(schema_editor, self._requires):
             return
         earlier: dict[str, str] = {}
         for path in sorted(SOURCES.glob("*.sql")):
@@ -56,13 +55,6 @@ class ReplaceFunctions(RunSchemaCode):
             schema_editor.execute(statement, params=None)
         if self._reverse_sql:
             schema_editor.execute(self._reverse_sql, params=None)
-
-    def _applies(self, schema_editor: BaseDatabaseSchemaEditor) -> bool:
-        if schema_editor.connection.vendor != "postgresql":
-            return False
-        with schema_editor.connection.cursor() as cursor:
-            cursor.execute(HAS_FUNCTION, [self._requires])
-            return bool(cursor.fetchone()[0])
 
 
 def _definitions(path: Path) -> dict[str, str]:

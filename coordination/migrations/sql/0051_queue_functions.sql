@@ -1,27 +1,5 @@
 -- queues/stores/postgresql/functions.sql explains these functions.
 
--- A request for a lock blocks the calls behind it, so each attempt is short. concord_queue comes
--- first, because every operation reads it first.
-DO $$
-DECLARE
-    v_timeout text := current_setting('lock_timeout');
-BEGIN
-    FOR attempt IN 1..60 LOOP
-        BEGIN
-            SET LOCAL lock_timeout = '700ms';
-            LOCK TABLE concord_queue, concord_queue_message, concord_queue_tally,
-                concord_queue_depth, concord_queue_waiter;
-            PERFORM set_config('lock_timeout', v_timeout, true);
-            RETURN;
-        EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-            PERFORM pg_sleep(1.3);
-        END;
-    END LOOP;
-    RAISE lock_not_available USING
-        MESSAGE = 'Concord could not lock its queue tables within two minutes.',
-        HINT = 'A dump, or an open or prepared transaction, uses them. Migrate after it has ended.';
-END $$;
-
 -- The first default is a constant, so that the tables are not rewritten.
 ALTER TABLE concord_queue_tally
     ADD COLUMN IF NOT EXISTS writer xid8 NOT NULL DEFAULT '0',
@@ -39,11 +17,6 @@ DROP INDEX IF EXISTS concord_queue_depth_queue, concord_queue_depth_unmerged;
 CREATE INDEX IF NOT EXISTS concord_queue_depth_writer ON concord_queue_depth (queue_id, writer);
 CREATE INDEX IF NOT EXISTS concord_queue_tally_writer
     ON concord_queue_tally ((queue_id + 0), writer);
-CREATE INDEX IF NOT EXISTS concord_queue_waiter_until
-    ON concord_queue_waiter ((queue_id + 0), until_us);
--- The condition differs from that of concord_queue_group, so that no query can use both.
-CREATE INDEX IF NOT EXISTS concord_queue_grouped
-    ON concord_queue_message ((queue_id + 0), (seq + 0)) WHERE length(grp) > 0;
 
 CREATE OR REPLACE FUNCTION concord_queue_publish(
     p_node text, p_queue text, p_op text, p_kept_ms bigint, p_content text, p_bound int,

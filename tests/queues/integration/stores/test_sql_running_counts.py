@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from django.apps import apps
 from django.db import connections, transaction
+from django.db.migrations.state import ProjectState
 
 from coordination import Message, queue
 from coordination.queues.api import Queue
@@ -24,7 +25,8 @@ __all__ = ["postgresql_queues", "sqlite_queues"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 MIGRATION = import_module("coordination.migrations.0036_queue_depth")
-(CHECKPOINTS,) = import_module("coordination.migrations.0051_queue_scans").Migration.operations
+QUEUE_SCANS = import_module("coordination.migrations.0051_queue_scans").Migration
+CHECKPOINTS = QUEUE_SCANS.operations[-1]
 MESSAGES = "concord_queue_message"
 OF_ALL_KINDS = [
     *range(5),
@@ -109,7 +111,7 @@ def test_migration_counts_existing_messages_and_can_be_repeated(q: Queue) -> Non
 def test_migration_lets_calls_pass_while_it_waits_for_an_open_publisher(q: Queue) -> None:
     def migrate() -> None:
         with connections["default"].schema_editor() as editor:
-            CHECKPOINTS.code(apps, editor)
+            QUEUE_SCANS("0051_queue_scans", "coordination").apply(ProjectState(), editor)
 
     q.publish("before")
     with open_transactions(2) as (publisher, migrator):

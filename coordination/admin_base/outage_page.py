@@ -12,6 +12,7 @@ import django.db
 from django.core.handlers.base import BaseHandler
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.template.response import SimpleTemplateResponse
 from django.urls import URLPattern
 from django.utils.cache import add_never_cache_headers
 from django.utils.log import log_response
@@ -19,8 +20,9 @@ from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
 from coordination.connections.database_errors import ErrorKind, classify
-from coordination.connections.django_db.deadlines import custom_deadline
+from coordination.connections.django_db.deadlines import custom_deadline, statement_deadlines
 from coordination.connections.django_db.errors import UNREACHABLE
+from coordination.connections.django_db.polling import StatementTimeout
 from coordination.translatable import Text
 
 PING_S: Final = 4.0
@@ -32,6 +34,11 @@ _REJECTS_WRITES: Final = _("The database rejects writes")
 _EXPLANATION: Final = _(
     "This page needs the coordinator's database. No transaction can begin or finish until it is "
     "back. For the error and the fix, run this command on a server:"
+)
+_TIMED_OUT: Final = _("The database did not answer in time")
+_TIMEOUT_EXPLANATION: Final = _(
+    "The page's data could not be read. If this continues, check the load on the coordinator's "
+    "database."
 )
 
 RenderPage = Callable[[dict[str, Any]], str]
@@ -55,18 +62,33 @@ def with_outage_page(
         if (failure := _ping(partial(load_user, request))) is not None:
             return _unavailable(request, render, _UNREACHABLE, failure)
         try:
-            return BaseHandler().make_view_atomic(route.callback)(request, *args, **kwargs)
-        except (django.db.Error, *UNREACHABLE) as error:
-            if classify(error) in (ErrorKind.READ_ONLY, ErrorKind.FULL):
-                return _unavailable(request, render, _REJECTS_WRITES, error)
-            if _ping() is None:
+            # A web server waits for its requests before it stops, so no query may wait for ever.
+            with statement_deadlines():
+                response = BaseHandler().make_view_atomic(route.callback)(request, *args, **kwargs)
+                is_lazy = isinstance(response, SimpleTemplateResponse)
+                return response.render() if is_lazy else response
+        except Exception as error:
+            if (title := _diagnose(error)) is None:
                 raise
-            return _unavailable(request, render, _UNREACHABLE, error)
+            return _unavailable(request, render, title, error)
 
     # `view` applies ATOMIC_REQUESTS itself, because Django would connect before calling it.
     for alias in connections:
         view = transaction.non_atomic_requests(using=alias)(view)
     return URLPattern(route.pattern, view, route.default_args, route.name)
+
+
+def _diagnose(error: Exception) -> Text | None:
+    """Return the title of the outage that explains a view's error, or None if there is none."""
+    if isinstance(error, (django.db.Error, *UNREACHABLE)):
+        if classify(error) in (ErrorKind.READ_ONLY, ErrorKind.FULL):
+            return _REJECTS_WRITES
+        if _ping() is not None:
+            return _UNREACHABLE
+    cause = error.__cause__ or error
+    if isinstance(cause, StatementTimeout) or classify(cause) is ErrorKind.TIMEOUT:
+        return _TIMED_OUT
+    return None
 
 
 def _ping(first_use: Callable[[], object] = lambda: None) -> Exception | None:
@@ -112,7 +134,8 @@ def _unavailable(
     if request.path.endswith(".json"):
         response = JsonResponse({"error": title})
     else:
-        context = {"title": title, "explanation": _EXPLANATION}
+        explanation = _TIMEOUT_EXPLANATION if title is _TIMED_OUT else _EXPLANATION
+        context = {"title": title, "explanation": explanation}
         response = HttpResponse(render(context | {"can_reload": request.method == "GET"}))
     response.status_code, response["Retry-After"] = HTTPStatus.SERVICE_UNAVAILABLE, RETRY_AFTER_S
     add_never_cache_headers(response)

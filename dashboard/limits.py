@@ -109,6 +109,15 @@ STATS_POLL_S: Final = 2.0
 """The longest wait of the statistics for the statement that detects changes."""
 POLL_BACKOFF_FACTOR: Final = 10
 """The minimum interval between runs of a polled query, as a multiple of the query's duration."""
+POLL_PAUSE_MAX_S: Final = 5.0
+"""The upper limit of that interval, so that a live page's figures stay current."""
+LAG_MAX_S: Final = 5.0
+"""A page is stale while a read of its data, or an event on its way, takes longer than this."""
+RETRY_MS: Final = 1_000
+RETRY_MAX_MS: Final = 10_000
+"""The first and the longest pause before a failed read of a live page is repeated."""
+QUERY_THREADS: Final = 3
+"""How many queries of one kind, such as filters of the lock list, the feed runs at once."""
 STREAM_BLOCK_S: Final = 2.0
 STREAM_BATCH: Final = 500
 RECORDS_POLL_S: Final = 1.0
@@ -121,8 +130,6 @@ LISTS_REREAD_MS: Final = 10_000
 Reloading is needed because a new violation or an expired lease emits no event.
 """
 
-QUEUES_REREAD_MS: Final = 500
-"""The reload interval of the queue list. Queue statistics are sampled and emit no event."""
 QUEUE_SILENT_MS: Final = 30_000
 """A queue whose last sample is older than this has an unknown state."""
 BACKING_UP_MS: Final = 30_000

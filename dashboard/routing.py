@@ -10,8 +10,8 @@ from coordination.optional_packages import CHANNELS
 from .feed.origin_check import ExactOriginValidator
 
 with CHANNELS.needed_by("The dashboard's WebSocket"):
-    from channels.auth import AuthMiddlewareStack
     from channels.routing import URLRouter
+    from channels.sessions import SessionMiddlewareStack
 
     from .feed.consumer import FeedConsumer, UnknownPathConsumer
 
@@ -24,12 +24,14 @@ websocket_urlpatterns = [
     re_path(r"", UnknownPathConsumer.as_asgi()),
 ]
 
-feed_application = ExactOriginValidator(AuthMiddlewareStack(_feed), settings.CSRF_TRUSTED_ORIGINS)
+feed_application = ExactOriginValidator(
+    SessionMiddlewareStack(_feed), settings.CSRF_TRUSTED_ORIGINS
+)
 """The ASGI application that serves the live feed's WebSocket, whatever the URL path.
 `with_dashboard()` routes to it.
 """
 
 websocket_application = ExactOriginValidator(
-    AuthMiddlewareStack(URLRouter(websocket_urlpatterns)), settings.CSRF_TRUSTED_ORIGINS
+    SessionMiddlewareStack(URLRouter(websocket_urlpatterns)), settings.CSRF_TRUSTED_ORIGINS
 )
 """The application to put under "websocket" in the project's `ProtocolTypeRouter`."""

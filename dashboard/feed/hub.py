@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Protocol
 from weakref import WeakKeyDictionary
@@ -24,27 +23,26 @@ from coordination.observing.idle import viewers
 from coordination.runtime.clock import monotonic
 
 from ..database import records_alias
-from ..event_log import queries as event_queries
-from ..event_log.changes import reusing_results
-from ..event_log.rows import EventRow
+from ..event_log.queries import ObserverPosition
 from ..format.timestamps import now_ms
 from ..limits import (
     BUSY_POLL_S,
     CATCH_UP_EVENTS,
-    FEED_LINES,
     HEALTH_POLL_S,
+    LAG_MAX_S,
     RECORDS_POLL_S,
     SESSION_CHECK_S,
-    STATS_POLL_S,
     STREAM_BLOCK_S,
 )
+from ..overview.navigation import navigation_counts
 from . import stream_reader
 from .items import FeedItem
-from .polled_stats import PolledStats
+from .polled_stats import PolledValue
 from .polled_status import PolledStatus
 from .session_checks import SessionChecker
 from .thread_pool import run_query
 from .view_registry import ViewRegistry
+from .wakeups import wait_for_wakeup
 
 logger = logging.getLogger(__name__)
 
@@ -55,10 +53,6 @@ class HubSubscriber(Protocol):
     session_key: str
     user_key: str
     dirty: asyncio.Event
-
-    @property
-    def topics(self) -> Collection[str]:
-        """The names of the subscribed topics."""
 
     def resync_all(self, reason: str) -> None:
         """Send a new snapshot of every topic."""
@@ -74,41 +68,46 @@ class FeedHub:
         self.seq = 0
         self.epoch = ""
         self.lag_ms: int | None = None
-        self.stale = False
-        """True while neither Redis nor the database can be read. Pages then show as stale."""
-        self.recent_events: deque[EventRow] = deque(maxlen=FEED_LINES)
-        self.event_count = 0
-        """The number of events that the hub has applied since it started."""
-        self.stats = PolledStats()
         self.status = PolledStatus()
-        self.registry = ViewRegistry()
+        self._ready = asyncio.Event()
+        self.registry = ViewRegistry(self.status, self._ready, self._wake)
+        self._navigation = PolledValue("navigation", navigation_counts)
         self.subscribers: set[HubSubscriber] = set()
         self._stream = stream_reader.FeedStream()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_idle = True
         """Whether the last poll of the records found no new event."""
         self._poll_requested = asyncio.Event()
-        self._stats_due, self._tick_due = asyncio.Event(), asyncio.Event()
-        self._log_changed, self._events_applied = asyncio.Event(), asyncio.Event()
-        self._ready = asyncio.Event()
+        self._log_changed = asyncio.Event()
+        self._target: ObserverPosition | None = None
+        """The observer's position at `_target_at`, unless the hub has reached it since."""
+        self._target_at = 0.0
 
     @property
     def ready(self) -> bool:
-        """Whether the hub has loaded its initial state from the database."""
+        """Whether the hub has read the feed's position from the database."""
         return self._ready.is_set()
+
+    @property
+    def is_lagging(self) -> bool:
+        """Whether an event that the observer recorded over `LAG_MAX_S` ago has not arrived."""
+        return self._target is not None and monotonic() - self._target_at > LAG_MAX_S
+
+    @property
+    def navigation_counts(self) -> dict[str, int] | None:
+        """The menu's counts: None before the first read, and empty while they cannot be read."""
+        return {} if self._navigation.is_failing else self._navigation.value
 
     # Lifecycle
 
     def start(self) -> None:
         """Start the hub's background tasks."""
+        self.registry.acquire(self._navigation)
         loops: dict[str, Callable[[], Awaitable[None]]] = {
             "feed-reader": self._read,
-            "feed-board": self._poll_stats,
             "feed-records": self._poll_records,
             "feed-health": self._poll_health,
-            "feed-shards": self._follow_shards,
             "feed-viewers": _announce_viewers,
-            "feed-clock": self._run_ticks,
             "feed-sessions": self._check_sessions,
         }
         self._tasks = [
@@ -117,22 +116,12 @@ class FeedHub:
 
     async def stop(self) -> None:
         """Cancel the background tasks and close the connections."""
+        self.registry.release(self._navigation)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._stream.aclose()
         close_idle()
-
-    async def wait_until_loaded(self) -> ViewRegistry:
-        """Wait until the hub has loaded its initial state, then return the `ViewRegistry` with the
-        open pages' data.
-        """
-        await self._ready.wait()
-        return self.registry
-
-    def request_poll(self) -> None:
-        """Poll the page statistics now, so that a new subscriber need not wait for them."""
-        self._poll_requested.set()
 
     # Reading the feed
 
@@ -155,7 +144,6 @@ class FeedHub:
                 )
                 await self._follow_event_log()
                 continue
-            self._set_stale(stale=False)
             if items:
                 await self._process(items)
             elif self._may_have_missed_events():
@@ -167,7 +155,10 @@ class FeedHub:
 
     async def _follow_event_log(self) -> None:
         """Wait briefly for new events in the event log, and read them as long as more arrive."""
-        if not (await _wait(self._log_changed, RECORDS_POLL_S) or self.stale):
+        if not await wait_for_wakeup(self._log_changed, RECORDS_POLL_S):
+            return
+        if not self.registry.needs_events:
+            await self._poll_event_log()
             return
         pause_s, retry_stream_at = BUSY_POLL_S, monotonic() + STREAM_BLOCK_S
         while pause_s < RECORDS_POLL_S and not (
@@ -176,18 +167,15 @@ class FeedHub:
             seq = self.seq
             await self._poll_event_log()
             pause_s = BUSY_POLL_S if self.seq != seq else pause_s * 2
-            await _wait(self._log_changed, pause_s)
+            await wait_for_wakeup(self._log_changed, pause_s)
 
     async def _poll_event_log(self) -> None:
         """Poll the database's event log once, which also finds events missing from Redis."""
-        try:
-            position = await stream_reader.position()
-        except Exception:
-            self._set_stale(stale=True)
-            raise
-        self._set_stale(stale=False)
+        position = await stream_reader.position()
         if position.epoch != self.epoch or position.seq < self.seq:
             await self._resync("epoch")
+        elif not self.registry.needs_events:
+            self._advance(position.seq)
         elif position.seq > self.seq:
             await self._catch_up()
 
@@ -203,8 +191,7 @@ class FeedHub:
 
     async def _catch_up(self) -> None:
         items = await stream_reader.items_from_event_log(self.seq, epoch=self.epoch)
-        first_seq = items[0].event.seq if items else self.seq + 1
-        if first_seq != self.seq + 1 or len(items) == CATCH_UP_EVENTS:
+        if not items or items[0].event.seq != self.seq + 1 or len(items) == CATCH_UP_EVENTS:
             await self._resync("gap")
         else:
             self._apply(items)
@@ -212,16 +199,21 @@ class FeedHub:
     def _apply(self, items: Iterable[FeedItem]) -> None:
         now, as_of_ms = now_ms(), self.status.as_of_ms
         for item in items:
-            self.seq = item.event.seq
+            self._advance(item.event.seq)
             self.lag_ms = max(0, now - item.event.at_ms)
-            self.recent_events.append(item.event.brief())
-            self.event_count += 1
             self.registry.apply(item, as_of_ms)
-        self._events_applied.set()
         if self._is_idle:  # further events wait for the next poll
             self._is_idle = False
-            self.request_poll()
+            self._poll_requested.set()
         self._wake()
+
+    def _advance(self, seq: int) -> None:
+        self.seq = seq
+        if self._target is not None and self._has_reached(self._target):
+            self._target = None
+
+    def _has_reached(self, position: ObserverPosition) -> bool:
+        return position.epoch == self.epoch and position.seq <= self.seq
 
     async def _resync(self, reason: str) -> None:
         """Reload the live page data from the database, and make every browser reload its data.
@@ -231,20 +223,14 @@ class FeedHub:
         """
         await self.status.refresh_records()
         position = await stream_reader.position()
-        self.seq, self.epoch = position.seq, position.epoch
-        latest = await run_query(event_queries.latest_events, FEED_LINES)
-        self.recent_events.clear()
-        self.recent_events.extend(event.brief() for event in latest)
-        await self.registry.reload()
+        self.seq = position.seq
+        self.epoch = position.epoch
+        self._target = None
+        self.registry.invalidate()
         for subscriber in self.subscribers:
             subscriber.resync_all(reason)
         self._ready.set()
         self._wake()
-
-    def _set_stale(self, *, stale: bool) -> None:
-        if self.stale != stale:
-            self.stale = stale
-            self._wake()
 
     def _wake(self) -> None:
         for subscriber in self.subscribers:
@@ -267,45 +253,27 @@ class FeedHub:
             finally:
                 if self.ready and self._may_have_missed_events():
                     self._log_changed.set()
+                self._wake()
             after = self.status.records
             self._is_idle = not (before and after) or before.position == after.position
-            self._stats_due.set()
-            self._tick_due.set()
-            self._wake()
-            await _wait(self._poll_requested, RECORDS_POLL_S)
+            if after is not None:
+                self._expect(after.position)
+            self.registry.tick()
+            await wait_for_wakeup(self._poll_requested, RECORDS_POLL_S)
 
-    async def _poll_stats(self) -> None:
-        while True:
-            await _wait(self._stats_due, STATS_POLL_S if self.status.freshness else None)
-            topics = {name for each in self.subscribers for name in each.topics}
-            started_at = monotonic()
-            with reusing_results(self.status.records):
-                await self.stats.refresh(topics, self.status.as_of_ms)
-            self._wake()
-            # Slow queries must not run back to back.
-            await asyncio.sleep(min(RECORDS_POLL_S, monotonic() - started_at))
-
-    async def _run_ticks(self) -> None:
-        await self._ready.wait()
-        while True:
-            await _wait(self._tick_due, STATS_POLL_S)
-            with reusing_results(self.status.records):
-                if await self.registry.tick(self.status.as_of_ms):
-                    self._wake()
-
-    async def _follow_shards(self) -> None:
-        while True:
-            await _wait(self._events_applied, None)
-            started_at = monotonic()
-            if await self.registry.reload_sharded_counters(self.status.as_of_ms):
-                self._wake()
-                await asyncio.sleep(BUSY_POLL_S + monotonic() - started_at)
+    def _expect(self, position: ObserverPosition) -> None:
+        """Start timing the hub's way to the observer's position, unless it is already timed."""
+        if self._has_reached(position):
+            self._target = None
+        elif self._target is None or self._target.epoch != position.epoch:
+            self._target = position
+            self._target_at = monotonic()
 
     async def _check_sessions(self) -> None:
         checker = SessionChecker()
         while True:
             keys = {each.session_key for each in self.subscribers}
-            close_codes = await run_query(checker.unauthorized, keys) if keys else {}
+            close_codes = await run_query("sessions", checker.unauthorized, keys) if keys else {}
             for subscriber in tuple(self.subscribers):
                 if subscriber.session_key in close_codes:
                     subscriber.close_with(close_codes[subscriber.session_key])
@@ -316,18 +284,8 @@ async def _announce_viewers() -> None:
     """Make the observers pass on changes at once. If this fails, pages only update later."""
     while True:
         with suppress(StatementError, *UNREACHABLE):
-            await run_query(viewers.announce, records_alias())
+            await run_query("viewers", viewers.announce, records_alias())
         await asyncio.sleep(viewers.ANNOUNCE_EVERY_S)
-
-
-async def _wait(event: asyncio.Event, timeout_s: float | None) -> bool:
-    """Wait until `event` is set or the time is up. Clear it, and return whether it was set."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
-    was_set = event.is_set()
-    event.clear()
-    return was_set
 
 
 async def _run_forever(name: str, run: Callable[[], Awaitable[None]]) -> None:

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from coordination.counters.core.events import counter_key, parse_counter_key
+
 from ..counters.rows import CounterDisplayRow
 from ..event_log.rows import EventRow
 from ..format.timestamps import epoch_ms
@@ -32,6 +34,18 @@ class FeedItem:
     row: ObjectRow | None
     skipped: int = 0
     """How many events just before this one have no message, because later messages cover them."""
+
+    @property
+    def object_key(self) -> str:
+        """The key of the event's object. For a shard, it is the key of the whole counter."""
+        if self.event.object == "counter":
+            return counter_key(*parse_counter_key(self.event.name)[:2])
+        return self.event.name
+
+    @property
+    def complete_row(self) -> ObjectRow | None:
+        """The object's record, unless the message has none or only that of a shard."""
+        return None if isinstance(self.row, CounterDisplayRow) and self.row.partial else self.row
 
     @classmethod
     def from_message(cls, message: Mapping[str, Any]) -> FeedItem:

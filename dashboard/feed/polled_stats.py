@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from typing import Any, Final, TypeVar
-
-from coordination.runtime.clock import monotonic
+from collections.abc import Callable
+from typing import Any, Final
 
 from ..caches import queries as cache_queries
 from ..counters import queries as counter_queries
 from ..format.timestamps import now_ms
 from ..limits import POLL_BACKOFF_FACTOR
 from ..locks import queries as lock_queries
-from ..overview import navigation
 from ..overview import queries as overview_queries
 from ..queues import list_queries as queue_queries
 from ..task_results import live as live_tasks
 from ..transactions import queries as transaction_queries
 from ..wait_graph import queries as wait_graph_queries
 from ..workers import queries as worker_queries
+from .shared_views import SharedView
 from .thread_pool import run_query
 
 COUNT_QUERIES: Final[dict[str, Callable[[int], dict[str, int]]]] = {
@@ -37,54 +35,36 @@ DOCUMENT_QUERIES: Final[dict[str, Callable[[int], dict[str, Any]]]] = {
 delta.
 """
 
-_Value = TypeVar("_Value")
 
+class PolledValue(SharedView):
+    """The result of one query, which takes the time up to which the records are complete."""
 
-class PolledValue:
-    """One polled value, with a revision that increases whenever the value changes."""
+    backoff_factor = POLL_BACKOFF_FACTOR
 
-    def __init__(self) -> None:
+    def __init__(self, kind: str, query: Callable[[int], Any]) -> None:
+        super().__init__(kind)
         self.value: Any = None
-        self.revision = 0
-        self._due_at = 0.0
+        self._query = query
 
-    async def read(self, query: Callable[[int], _Value], at_ms: int) -> None:
-        """Run `query(at_ms)` and store its result, increasing `revision` if the value changed.
-
-        To protect the database from slow queries, the call is skipped until `POLL_BACKOFF_FACTOR`
-        times the previous query's duration has passed since that query started.
-        """
-        started_at = monotonic()
-        if started_at < self._due_at:
-            return
-        value = await run_query(query, at_ms)
-        # Back off after a slow query, so that counting a large table does not overload the
-        # database.
-        self._due_at = started_at + (monotonic() - started_at) * POLL_BACKOFF_FACTOR
-        if value != self.value:
-            self.value, self.revision = value, self.revision + 1
+    async def refresh(self, as_of_ms: int, *, must_reload: bool) -> None:
+        value = await run_query(self.kind, self._query, as_of_ms)
+        self.revision += value != self.value
+        self.value = value
 
 
-class PolledStats:
-    """The latest results of the statistics queries that are polled for live pages."""
+class OverviewStats(SharedView):
+    """The overview page's statistics. A new time of reading alone is not a change."""
 
     def __init__(self) -> None:
-        self.overview: dict[str, Any] | None = None
-        self.overview_revision = 0
-        self.counts: dict[str, PolledValue] = {name: PolledValue() for name in COUNT_QUERIES}
-        self.documents: dict[str, PolledValue] = {name: PolledValue() for name in DOCUMENT_QUERIES}
-        self.navigation_counts: dict[str, int] | None = None
+        super().__init__("overview")
+        self.value: dict[str, Any] = {}
 
-    async def refresh(self, topics: Collection[str], as_of_ms: int) -> None:
-        """Query the statistics that `topics` need, and the counts in the navigation menu."""
-        if "overview" in topics:
-            overview = (await run_query(overview_queries.read_overview, as_of_ms)).to_json()
-            self.overview_revision += overview != (self.overview or {}) | {"at": overview["at"]}
-            self.overview = overview
-        self.navigation_counts = await run_query(navigation.navigation_counts, as_of_ms)
-        for name, count in COUNT_QUERIES.items():
-            if name in topics:
-                await self.counts[name].read(count, as_of_ms)
-        for name, read in DOCUMENT_QUERIES.items():
-            if name in topics:
-                await self.documents[name].read(read, now_ms())
+    async def refresh(self, as_of_ms: int, *, must_reload: bool) -> None:
+        value = (await run_query(self.kind, overview_queries.read_overview, as_of_ms)).to_json()
+        self.revision += value != self.value | {"at": value["at"]}
+        self.value = value
+
+
+def document_view(name: str) -> PolledValue:
+    """Return the view of a topic in `DOCUMENT_QUERIES`, which is read as of the current time."""
+    return PolledValue(name, lambda _as_of_ms: DOCUMENT_QUERIES[name](now_ms()))

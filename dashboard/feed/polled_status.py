@@ -59,7 +59,7 @@ class PolledStatus:
     async def refresh_records(self) -> None:
         """Poll whether the observer's records have changed, and how up to date they are."""
         try:
-            self.records = await run_query(read_digest)
+            self.records = await run_query("records", read_digest)
         except Exception:
             self.records = None
             raise
@@ -72,6 +72,6 @@ class PolledStatus:
 
     async def refresh_health(self) -> None:
         """Poll the system's health status and problems, and increase `revision` if they changed."""
-        health = health_json(await run_query(read_health))
+        health = health_json(await run_query("health", read_health))
         self.revision += health != self._health
         self._health, self._health_read_at = health, monotonic()

@@ -30,6 +30,7 @@ from ..limits import BROWSER_POLL_S, SOCKETS_PER_USER, TOPICS_PER_SOCKET
 from ..lists.filters import FilterError
 from ..web.permissions import VIEW_PERMISSION, can_view
 from .snapshots import NAVIGATION_COUNTS, read_snapshot
+from .staleness import StaleCause, error_frame
 from .topics import Frame
 
 logger = logging.getLogger(__name__)
@@ -101,8 +102,8 @@ def _read_frames(request: HttpRequest, state: RecordsDigest) -> list[Frame]:
     position, freshness = state.position, state.freshness
     try:
         counts = NAVIGATION_COUNTS.read(freshness.as_of_ms)
-    except QueryTimeoutError:
-        counts = None
+    except (QueryTimeoutError, DatabaseError):
+        counts = {}
     frames: list[Frame] = []
     filter_text = request.GET.get("filter", "")
     for topic in request.GET.getlist("topic"):
@@ -110,9 +111,11 @@ def _read_frames(request: HttpRequest, state: RecordsDigest) -> list[Frame]:
         try:
             frames.append(head | read_snapshot(topic, filter_text, freshness.as_of_ms))
         except (FilterError, QueryTimeoutError) as error:
-            frames.append({"t": "err", "topic": topic, "message": str(error)})
-    # A page whose topic cannot be read must show as stale.
-    is_stale = any(frame["t"] == "err" for frame in frames)
+            frames.append(error_frame(topic, error))
+        except DatabaseError as error:
+            logger.warning("A poll of the dashboard could not read %r: %r", topic, error)
+            frames.append(error_frame(topic, error))
+    cause = StaleCause.TOPIC if any(frame["t"] == "err" for frame in frames) else StaleCause.NONE
     heartbeat = {"t": "hb", "seq": position.seq, "server_time": now_ms(), "lag_ms": None}
-    status = {"blind": is_stale, "rail": counts, "freshness": freshness.to_json()}
+    status = cause.to_json() | {"rail": counts, "freshness": freshness.to_json()}
     return [heartbeat | status | {"health": health_json(read_health())}, *frames]

@@ -11,35 +11,24 @@ from typing import Any, Final
 
 from coordination.runtime.clock import monotonic
 
-from ..counters import queries as counter_queries
+from ..database import query_timeout
 from ..event_log import queries as event_queries
 from ..event_log.changes import until_changed
 from ..format.timestamps import now_ms
 from ..limits import (
-    FEED_LINES,
     PAGE_ROWS,
     POLL_BACKOFF_FACTOR,
+    POLL_PAUSE_MAX_S,
     SHARED_STATS_S,
     SLOW_REREAD_MS,
 )
 from ..lists.filters import parse_filter
-from ..locks import queries as lock_queries
 from ..overview import navigation
 from ..overview import queries as overview_queries
-from ..queues import list_queries as queue_queries
-from ..task_results import live as live_tasks
 from ..transactions import queries as transaction_queries
-from .live_lists import FirstRowsQuery
 from .polled_stats import COUNT_QUERIES, DOCUMENT_QUERIES
-from .view_registry import EVENT_DRIVEN_QUERIES, GRAMMARS, POLLED_QUERIES
-
-_LIST_QUERIES: Final[dict[str, FirstRowsQuery[Any]]] = {
-    "transactions": transaction_queries.LIST.first,
-    "locks": lock_queries.LIST.first,
-    "counters": counter_queries.LIST.first,
-    "queues": queue_queries.LIST.first,
-    "task-results": live_tasks.first_rows,
-}
+from .recent_events import read_recent_events
+from .sources import EVENT_DRIVEN_QUERIES, GRAMMARS, LIST_QUERIES, POLLED_QUERIES
 
 
 class SharedStatistic:
@@ -60,7 +49,7 @@ class SharedStatistic:
         started_at = monotonic()
         if started_at >= self._due_at:
             self._value = self._query(at_ms)
-            backoff_s = (monotonic() - started_at) * self._backoff_factor
+            backoff_s = min((monotonic() - started_at) * self._backoff_factor, POLL_PAUSE_MAX_S)
             self._due_at = started_at + max(SHARED_STATS_S, backoff_s)
         return self._value
 
@@ -94,17 +83,18 @@ def read_snapshot(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]
     kind, _, key = topic.partition(":")
     if kind in POLLED_QUERIES:
         return _read_sampled_object(kind, key)
-    return _read_transaction(key) if kind == "transaction" else _read_object(kind, key)
+    with query_timeout():
+        return _read_transaction(key) if kind == "transaction" else _read_object(kind, key)
 
 
 @until_changed(period_ms=SLOW_REREAD_MS)
 def _latest_events() -> list[dict[str, Any]]:
-    return [event.brief().to_json() for event in event_queries.latest_events(FEED_LINES)]
+    return [event.to_json() for event in read_recent_events()]
 
 
 def _read_list(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]:
     row_filter = parse_filter(filter_text, GRAMMARS[topic])
-    rows, more = _LIST_QUERIES[topic](row_filter, now_ms=as_of_ms, limit=PAGE_ROWS)
+    rows, more = LIST_QUERIES[topic](row_filter, now_ms=as_of_ms, limit=PAGE_ROWS)
     return {"rows": [row.to_json() for row in rows], "capped": more}
 
 

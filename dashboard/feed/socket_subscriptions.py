@@ -18,7 +18,8 @@ from ..format.timestamps import now_ms
 from ..limits import FLUSH_S, FOCUSED_FLUSH_S, HEARTBEAT_S, SEND_S
 from . import hub as hubs
 from .hub import FeedHub
-from .topics import FeedTopic, Frame, ListTopic, TooFarBehindError
+from .staleness import StaleCause
+from .topics import FeedTopic, Frame, TooFarBehindError
 
 logger = logging.getLogger(__name__)
 
@@ -64,9 +65,8 @@ class FeedSubscriber:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
-        for topic in self.topics.values():
-            topic.release(self.hub)
-        self.topics.clear()
+        for name in tuple(self.topics):
+            self.drop(name)
         await hubs.leave(self.hub, self)
 
     def add(self, topic: FeedTopic) -> None:
@@ -77,14 +77,15 @@ class FeedSubscriber:
         # overview shows only a sample of the events, so it does not need the higher rate either.
         if topic.name.partition(":")[0] not in ("history", "overview"):
             self.focus = topic.name
-        self.hub.request_poll()
         self.dirty.set()
 
     def drop(self, name: str) -> None:
         """Unsubscribe from a topic. Unknown names are ignored."""
         topic = self.topics.pop(name, None)
         if topic is not None:
-            topic.release(self.hub)
+            for view in topic.views:
+                self.hub.registry.release(view)
+            self.dirty.set()
 
     def resync_all(self, reason: str) -> None:
         """Make the send loop send a new snapshot of every subscribed topic.
@@ -138,12 +139,13 @@ class FeedSubscriber:
         heartbeat_at = 0.0
         while self._closing is None:
             self.dirty.clear()
-            if self.hub.ready and (
-                monotonic() >= heartbeat_at or self._reported_status != self._status()
-            ):
-                self._notices.append(self._heartbeat())
-                heartbeat_at = monotonic() + HEARTBEAT_S
+            is_due = monotonic() >= heartbeat_at or self._reported_status != self._status()
+            can_report = self.hub.ready or self.hub.status.is_overdue
+            heartbeat = self._heartbeat() if is_due and can_report else None
             sent = await self._flush()
+            if heartbeat is not None:  # it follows the data that it calls current
+                await self._deliver(heartbeat)
+                heartbeat_at = monotonic() + HEARTBEAT_S
             if sent:
                 await asyncio.sleep(FOCUSED_FLUSH_S if self.focus in sent else FLUSH_S)
             await self._wait_for_change(heartbeat_at)
@@ -184,12 +186,16 @@ class FeedSubscriber:
         The send loop uses it to report such a change at once, not at the next periodic heartbeat.
         """
         hub = self.hub
-        return self._is_stale(), hub.status.revision, hub.stats.navigation_counts
+        return self._stale_cause(), hub.status.revision, hub.navigation_counts
 
-    def _is_stale(self) -> bool:
-        lists = (topic.view for topic in self.topics.values() if isinstance(topic, ListTopic))
-        is_failing = any(view.is_failing for view in lists)
-        return is_failing or self.hub.stale or self.hub.status.is_overdue
+    def _stale_cause(self) -> StaleCause:
+        hub = self.hub
+        if hub.status.records is None or hub.status.is_overdue:
+            return StaleCause.DATABASE
+        views = [view for topic in self.topics.values() for view in topic.views]
+        if any(view.is_failing or (view.follows and hub.is_lagging) for view in views):
+            return StaleCause.TOPIC
+        return StaleCause.LOADING if any(view.is_new for view in views) else StaleCause.NONE
 
     def _heartbeat(self) -> Frame:
         hub = self.hub
@@ -200,8 +206,8 @@ class FeedSubscriber:
             "seq": hub.seq,
             "server_time": now_ms(),
             "lag_ms": hub.lag_ms,
-            "blind": self._is_stale(),
+            **self._stale_cause().to_json(),
             "health": hub.status.health,
-            "rail": hub.stats.navigation_counts,
+            "rail": hub.navigation_counts,
             "freshness": None if freshness is None else freshness.to_json(),
         }

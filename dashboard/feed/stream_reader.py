@@ -7,27 +7,20 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Any
 
 from coordination import conf, registry
 from coordination.observing.feed import stream_key
 
-from ..counters import queries as counter_queries
+from ..database import query_timeout
 from ..event_log import queries as event_queries
+from ..event_log.rows import EventRow
 from ..limits import CATCH_UP_EVENTS, STREAM_BATCH, STREAM_BLOCK_S
-from ..locks import queries as lock_queries
-from ..transactions import queries as transaction_queries
-from .items import ROW_CLASSES, FeedItem, ObjectRow
+from .items import ROW_CLASSES, FeedItem
 from .thread_pool import run_query
 
 logger = logging.getLogger(__name__)
-
-_ROW_QUERIES: Final[Mapping[str, Callable[[list[str]], Mapping[str, ObjectRow]]]] = {
-    "transaction": transaction_queries.get_rows,
-    "lock": lock_queries.get_rows,
-    "counter": counter_queries.get_rows,
-}
 
 
 class FeedStream:
@@ -76,27 +69,16 @@ def _item(message: dict[str, Any]) -> FeedItem:
 
 
 async def items_from_event_log(seq: int, *, epoch: str) -> list[FeedItem]:
-    """Return the feed items after `seq`, read from the event log."""
-    return await run_query(_rebuild_items, seq, epoch)
+    """Return the feed items after `seq`, read from the event log. They carry no records."""
+    events = await run_query("stream", _events_after, seq)
+    return [FeedItem(epoch=epoch, event=event, row=None) for event in events]
 
 
-def _rebuild_items(seq: int, epoch: str) -> list[FeedItem]:
-    """Rebuild the feed messages after sequence number `seq` from the event log.
-
-    Each event is paired with the current record of its object, which may be newer than the event.
-    """
-    events = event_queries.events_after(seq, limit=CATCH_UP_EVENTS)
-    rows = {
-        (kind, name): row
-        for kind, query in _ROW_QUERIES.items()
-        for name, row in query(sorted({e.name for e in events if e.object == kind})).items()
-    }
-    return [
-        FeedItem(epoch=epoch, event=event, row=rows.get((event.object, event.name)))
-        for event in events
-    ]
+def _events_after(seq: int) -> list[EventRow]:
+    with query_timeout():
+        return event_queries.events_after(seq, limit=CATCH_UP_EVENTS)
 
 
 async def position() -> event_queries.ObserverPosition:
     """Return the current feed position, read from the database."""
-    return await run_query(event_queries.feed_position)
+    return await run_query("stream", event_queries.feed_position)

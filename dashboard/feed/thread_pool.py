@@ -1,27 +1,38 @@
-"""Run blocking queries from the feed's event loop in a thread pool.
+"""Run blocking queries from the feed's event loop in threads.
 
-Channels' single thread-sensitive executor is avoided, so that a slow filter cannot delay the
-session check.
+Each kind of query has its own small pool. Slow filters of one list therefore delay neither another
+list nor the session check, and cannot use up the database's connections.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
+from contextvars import copy_context
+from typing import Final, ParamSpec, TypeVar
 
 from coordination.connections.shared_connections import close_idle
+from coordination.connections.thread_pools import StoreThreadPools
 
 from ..kept_connections import kept_connections
+from ..limits import QUERY_THREADS
 
 _Parameters = ParamSpec("_Parameters")
 _Result = TypeVar("_Result")
 
+_POOLS: Final = StoreThreadPools("feed", max_workers=QUERY_THREADS)
+
 
 async def run_query(
-    query: Callable[_Parameters, _Result], *args: _Parameters.args, **kwargs: _Parameters.kwargs
+    pool: str,
+    query: Callable[_Parameters, _Result],
+    *args: _Parameters.args,
+    **kwargs: _Parameters.kwargs,
 ) -> _Result:
-    """Run `query` in a thread and return its result."""
+    """Run `query` in a thread of the named pool, and return its result.
+
+    A cancelled caller does not wait for the thread, which ends by the deadline of its statement.
+    """
     is_cancelled = False
 
     def run() -> _Result:
@@ -29,11 +40,11 @@ async def run_query(
             with kept_connections():
                 return query(*args, **kwargs)
         finally:
-            if is_cancelled:  # the hub has stopped, and could not close a connection in use
+            if is_cancelled:  # a hub that has stopped could not close a connection in use
                 close_idle()
 
     try:
-        return await asyncio.to_thread(run)
+        return await asyncio.wrap_future(_POOLS.executor(pool).submit(copy_context().run, run))
     except asyncio.CancelledError:
         is_cancelled = True
         raise

@@ -24,7 +24,7 @@ from ..database import aggregate_each, count_of, query_timeout
 from ..event_log.changes import current_digest, until_changed
 from ..event_log.freshness import read_freshness
 from ..format.timestamps import epoch_ms
-from ..limits import SLOW_REREAD_MS
+from ..limits import SHARED_STATS_S, SLOW_REREAD_MS
 from ..lists.conditions import time_at
 from .markers import read_markers
 
@@ -95,22 +95,27 @@ class ChartCache:
         """
         if (cached := self._get(key)) is not None:
             return cached
-        with self._reading:
-            if (cached := self._get(key)) is not None:
-                return cached
-            document = read_charts(key, now_ms)
-            if document is not None:
-                is_short = document.content["step_ms"] == BUCKET_S * 1000
-                self._documents.pop(key, None)
-                if len(self._documents) >= CACHED_MAX:
-                    del self._documents[next(iter(self._documents))]
-                expires_at = monotonic() + (REUSE_S if is_short else LONG_RANGE_REUSE_S)
-                self._documents[key] = expires_at, document
-            return document
+        # Viewers of one chart share its query, but a slow query must not hold up other charts.
+        has_lock = self._reading.acquire(timeout=SHARED_STATS_S)
+        try:
+            return self._get(key) or self._load(key, now_ms)
+        finally:
+            if has_lock:
+                self._reading.release()
 
     def clear(self) -> None:
         """Discard all cached data."""
         self._documents = {}
+
+    def _load(self, key: str, now_ms: int) -> ChartDocument | None:
+        document = read_charts(key, now_ms)
+        if document is not None:
+            is_short = document.content["step_ms"] == BUCKET_S * 1000
+            if len(self._documents) >= CACHED_MAX:
+                self.clear()
+            expires_at = monotonic() + (REUSE_S if is_short else LONG_RANGE_REUSE_S)
+            self._documents[key] = expires_at, document
+        return document
 
     def _get(self, key: str) -> ChartDocument | None:
         expires_at, document = self._documents.get(key, (0.0, None))

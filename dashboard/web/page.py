@@ -111,6 +111,8 @@ def _script_settings(
         "queues": reverse_page("queues"),
         "caches": reverse_page("caches"),
         "workers": reverse_page("workers"),
+        "task-results": reverse_page("task-results"),
+        "schedule": reverse_page("schedule"),
         "verdicts": reverse_page("verdicts"),
         "messages": reverse_page("message", "s", "m").removesuffix("s/m"),
         "dead_letters": reverse_page("dead-letters", "s", "q").removesuffix("s/q"),

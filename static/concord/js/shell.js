@@ -4,7 +4,8 @@ import { effect } from "@preact/signals-core";
 import { data, shell } from "./boot.js";
 import { dataAgeMs, dataStale } from "./live/freshness.js";
 import { health } from "./live/health.js";
-import { age, lag, observer, polling, rail, seq, feedStatus } from "./live/socket.js";
+import { age, isReadFailing, lag, observer, polling, rail, seq, feedStatus } from "./live/socket.js";
+import { sourceStates } from "./live/sources.js";
 import { capped, duration, number, span, TIME_FORMATS } from "./format.js";
 import { t } from "./i18n.js";
 import "./parts/palette.js";
@@ -31,6 +32,8 @@ function show(selector, view) {
   }
 }
 
+const isSnapshot = () => Boolean(data?.snapshot) || sourceStates.value.length === 0;
+
 // Return the indicator's state and label.
 function describeFeed() {
   if (shell.simulated) return ["simulated", t("Simulated")];
@@ -38,7 +41,7 @@ function describeFeed() {
   if (feedStatus.value === "paused") return ["paused", t("Paused")];
   if (dataStale.value) return ["delayed", dataAgeMs.value === null ? t("No data") : t("Delayed {duration}", { duration: duration(dataAgeMs.value) })];
   if (feedStatus.value === "connecting") return ["connecting", t("Connecting")];
-  if (data?.snapshot) return ["live", t("Snapshot")];
+  if (isSnapshot()) return ["live", t("Snapshot")];
   return ["live", polling.value ? t("Polling") : t("Live")];
 }
 
@@ -46,7 +49,7 @@ show("#live", (pill) => {
   const [state, label] = describeFeed();
   const detail = (content) => html`<span class="sep"></span><span class="opt2">${content}</span>`;
   pill.dataset.s = state;
-  pill.toggleAttribute("data-snapshot", state === "live" && Boolean(data?.snapshot));
+  pill.toggleAttribute("data-snapshot", state === "live" && isSnapshot());
   pill.dataset.transport = polling.value ? "polling" : "socket";
   pill.title = polling.value ? t("No WebSocket is available, so this page asks for updates every {seconds} s.", { seconds: shell.poll_ms / 1000 }) : "";
   document.documentElement.dataset.feed = feedStatus.value;
@@ -58,7 +61,8 @@ show("#live", (pill) => {
 // Return the notice's headline and explanation. Mirrors `_stale_notice.html`.
 function describeStaleness() {
   if (!observer.value.is_stale) {
-    return [t("This page has received no updates for {duration}.", { duration: duration(age.value) }), t("It reconnects automatically.")];
+    const cause = isReadFailing.value ? t("The server cannot read its data in time, and keeps trying.") : t("It reconnects automatically.");
+    return [t("This page has received no updates for {duration}.", { duration: duration(age.value) }), cause];
   }
   if (dataAgeMs.value === null) return [t("The age of the data is unknown."), t("No observer has run yet, or its records cannot be read.")];
   const cause = observer.value.is_lagging ? t("The observer is catching up, so current rates are unknown.") : t("The observer is making no progress, so current rates are unknown.");

@@ -100,7 +100,7 @@ def test_rows_leave_a_live_list_when_its_time_range_moves_past_them(clock):
         for name, ago_ms in (("new", 0), ("old", 50_000))
     ]
     view = LiveList(parse_filter("since:1m", GRAMMAR))
-    view.load(rows, truncated=False, now_ms=NOW_MS)
+    view.load(rows, truncated=False)
     assert not view.tick((), NOW_MS)
     clock.now_ms += 20_000
     assert view.tick((), clock.now_ms)

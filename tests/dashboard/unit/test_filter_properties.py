@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dashboard.feed.view_registry import GRAMMARS
+from dashboard.feed.sources import GRAMMARS
 from dashboard.lists.filters import FilterError, parse_filter
 from tests.support.properties import seeded, texts
 

@@ -4,6 +4,7 @@ import { effect } from "@preact/signals-core";
 import { duration, TIME_FORMATS } from "../format.js";
 import { now } from "../live/clock.js";
 import { subscribe } from "../live/socket.js";
+import { reportSource } from "../live/sources.js";
 import { Topic } from "../live/topic.js";
 
 const RETRY_MS = 5_000;
@@ -24,6 +25,7 @@ async function refresh() {
   const request = ++latestRequest;
   const page = await fetchPage().catch(() => null);
   if (request !== latestRequest) return;
+  reportSource("incident", page === null ? "failing" : "current");
   if (page === null) {
     setTimeout(refresh, RETRY_MS);
     return;

@@ -51,7 +51,8 @@ export function startPolling(topics, onFrame, onFailure) {
     const frames = await fetchFrames(topics);
     // Pause for at least as long as the request took, so that a slow server is polled less often.
     const elapsed = performance.now() - startedAt;
-    setTimeout(poll, frames.length > 0 ? Math.max(shell.poll_ms - elapsed, elapsed) : RETRY_MS);
+    const hasSucceeded = frames.length > 0 && frames.every((frame) => frame.t !== "err");
+    setTimeout(poll, hasSucceeded ? Math.max(shell.poll_ms - elapsed, elapsed) : RETRY_MS);
     failures = frames.length > 0 ? 0 : failures + 1;
     if (failures > 1) onFailure();
     frames.filter(isNew).forEach(onFrame);

@@ -5,6 +5,7 @@ export class Topic {
     Object.assign(this, { name, filter, onSnap, onDelta, onError });
     this.seq = null;
     this.n = null;
+    this.retryTimer = 0;
   }
 
   get request() {

@@ -1,6 +1,7 @@
 // The hash ring page. It polls the server, because the feed has no topic for membership.
 import "@preact/signals";
 import "../shell.js";
+import { reportSource } from "../live/sources.js";
 
 const EVERY_MS = 2_000;
 const TIMEOUT_MS = 10_000;
@@ -20,14 +21,16 @@ function replaceSection(part) {
 
 async function poll() {
   const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
-  if (!response.ok) return;
+  if (!response.ok) throw new Error(response.statusText);
   const parsed = new DOMParser().parseFromString(await response.text(), "text/html");
   parsed.querySelectorAll("[data-now]").forEach(replaceSection);
 }
 
 async function pollForever() {
-  // Ignore errors, because the page frame already reports an unreachable server.
-  if (!document.hidden) await poll().catch(() => {});
+  if (!document.hidden) reportSource("ring", await poll().then(() => "current", () => "failing"));
   setTimeout(pollForever, EVERY_MS);
 }
-if (document.getElementById("members") !== null) setTimeout(pollForever, EVERY_MS);
+if (document.getElementById("members") !== null) {
+  reportSource("ring", "current");
+  setTimeout(pollForever, EVERY_MS);
+}

@@ -14,7 +14,7 @@ from dashboard import kept_connections, limits
 from dashboard.database import QueryTimeoutError, query_timeout
 from dashboard.event_log import changes, freshness
 from dashboard.feed import polling, snapshots
-from dashboard.feed.polled_stats import PolledStats
+from dashboard.feed.polled_stats import OverviewStats
 from dashboard.feed.thread_pool import run_query
 from dashboard.format.timestamps import now_ms
 from tests.support.dashboard import caches, locks, queues
@@ -128,12 +128,12 @@ def test_each_poll_asks_a_backend_that_has_its_own_rules(settings):
 
 @pytest.mark.slow
 def test_the_overview_is_sent_only_if_it_changed(clock):
-    stats = PolledStats()
+    stats = OverviewStats()
 
     def is_unchanged():
-        before = stats.overview_revision
-        asyncio.run(stats.refresh(["overview"], clock.ms))
-        return stats.overview_revision == before
+        before = stats.revision
+        asyncio.run(stats.refresh(clock.ms, must_reload=False))
+        return stats.revision == before
 
     until(is_unchanged)
     caches.record("rates")
@@ -147,8 +147,8 @@ def test_threads_share_a_connection_which_closes_after_the_last_read(monkeypatch
         return connection.connection
 
     monkeypatch.setattr(kept_connections, "KEEP_CONNECTIONS_S", 2)
-    until(lambda: asyncio.run(run_query(session)) is asyncio.run(run_query(session)))
-    last = asyncio.run(run_query(session))
+    until(lambda: asyncio.run(run_query("a", session)) is asyncio.run(run_query("b", session)))
+    last = asyncio.run(run_query("a", session))
     until(lambda: last.closed)
 
 

@@ -160,7 +160,7 @@ def test_the_wait_graph_is_resent_when_it_changes(web: Web, session: str) -> Non
         state.until(lambda k: len(k.agg["cycles"]) == 1)
         assert {edge["waiter_owner"] for edge in state.agg["edges"]} == {"a", "b"}
         beat = client.next("hb")
-        while beat["rail"]["deadlocks"] != 1:
+        while (beat["rail"] or {}).get("deadlocks") != 1:
             beat = client.next("hb", within_s=20)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, TypeVar
 
@@ -19,11 +20,13 @@ from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import task_of
 from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.tables import TaskRow
-from coordination.exceptions import InvalidArgument
+from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues.api import Delivery
+from coordination.queues.client.acknowledgements import for_nack
 from coordination.queues.client.handler_failures import capture_after_success
 from coordination.queues.client.handlers import BOOKKEEPING_S
 from coordination.queues.core.resent_ids import original_of
+from coordination.runtime.datetimes import for_orm
 from coordination.security import encryption
 
 T = TypeVar("T")
@@ -72,9 +75,17 @@ class AttemptRecorder:
         """Undo the attempt's start."""
         self._persist_or_log(partial(results.postpone, row, using=self._using))
 
-    def fail(self, row: TaskRow, error: BaseException, *, is_final: bool) -> bool:
-        """Record a failed attempt, and return whether the row was updated."""
-        write = partial(results.fail, row, error, is_final=is_final, using=self._using)
+    def fail(
+        self, row: TaskRow, error: BaseException, *, is_final: bool, delay_s: float | None = None
+    ) -> bool:
+        """Record a failed attempt, and return whether the row was updated.
+
+        Pass `delay_s` if the message is nacked with that delay instead of the queue's backoff.
+        """
+        retry_at = None if is_final else self._retry_at(delay_s)
+        write = partial(
+            results.fail, row, error, is_final=is_final, using=self._using, retry_at=retry_at
+        )
         is_recorded = self._persist_or_log(write)
         if is_recorded and is_final:
             with suppress(InvalidTask):  # the consumer then logs the error
@@ -87,6 +98,14 @@ class AttemptRecorder:
             task_finished.send(sender=type(result.task.get_backend()), task_result=result)
         except Exception as error:  # noqa: BLE001 - the task has finished all the same
             capture_after_success(error, self._delivery, step="task_finished receiver")
+
+    def _retry_at(self, delay_s: float | None) -> datetime | None:
+        try:
+            declared = self._delivery.queue.declared
+        except CoordinationError:  # the failure must be saved although the queue's store is down
+            return None
+        (nack,) = for_nack(declared, [self._delivery.receipt], delay=delay_s, error="")
+        return for_orm(datetime.now(UTC) + timedelta(milliseconds=nack.delay_ms))
 
     def _announce_failure(self, result: TaskResult[..., Any], error: BaseException) -> None:
         self._delivery._attempt.has_logged_error = True

@@ -192,7 +192,14 @@ def running_row(id_: str, *, receipt: str, using: str) -> TaskRow | None:
     return retry_during_outage(rows.first, using=using)
 
 
-def fail(row: TaskRow, error: BaseException, *, is_final: bool, using: str) -> bool:
+def fail(
+    row: TaskRow,
+    error: BaseException,
+    *,
+    is_final: bool,
+    using: str,
+    retry_at: datetime | None = None,
+) -> bool:
     """Record a failed attempt of a task, and return whether the row was updated.
 
     The task becomes FAILED if `is_final`, and otherwise READY for a retry. The row is not updated
@@ -201,7 +208,7 @@ def fail(row: TaskRow, error: BaseException, *, is_final: bool, using: str) -> b
     event = TaskEvent.FAIL_FINALLY if is_final else TaskEvent.FAIL
 
     def record(path: str, traceback: str) -> bool:
-        changes = {"errors": _errors_with(row, path, traceback)}
+        changes = {"errors": _errors_with(row, path, traceback), "next_attempt_at": retry_at}
         return _record(row, event, Q(receipt=row.receipt), changes, using)
 
     path = path_of(type(error))

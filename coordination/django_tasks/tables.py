@@ -65,6 +65,8 @@ class TaskRow(models.Model):
     is_last = models.BooleanField()
     # When the worker's heartbeat expires.
     heard_until = models.DateTimeField(null=True)
+    # When the retry after a failed attempt is due. It is outdated once a later attempt has started.
+    next_attempt_at = models.DateTimeField(null=True)
     # When the row may be pruned.
     forget_at = models.DateTimeField()
     # Whether the task is FAILED because it was cancelled, or its message discarded.
@@ -78,6 +80,7 @@ class TaskRow(models.Model):
         db_table = "concord_task"
         verbose_name = _("task")
         verbose_name_plural = _("tasks")
+        # PostgreSQL also has those of `operator.indexes`.
         indexes = (
             models.Index(fields=("forget_at",), name="concord_task_forget"),
             models.Index(fields=("enqueued_at",), condition=IS_OPEN, name="concord_task_open"),
@@ -86,6 +89,16 @@ class TaskRow(models.Model):
                 fields=("is_cancelled", "enqueued_at"),
                 condition=models.Q(status="FAILED"),
                 name="concord_task_failed",
+            ),
+            models.Index(
+                fields=("finished_at",),
+                condition=models.Q(status="FAILED"),
+                name="concord_task_failed_at",
+            ),
+            models.Index(
+                fields=("enqueued_at",),
+                condition=models.Q(has_obsolete_message=True),
+                name="concord_task_obsolete",
             ),
         )
 

@@ -258,8 +258,9 @@ class TaskHandler(Handler):
                 self._undo_start(delivery, row)
                 return
             logger.warning("%r: %s", delivery, error)
-            self._recorder(delivery).fail(row, error, is_final=row.is_last)
-            delivery.nack(delay=UNKNOWN_TASK_DELAY_S * delivery.attempts, error=error)
+            delay_s = UNKNOWN_TASK_DELAY_S * delivery.attempts
+            self._recorder(delivery).fail(row, error, is_final=row.is_last, delay_s=delay_s)
+            delivery.nack(delay=delay_s, error=error)
             return
         try:
             result = results.to_task_result(row, task)

@@ -5,7 +5,7 @@ no longer valid.
 """
 
 from collections.abc import Sequence
-from random import random
+from random import Random
 from typing import Any
 
 from coordination.exceptions import DecryptionFailed, InvalidArgument, StaleReceipt
@@ -62,7 +62,8 @@ def for_nack(
             delay_ms=delay_ms,
             base_ms=declared.backoff_ms,
             cap_ms=declared.backoff_max_ms,
-            uniform=random(),  # noqa: S311  spreads retries; nothing is secured by it
+            # The receipt seeds the jitter, so that a task's worker knows the delay in advance.
+            uniform=Random(str(receipt)).random(),  # noqa: S311 - nothing is secured by it
         )
         for receipt in receipts
     ]

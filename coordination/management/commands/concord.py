@@ -20,6 +20,7 @@ from coordination.celery_support import application
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
+from coordination.management.pending_migrations import wait_for_migrations
 from coordination.management.subcommands import load_subcommand, subcommand_names
 from coordination.runtime.children import exit_handlers
 from coordination.supervisor import reloading
@@ -76,6 +77,8 @@ class Command(BaseCommand):
         """Run the selected subcommand, and exit with its status if that is not 0."""
         return_pooled_connections()  # most subcommands only wait for their threads
         application.import_projects_app()
+        if not options.get("once") and not wait_for_migrations(options["subcommand"]):
+            return
         try:
             status = load_subcommand(options["subcommand"]).handle(options)
             sys.stdout.flush()

@@ -56,6 +56,8 @@ class Cause(StrEnum):
     The problem's subject is the Celery queue that has no worker.
     """
     SWEEPER_MISSING = "sweeper_missing"
+    NEWER_FORMAT = "newer_format"
+    """A newer release has stored the history in a format that this one cannot read."""
     OBSERVER_MISSING = "observer_missing"
     OBSERVER_LAGGING = "observer_lagging"
     FLUSHER_MISSING = "flusher_missing"

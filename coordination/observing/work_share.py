@@ -15,6 +15,7 @@ from zlib import crc32
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
+from coordination.observing.stored_format import READABLE_FORMAT
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -25,9 +26,9 @@ TAKEOVER_S: Final = 5
 LIVE_OBSERVERS: Final = f"""(SELECT array_agg(name ORDER BY name) FROM concord_cursor
     WHERE starts_with(name, 'observer:') AND updated_at >= now() - interval '{TAKEOVER_S} s')
 """  # noqa: S608
-# `seq` is 1 if the observer reads packed history. Earlier releases write 0.
+# `seq` is the newest format that the observer reads. Releases without packed history write 0.
 _RENEW: Final = """
-INSERT INTO concord_cursor (name, seq, epoch) VALUES (%s, 1, %s)
+INSERT INTO concord_cursor (name, seq, epoch) VALUES (%s, %s, %s)
 ON CONFLICT (name) DO UPDATE SET updated_at = clock_timestamp()
 """
 _DELETE_EXPIRED: Final = f"""
@@ -81,7 +82,7 @@ class WorkShare:
         node = conf.current().node
         *_, members = database.run(
             self._using,
-            Statement(_RENEW, (self.name, node)),
+            Statement(_RENEW, (self.name, READABLE_FORMAT, node)),
             Statement(_DELETE_EXPIRED),
             Statement(_MEMBERS, (node,)),
         )

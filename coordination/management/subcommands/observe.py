@@ -7,7 +7,6 @@ import gc
 import logging
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -20,18 +19,17 @@ from coordination.history import sampler as history
 from coordination.locks.observe import pipeline as locks
 from coordination.management.incident_threads import make_incident_threads
 from coordination.management.marked_stores import marked_stores
-from coordination.management.observer_pacing import make_threads
+from coordination.management.observer_standby import make_observer_thread, require_readable_format
 from coordination.observing.committer import EventCommitter
 from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_log import EventLog
 from coordination.observing.feed import Feed
 from coordination.observing.idle.rest import ANY_EVENT, Rest
-from coordination.observing.idle.resting_loops import RestingLoops
 from coordination.observing.losses.monitor import ContinuityMonitor
 from coordination.observing.observer import WAKES_ON, Observer
 from coordination.observing.pipeline import LoopRole, ObserverLoop, share_loops
 from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import OUTAGE_ERRORS, JobSequence, drain
+from coordination.observing.polling_loop import JobSequence, drain
 from coordination.observing.projections import Projection
 from coordination.observing.rebuild import rebuild
 from coordination.observing.storage.compaction import HistoryCompactor
@@ -73,6 +71,8 @@ def handle(options: Mapping[str, Any]) -> None:
     With `--once` or `--rebuild`, do that work and return instead.
     """
     database.require_postgresql(_using())
+    if options["rebuild"] or options["once"]:
+        require_readable_format(_using())
     if options["rebuild"]:
         applied = rebuild(EventLog(_using()), _projections())
         sys.stdout.write(f"rebuilt the read models from {applied} events\n")
@@ -156,10 +156,8 @@ def _run_once() -> None:
 
 def _run_until_stopped() -> None:
     gc.set_threshold(GC_ALLOCATIONS)
-    share = WorkShare(_using())
-    resting = RestingLoops(_using())
     with stop_on_signal() as stop:
-        threads = make_threads(_make_loops(share, resting.poller), resting, stop)
+        threads = [make_observer_thread(_using(), _make_loops, stop)]
         threads += make_incident_threads(_using(), stop)
         for thread in threads:
             thread.start()
@@ -168,8 +166,6 @@ def _run_until_stopped() -> None:
         send_heartbeats_until(stop, ProcessKind.OBSERVE)
         for thread in threads:
             thread.join()
-        with suppress(*OUTAGE_ERRORS):  # The other observers then take over a little later.
-            share.leave()
 
 
 def _prune_projection(projection: Projection) -> int:

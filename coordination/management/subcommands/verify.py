@@ -16,6 +16,7 @@ from coordination.caches.observe.checker import check_cache_reports as replay_ca
 from coordination.counters.observe.replay import replay as replay_counters
 from coordination.locks.observe.replay import replay_lock_history as replay_locks
 from coordination.management.acknowledged_findings import unacknowledged
+from coordination.management.observer_standby import require_readable_format
 from coordination.observing.dropped_events import recently_dropped
 from coordination.observing.guarantee_checks.replay import ReplayResult
 from coordination.queues.observe.replay import replay as replay_queues
@@ -52,6 +53,7 @@ def handle(options: Mapping[str, Any]) -> int:
     otherwise 0. Raises CommandError if a given gid is not a completed transaction.
     """
     using = conf.current().transactions.using
+    require_readable_format(using)
     verifier = AtomicityVerifier(node=conf.current().node)
     checked = remote_branches = requested = acknowledged = 0
     findings: list[AtomicityFinding] = []

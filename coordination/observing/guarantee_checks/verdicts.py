@@ -11,6 +11,7 @@ from coordination.connections.django_db.database import Statement
 from coordination.observing.guarantee_checks.comparisons import Comparison, as_evidence
 from coordination.observing.guarantee_checks.queries import PERIOD_S, is_within
 from coordination.observing.losses.reports import lost_stores_sql
+from coordination.observing.stored_format import FORMAT_FENCE
 from coordination.observing.verdict_state import VerdictState
 
 GAP_REPORTED_FOR: Final = timedelta(seconds=60)
@@ -34,7 +35,7 @@ SELECT name,
     CASE WHEN violations > 0 THEN 'VIOLATED' WHEN lost IS NOT NULL THEN 'UNPROVEN' ELSE state END,
     coalesce(lost, reason), coalesce(checked, 0), violations, acknowledged, since,
     clock_timestamp(), period_s, evidence
-FROM given, totals, loss
+FROM given, totals, loss WHERE {FORMAT_FENCE}
 ON CONFLICT (name) DO UPDATE SET
     state = excluded.state, reason = excluded.reason,
     checked = coalesce((SELECT checked FROM given), v.checked),

@@ -12,18 +12,20 @@ from typing import Any, Final
 
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.violations import Finding
+from coordination.observing.stored_format import FORMAT_FENCE
 
 ORDINAL_MAX: Final = 32_767
 
-_INSERT: Final = """
+_INSERT: Final = f"""
 INSERT INTO concord_violation
     (verdict, gid, branch_seq, kind, sentence, evidence, found_at,
      acknowledged_by, acknowledged_reason)
 SELECT %s, subject, ordinal, kind, sentence, evidence, clock_timestamp(), '', ''
 FROM jsonb_to_recordset(%s::jsonb)
     AS x(subject text, ordinal smallint, kind text, sentence text, evidence jsonb)
+WHERE {FORMAT_FENCE}
 ON CONFLICT (verdict, gid, branch_seq, kind) DO NOTHING
-"""
+"""  # noqa: S608
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

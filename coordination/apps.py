@@ -41,7 +41,11 @@ class CoordinationConfig(AppConfig):
         from coordination.django_tasks import receivers  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.locks.client import caller_context  # noqa: F401
-        from coordination.management import abandoned_data_warning, dump_and_flush_hooks
+        from coordination.management import (
+            abandoned_data_warning,
+            dump_and_flush_hooks,
+            sequence_repair,
+        )
         from coordination.queues.stores import loaddata  # noqa: F401
         from coordination.runtime import testmode
         from coordination.security import telemetry
@@ -54,6 +58,7 @@ class CoordinationConfig(AppConfig):
 
         telemetry.install()
         patches.import_first_in_shell(self.name)
+        post_migrate.connect(sequence_repair.advance_after_migrate, sender=self)
         dump_and_flush_hooks.install(self)
         post_migrate.connect(groups.create_permissions_and_groups, sender=self)
         post_migrate.connect(abandoned_data_warning.warn_after_migrate, sender=self)

@@ -16,7 +16,7 @@ from coordination.connections.postgresql.pooler_detection import (
     is_transaction_pooler,
     mixes_prepared_statements,
 )
-from coordination.doctor import Probe, connection_budget, failure_hint, failure_phrase
+from coordination.doctor import Probe, connection_budget, failure_hint, failure_phrase, sequences
 from coordination.doctor.connection_budget import Needs
 from coordination.doctor.durability import check_durability, restore_detection_note
 from coordination.routers import has_locks, vendor_supports
@@ -120,6 +120,8 @@ def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Prob
             if not missing and roles:
                 missing = [f"the migration {name}" for name in unapplied_migrations(connection)]
             messages += [_missing_schema_warning(alias, missing)] if missing else []
+            if not missing and connection.vendor == "postgresql":
+                messages += sequences.check(cursor, alias)
     except DatabaseError as error:
         # psycopg's message spans several lines.
         reason = " ".join(str(error).split())

@@ -15,6 +15,7 @@ from tests.support.environment import missing
 
 class UnconfiguredServer:
     def __init__(self, servers):
+        self._servers = servers
         self.url = servers.environment["DATABASE_URL"]
         address = urlsplit(self.url)
         #: The entry of DATABASES for an ordinary role.
@@ -42,6 +43,11 @@ class UnconfiguredServer:
             check=True,
         )
         servers.restart("postgresql")
+
+    def restart_with(self, settings):
+        with (self._folder / "postgresql.conf").open("a") as configuration:
+            configuration.write(f"{settings}\n")
+        self._servers.restart("postgresql")
 
     def connect(self, **overrides):
         return closing(psycopg.connect(self.url, autocommit=True, **overrides))

@@ -35,6 +35,8 @@ class QueueCounts:
     """
     version: int = 0
     """The number of events that the queue has had; 0 if the store does not number them."""
+    is_miscounted: bool = False
+    """Whether the running counts that `stats()` reports differ from the stored messages."""
 
     @property
     def total_in(self) -> int:

@@ -5,7 +5,7 @@ Every operation is one atomic step, and can be retried safely with the same `op`
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol, runtime_checkable
 
@@ -182,6 +182,16 @@ class QueueStore(PermitStore, Protocol):
         sequence number is above `after_seq`. RabbitMQ yields only the head of a long queue, and
         withholds those messages from consumers meanwhile, so it scans only dead letters.
         """
+
+    def newest(self, queue: Declaration, *, limit: int) -> list[ScannedMessage]:
+        """Return the last `limit` messages to arrive that are not in flight, newest first.
+
+        The cost depends only on `limit`. So if more messages than that are delayed, or on Redis
+        wait for their groups, older ones of those may take the place of newer ones.
+        """
+
+    def locate(self, queue: Declaration, ids: Collection[str]) -> Iterator[ScannedMessage]:
+        """Yield the messages with these ids as `scan` would, without reading the backlog."""
 
     def read(self, queue: Declaration, keys: Sequence[MessageKey]) -> Iterator[PeekedMessage]:
         """Yield those of the scanned messages that are still in the queue, whole and decrypted."""
@@ -383,6 +393,13 @@ class MessageCounter(Protocol):
 
     def ids(self, queue: str) -> set[str] | None:
         """Return the ids of all messages in a queue, or None if there are more than `IDS_MAX`."""
+
+    def repair(self) -> list[str]:
+        """Repair the queues whose derived state misses some messages, and return their names.
+
+        This covers the wrong running counts that `count` has seen. It also searches the store, at a
+        cost that does not depend on the lengths of its queues.
+        """
 
 
 @runtime_checkable

@@ -45,6 +45,7 @@ PEEK_COLUMNS = (
     "m.message, m.sort, m.attempts, m.priority, m.grp, m.published_us, m.expires_us, m.source, "
     "m.error, m.headers, m.body"
 )
+SCAN_COLUMNS = "m.seq, m.message, m.stage, m.published_us, m.source, m.error"
 _STATES = {
     MessageStage.DELAYED: MessageState.DELAYED,
     MessageStage.IN_FLIGHT: MessageState.IN_FLIGHT,
@@ -60,6 +61,12 @@ _IMPOSSIBLE_STAGE = f"""stage NOT BETWEEN {min(MessageStage)} AND {max(MessageSt
     OR (stage = {MessageStage.IN_FLIGHT}) = (taken_by = '')
     OR stage IN ({MessageStage.ARRIVED}, {MessageStage.WAITING_FOR_GROUP}) AND grp = ''"""
 _TOTALS = ", ".join(f"coalesce(sum({column}), 0) AS {column}" for column in TOTAL_COLUMNS)
+STAGE_COUNTS = f"""count(*) FILTER (WHERE stage = {MessageStage.READY}) AS ready,
+    count(*) FILTER (WHERE stage = {MessageStage.DELAYED}) AS delayed,
+    count(*) FILTER (WHERE stage IN ({MessageStage.ARRIVED}, {MessageStage.WAITING_FOR_GROUP}))
+        AS grouped,
+    count(*) FILTER (WHERE stage = {MessageStage.IN_FLIGHT}) AS in_flight"""
+"""Computes the columns of `concord_queue_depth` from message rows."""
 
 
 def _rows_of(table: str, name: str) -> str:
@@ -97,20 +104,27 @@ FROM concord_queue q,
 WHERE q.name = {name}"""  # noqa: S608
 
 
-def count_sql(*, name: str, now: str) -> str:
+def count_sql(*, name: str, now: str, running_counts: str) -> str:
     """Return the SQL query that counts a queue's messages. The arguments are SQL expressions.
 
     `decode_counts` decodes the result. The query counts the message rows instead of reading a
-    running count, because the auditor must check how many messages really exist.
+    running count, because the auditor must check how many messages really exist. It compares
+    them with `running_counts`, the queue's rows of `concord_queue_depth`.
     """
     messages = _rows_of("concord_queue_message", name)
     return f"""
-SELECT {now}, (SELECT count(*) FROM (SELECT 1 FROM {messages} LIMIT {COUNTED_MAX + 1}) m),
+SELECT {now}, c.held,
+    CAST((c.ready, c.delayed, c.grouped, c.in_flight) <> (
+        SELECT coalesce(sum(ready), 0), coalesce(sum(delayed), 0), coalesce(sum(grouped), 0),
+            coalesce(sum(in_flight), 0)
+        FROM {running_counts}) AS int),
     (SELECT count(*) FROM (SELECT stage, grp, taken_by FROM {messages}
         ORDER BY stage DESC, sort DESC, seq DESC LIMIT {INSPECTED_MAX}) m
         WHERE {_IMPOSSIBLE_STAGE}),
-    {_TOTALS}
-FROM {_rows_of("concord_queue_tally", name)}"""  # noqa: S608
+    t.*
+FROM (SELECT count(*) AS held, {STAGE_COUNTS}
+        FROM (SELECT stage FROM {messages} ORDER BY stage LIMIT {COUNTED_MAX + 1}) m) c,
+    (SELECT {_TOTALS} FROM {_rows_of("concord_queue_tally", name)}) t"""  # noqa: S608
 
 
 def encode_batch(batch: Sequence[OutgoingMessage]) -> tuple[str, ...]:
@@ -255,7 +269,7 @@ def decode_with_stage(row: Sequence[Any]) -> PeekedMessage:
 
 
 def decode_scanned(rows: Sequence[Sequence[Any]]) -> list[ScannedMessage]:
-    """Decode the rows of the query `SCAN`."""
+    """Decode database rows with the `SCAN_COLUMNS`."""
     in_flight = MessageStage.IN_FLIGHT.value
     return [
         ScannedMessage(int(seq), id_, int(stage) == in_flight, int(at), source, decode_error(error))
@@ -288,7 +302,8 @@ def decode_stats(row: Sequence[Any], queue: Declaration, *, store: str) -> Queue
 
 def decode_counts(row: Sequence[Any], queue: str, *, store: str) -> QueueCounts:
     """Convert the row of `count_sql` to `QueueCounts`."""
-    now, held, misplaced, *totals = row
+    now, held, differs, misplaced, *totals = row
+    is_exact = int(held) <= COUNTED_MAX
     return QueueCounts(
         store=store,
         queue=queue,
@@ -296,7 +311,8 @@ def decode_counts(row: Sequence[Any], queue: str, *, store: str) -> QueueCounts:
         totals=_decode_totals(totals),
         held=int(held),
         deliverable=int(held) - int(misplaced),
-        exact=int(held) <= COUNTED_MAX,
+        exact=is_exact,
+        is_miscounted=is_exact and bool(int(differs)),
     )
 
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 
+from coordination.exceptions import CoordinationError
 from coordination.queues.core import declarations
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import MessageState
 from coordination.queues.stores.protocol import IDS_MAX
 from coordination.queues.stores.sql_store import SqlQueues
+
+logger = logging.getLogger(__name__)
 
 
 class SqlMessageCounter:
@@ -17,12 +21,37 @@ class SqlMessageCounter:
     def __init__(self, store: SqlQueues) -> None:
         self.alias = store.alias
         self._store = store
+        self._damaged: set[str] = set()
 
     def names(self) -> list[str]:
         return self._store.names()
 
     def count(self, queue: str) -> QueueCounts:
-        return self._store.count_rows(queue)
+        counts = self._store.count_rows(queue)
+        if counts.is_miscounted:
+            self._damaged.add(queue)
+        return counts
+
+    def repair(self) -> list[str]:
+        self._damaged.update(self._store.find_damaged())
+        names = sorted(self._damaged)
+        failure = None
+        for name in names:
+            try:
+                self._store.rebuild_counts(name)
+            except CoordinationError as error:  # one long queue must not hold up the others
+                failure = error
+                continue
+            self._damaged.remove(name)
+            logger.warning(
+                "Repaired queue %r in store %r, whose counts did not match its messages. Were "
+                "messages written without triggers, as during a restore?",
+                name,
+                self.alias,
+            )
+        if failure is not None:
+            raise failure
+        return names
 
     def ids(self, queue: str) -> set[str] | None:
         ids: set[str] = set()

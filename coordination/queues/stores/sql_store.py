@@ -2,10 +2,11 @@
 
 import json
 from abc import abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.kernel.settings.values import StoreSettings
+from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core import op_id_digests
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
@@ -24,6 +25,7 @@ from coordination.queues.stores import move_permits, result_codes, sql_codec
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.option_resolution import DeclaringStore
+from coordination.queues.stores.tables import MessageStage
 
 NAMES = "SELECT name FROM concord_queue"
 PERMITS = """
@@ -38,17 +40,34 @@ PEEK = f"""
 SELECT {sql_codec.PEEK_COLUMNS} FROM concord_queue_message m
 WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND {{}}
 ORDER BY m.stage, m.sort, m.seq LIMIT $2"""  # noqa: S608
-_MESSAGES = (
-    "concord_queue_message m WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1)"
-)
+_QUEUE_ID = "(SELECT id FROM concord_queue WHERE name = $1)"
+_MESSAGES = f"concord_queue_message m WHERE m.queue_id = {_QUEUE_ID}"
 # No index is ordered by seq, so the primary key alone finds the end of the page.
 SCAN = f"""
-SELECT m.seq, m.message, m.stage, m.published_us, m.source, m.error
+SELECT {sql_codec.SCAN_COLUMNS}
 FROM {_MESSAGES} AND m.seq > $2 AND m.seq <= (
     SELECT max(seq) FROM (SELECT m.seq FROM {_MESSAGES} AND m.seq > $2 ORDER BY m.seq LIMIT $3) p)
 """  # noqa: S608
 SCAN_PAGE_SIZE = 20_000
-READ = f"SELECT m.stage, {sql_codec.PEEK_COLUMNS} FROM {_MESSAGES} AND {{}} ORDER BY m.seq"  # noqa: S608
+# The index of ids has only the waiting messages. The few in flight are adjacent in the primary key.
+BY_ID = f"""
+SELECT {{columns}} FROM concord_queue_message m WHERE m.message {{is_listed}}
+    AND m.stage + 0 < {MessageStage.IN_FLIGHT} AND m.queue_id + 0 = {_QUEUE_ID}
+UNION ALL
+SELECT {{columns}} FROM {_MESSAGES} AND m.stage = {MessageStage.IN_FLIGHT}
+    AND m.message {{is_listed}}
+ORDER BY seq"""  # noqa: S608
+_READ_COLUMNS = f"m.seq, m.stage, {sql_codec.PEEK_COLUMNS}"
+_WAITING_LANES = (
+    *(f"m.stage = {MessageStage.READY} AND m.sort = {sort}" for sort in range(-1, 10)),
+    f"m.stage = {MessageStage.DELAYED}",
+    f"m.stage = {MessageStage.ARRIVED}",
+    f"m.stage = {MessageStage.WAITING_FOR_GROUP}",
+)
+_LANE_END = f"""
+SELECT * FROM (SELECT {sql_codec.SCAN_COLUMNS} FROM {_MESSAGES} AND {{}}
+    ORDER BY m.sort DESC, m.seq DESC LIMIT $2) lane"""  # noqa: S608
+NEWEST = " UNION ALL ".join(map(_LANE_END.format, _WAITING_LANES)) + " ORDER BY seq DESC LIMIT $2"
 
 
 class MessageTransfer(NamedTuple):
@@ -70,8 +89,8 @@ class SqlQueues(DeclaringStore):
     """
 
     capabilities = ALL_CAPABILITIES
-    json_integers: str
-    """A query for the items of the JSON array `{}`."""
+    in_json_array: str
+    """The SQL operator and operand that match any text in the JSON array `{}`."""
 
     def __init__(self, settings: StoreSettings, *, default_deadline_ms: int) -> None:
         limits: Mapping[str, Any] = settings.options
@@ -109,18 +128,32 @@ class SqlQueues(DeclaringStore):
                 return
             after_seq = max(page).seq
 
+    def newest(self, queue: Declaration, *, limit: int) -> list[ScannedMessage]:
+        return sql_codec.decode_scanned(self._read_queue(queue, NEWEST, limit))
+
+    def locate(self, queue: Declaration, ids: Collection[str]) -> Iterator[ScannedMessage]:
+        listed = list(ids)
+        for start in range(0, len(listed), READ_PAGE_SIZE):
+            page = listed[start : start + READ_PAGE_SIZE]
+            yield from sql_codec.decode_scanned(self._by_id(queue, sql_codec.SCAN_COLUMNS, page))
+
     def read(self, queue: Declaration, keys: Sequence[MessageKey]) -> Iterator[PeekedMessage]:
         for start in range(0, len(keys), READ_PAGE_SIZE):
-            seqs = [seq for seq, _ in keys[start : start + READ_PAGE_SIZE]]
-            where = f"m.seq BETWEEN $2 AND $3 AND m.seq + 0 IN ({self.json_integers.format('$4')})"
-            yield from self._read(queue, where, min(seqs), max(seqs), json.dumps(seqs))
+            ids = dict(keys[start : start + READ_PAGE_SIZE])
+            rows = self._by_id(queue, _READ_COLUMNS, list(ids.values()))
+            yield from self._decrypted(queue, [row for row in rows if int(row[0]) in ids])
 
     def find(self, queue: Declaration, message: str) -> PeekedMessage | None:
-        return next(iter(self._read(queue, "m.message = $2", message)), None)
+        rows = self._by_id(queue, _READ_COLUMNS, [storable(message)])
+        return next(iter(self._decrypted(queue, rows)), None)
 
-    def _read(self, queue: Declaration, where: str, *params: str | int) -> list[PeekedMessage]:
-        rows = self._read_queue(queue, READ.format(where), *params)
-        return MessageDecryptor(self, queue.name).peeked(map(sql_codec.decode_with_stage, rows))
+    def _by_id(self, queue: Declaration, columns: str, ids: list[str]) -> Sequence[Sequence[Any]]:
+        sql = BY_ID.format(columns=columns, is_listed=self.in_json_array.format("$2"))
+        return self._read_queue(queue, sql, json.dumps(ids, ensure_ascii=False))
+
+    def _decrypted(self, queue: Declaration, rows: Sequence[Sequence[Any]]) -> list[PeekedMessage]:
+        messages = (sql_codec.decode_with_stage(row[1:]) for row in rows)
+        return MessageDecryptor(self, queue.name).peeked(messages)
 
     def transfer(
         self,
@@ -217,6 +250,17 @@ class SqlQueues(DeclaringStore):
 
         One SQL statement does both, so the figures are consistent.
         """
+
+    @abstractmethod
+    def find_damaged(self) -> list[str]:
+        """Return queues with messages that the triggers have not recorded, without counting any.
+
+        In a store with many backlogs, each call checks the next few queues.
+        """
+
+    @abstractmethod
+    def rebuild_counts(self, queue: str) -> None:
+        """Derive all that the triggers maintain from the queue's messages again."""
 
     @abstractmethod
     def _publish(

@@ -10,6 +10,7 @@ from enum import IntEnum
 
 from django.db import models
 from django.db.models import F, Q
+from django.db.models.lookups import LessThan
 
 
 class MessageStage(IntEnum):
@@ -73,7 +74,7 @@ class QueueMessage(models.Model):
     class Meta:
         db_table = "concord_queue_message"
         # Every state change writes to each index, so indexes for rare cases are partial. All but
-        # the primary key start with an expression, so that each statement selects its index
+        # the primary key contain an expression, so that each statement selects its index
         # explicitly: the planner's statistics often describe an empty queue. The group condition is
         # not `> ''`, which SQLite would treat as a range and scan all groups of the queue.
         indexes = (
@@ -98,6 +99,12 @@ class QueueMessage(models.Model):
                 "seq",
                 condition=~Q(source=""),
                 name="concord_queue_source",
+            ),
+            # Without the messages in flight, so that reserving and extending do not write to it.
+            models.Index(
+                fields=("message",),
+                condition=Q(LessThan(F("stage") + 0, MessageStage.IN_FLIGHT.value)),
+                name="concord_queue_message_id",
             ),
         )
 

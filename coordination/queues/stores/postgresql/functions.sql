@@ -12,15 +12,15 @@
 -- locked ones. Each queue has these advisory locks:
 --   group  is held while choosing the next message of a message group. Publishing never waits for
 --          it, so no caller's transaction holds it: a consumer later puts the new message in order.
---   merge  is held while merging the rows of totals and counts. No call waits for it.
+--   merge  is held while merging the rows of totals and counts. Only a repair waits for it.
 --   claims are shared locks that announce uncommitted messages; see "Capacity".
 -- Under READ COMMITTED, each statement after a lock sees the work of the lock's earlier holders.
 --
 -- Plans. A plan made for an empty queue must stay fast for a full one, so the SET clauses force
 -- index scans, with one plan for all arguments. They also apply to the helpers that a function
 -- calls. JIT is off because a disabled plan type has a cost that would trigger compilation. `+ 0`
--- selects an index: all of concord_queue_message's indexes but the primary key begin with such an
--- expression.
+-- selects an index: all of concord_queue_message's indexes but the primary key have such an
+-- expression as their first column or in their condition.
 --
 -- Old snapshots. PostgreSQL keeps deleted rows while any snapshot may see them, so no frequent scan
 -- starts at the beginning of a queue; see "Checkpoints" and "Spans".
@@ -687,8 +687,8 @@ BEGIN
     IF v_last IS NULL THEN v_last := pg_sequence_last_value('concord_queue_seq'); END IF;
     IF p_only IS NOT NULL THEN
         v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
-            WHERE m.queue_id = q.id AND m.stage < 4 AND m.seq <= v_last
-                AND m.seq >= (SELECT min(k::bigint) FROM jsonb_object_keys(p_only) k)
+            WHERE m.message = ANY (ARRAY(SELECT k.value FROM jsonb_each_text(p_only) k))
+                AND m.stage + 0 < 4 AND m.queue_id + 0 = q.id AND m.seq + 0 <= v_last
                 AND m.message = p_only ->> m.seq::text
             ORDER BY m.seq LIMIT v_limit FOR UPDATE SKIP LOCKED);
     ELSIF v_redriven THEN
@@ -770,7 +770,9 @@ END $$;
 CREATE OR REPLACE FUNCTION concord_queue_pick(
     p_node text, p_queue text, p_op text, p_kept_ms bigint, p_message text, p_died_in text,
     p_said jsonb, p_to text, p_bound int
-) RETURNS text LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+) RETURNS text LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     q concord_queue;
     m concord_queue_message;
@@ -792,9 +794,8 @@ BEGIN
     IF p_to <> '' AND p_bound IS NOT NULL THEN
         IF concord_queue_claim(v_to, p_bound, 1, 1, v_now + 500000) = 0 THEN RETURN 'full'; END IF;
     END IF;
-    -- There is no index on message ids, so this scans the queue's messages.
     SELECT * INTO m FROM concord_queue_message x
-        WHERE x.queue_id = q.id AND x.stage < 4 AND x.message = p_message
+        WHERE x.message = p_message AND x.stage + 0 < 4 AND x.queue_id + 0 = q.id
             AND (NOT v_redriven OR x.source = p_died_in)
         LIMIT 1 FOR UPDATE SKIP LOCKED;
     IF FOUND THEN
@@ -1471,6 +1472,15 @@ END $$;
 --
 -- Transaction ids mean nothing on another server. A checkpoint therefore counts only while its xmin
 -- is its writer, which a restored or replicated copy fails. Without one, all rows are read.
+--
+-- One transaction can commit any number of rows. A reader gives up its search for the checkpoint,
+-- and for spans, after concord_queue_rows_max() of them, and each merge removes that many.
+
+
+-- Return the most rows of totals or counts, and the most spans, that a consumer's call handles.
+CREATE OR REPLACE FUNCTION concord_queue_rows_max() RETURNS int LANGUAGE sql IMMUTABLE AS $$
+    SELECT 5000
+$$;
 
 
 -- Return a queue's rows of totals. The planner inlines this function and the next.
@@ -1482,9 +1492,11 @@ CREATE OR REPLACE FUNCTION concord_queue_tally_rows(p_id bigint) RETURNS TABLE (
     SELECT r.ctid, r.published, r.acked, r.dead, r.expired, r.purged, r.moved_in, r.moved_out,
         r.redriven, r.delivered, r.lapsed
     FROM (SELECT) always LEFT JOIN (
-        SELECT t.horizon, t.pending FROM concord_queue_tally t
-        WHERE t.queue_id + 0 = p_id AND t.horizon IS NOT NULL AND t.xmin = t.writer::xid
-        ORDER BY t.writer DESC LIMIT 1) c ON true,
+        SELECT newest.horizon, newest.pending FROM (
+            SELECT t.horizon, t.pending, t.xmin = t.writer::xid AS is_local
+            FROM concord_queue_tally t WHERE t.queue_id + 0 = p_id
+            ORDER BY t.writer DESC LIMIT concord_queue_rows_max()) newest
+        WHERE newest.horizon IS NOT NULL AND newest.is_local LIMIT 1) c ON true,
     LATERAL (
         SELECT t.ctid, t.* FROM concord_queue_tally t
         WHERE t.queue_id + 0 = p_id AND t.writer >= coalesce(c.horizon, '0')
@@ -1492,6 +1504,8 @@ CREATE OR REPLACE FUNCTION concord_queue_tally_rows(p_id bigint) RETURNS TABLE (
         SELECT late.* FROM unnest(c.pending) p (writer), LATERAL (
             SELECT t.ctid, t.* FROM concord_queue_tally t
             WHERE t.queue_id + 0 = p_id AND t.writer = p.writer OFFSET 0) late
+        -- A transaction that is still open has no visible rows, but may have many index entries.
+        WHERE pg_visible_in_snapshot(p.writer, pg_current_snapshot())
         OFFSET 0) r
 $$;
 
@@ -1505,9 +1519,11 @@ CREATE OR REPLACE FUNCTION concord_queue_depth_rows(p_id bigint) RETURNS TABLE (
     SELECT r.ctid, r.ready, r.delayed, r.grouped, r.in_flight, r.merged, r.spans,
         c.horizon IS NOT NULL
     FROM (SELECT) always LEFT JOIN (
-        SELECT d.horizon, d.pending FROM concord_queue_depth d
-        WHERE d.queue_id = p_id AND d.horizon IS NOT NULL AND d.xmin = d.writer::xid
-        ORDER BY d.writer DESC LIMIT 1) c ON true,
+        SELECT newest.horizon, newest.pending FROM (
+            SELECT d.horizon, d.pending, d.xmin = d.writer::xid AS is_local
+            FROM concord_queue_depth d WHERE d.queue_id = p_id
+            ORDER BY d.writer DESC LIMIT concord_queue_rows_max()) newest
+        WHERE newest.horizon IS NOT NULL AND newest.is_local LIMIT 1) c ON true,
     LATERAL (
         SELECT d.ctid, d.* FROM concord_queue_depth d
         WHERE d.queue_id = p_id AND d.writer >= coalesce(c.horizon, '0')
@@ -1515,18 +1531,19 @@ CREATE OR REPLACE FUNCTION concord_queue_depth_rows(p_id bigint) RETURNS TABLE (
         SELECT late.* FROM unnest(c.pending) p (writer), LATERAL (
             SELECT d.ctid, d.* FROM concord_queue_depth d
             WHERE d.queue_id = p_id AND d.writer = p.writer OFFSET 0) late
+        WHERE pg_visible_in_snapshot(p.writer, pg_current_snapshot())
         OFFSET 0) r
 $$;
 
 
 -- Replace a queue's rows of totals, and those of counts, by their sums. A sum is a checkpoint
 -- unless there were too many rows for one call.
--- Called by concord_queue_reserve and concord_queue_merge_depths.
+-- Called by concord_queue_reserve, concord_queue_merge_depths and MessageCounter.repair().
 CREATE OR REPLACE FUNCTION concord_queue_merge(p_id bigint) RETURNS void LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
 SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
-    v_limit CONSTANT int := 10000;
+    v_limit CONSTANT int := concord_queue_rows_max();
     v_snapshot pg_snapshot;
     v_horizon xid8;
     v_pending xid8[];
@@ -1585,17 +1602,24 @@ END $$;
 -- --- Spans ---------------------------------------------------------------------------------------
 --
 -- A lane is one ordered part of an index of a queue's messages:
---   0 to 10  ready with the sort -1 to 9, by seq
---   11       newly arrived in a group, by seq
---   12       delayed, by due time
---   13       in flight, by the end of the lease
---   14       not in flight, by expiry
---   15       in a group and in any stage, by seq
+--   0 to 10  ready      with the sort -1 to 9, by seq
+--   11       arrived    newly arrived in a group, by seq
+--   12       delayed    by due time
+--   13       in_flight  by the end of the lease
+--   14       expiring   not in flight, by expiry
+--   15       grouped    in a group and in any stage, by seq
 -- A position is a lane and a value in one number, and a span is a range of positions in one lane.
 --
 -- In any snapshot, the spans of a queue's rows of counts cover all its messages: the trigger adds a
 -- message's spans in the statement that writes it, and a merge trims only what it sees to be empty.
 -- Scans stay inside the spans, so they skip the messages that left before the last merge.
+
+
+-- Return the number of a lane, or of the first ready lane. The planner makes it a constant.
+CREATE OR REPLACE FUNCTION concord_queue_lane(p_name text) RETURNS int LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE p_name WHEN 'ready' THEN 0 WHEN 'arrived' THEN 11 WHEN 'delayed' THEN 12
+        WHEN 'in_flight' THEN 13 WHEN 'expiring' THEN 14 WHEN 'grouped' THEN 15 END
+$$;
 
 
 -- Return the position of a value. The greatest value is later than the year 9999, and NULL means
@@ -1628,8 +1652,15 @@ LANGUAGE sql IMMUTABLE AS $$
 $$;
 
 
--- Return spans that cover these messages, each given as [stage, sort, seq, expires_us, length of
--- the group's name].
+-- Return the spans that cover every possible message.
+CREATE OR REPLACE FUNCTION concord_queue_all_lanes() RETURNS int8multirange
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT concord_queue_lanes(concord_queue_lane('ready'), concord_queue_lane('grouped'))
+$$;
+
+
+-- Return few spans that cover these messages, each given as [stage, sort, seq, expires_us, length
+-- of the group's name].
 -- Called by concord_queue_track_depth.
 CREATE OR REPLACE FUNCTION concord_queue_cover(p_messages bigint[]) RETURNS int8multirange
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
@@ -1643,48 +1674,58 @@ BEGIN
         IF v_keys[1] = 0 THEN
             v_positions := ARRAY[concord_queue_position(v_keys[2] + 1, v_keys[3])];
         ELSIF v_keys[1] = 4 THEN
-            v_positions := ARRAY[concord_queue_position(13, v_keys[2])];
+            v_positions := ARRAY[
+                concord_queue_position(concord_queue_lane('in_flight'), v_keys[2])];
         ELSIF v_keys[1] = 1 THEN
-            v_positions := ARRAY[concord_queue_position(12, v_keys[2])];
+            v_positions := ARRAY[concord_queue_position(concord_queue_lane('delayed'), v_keys[2])];
         ELSIF v_keys[1] = 2 THEN
-            v_positions := ARRAY[concord_queue_position(11, v_keys[3])];
+            v_positions := ARRAY[concord_queue_position(concord_queue_lane('arrived'), v_keys[3])];
         ELSE
             v_positions := '{}';
         END IF;
         IF v_keys[4] > 0 THEN
-            v_positions := v_positions || concord_queue_position(14, v_keys[4]);
+            v_positions := v_positions
+                || concord_queue_position(concord_queue_lane('expiring'), v_keys[4]);
         END IF;
         IF v_keys[5] > 0 THEN
-            v_positions := v_positions || concord_queue_position(15, v_keys[3]);
+            v_positions := v_positions
+                || concord_queue_position(concord_queue_lane('grouped'), v_keys[3]);
         END IF;
         FOREACH v_position IN ARRAY v_positions LOOP
             -- The margin joins the spans of successive messages, whose seqs have gaps.
             v_spans := array_append(v_spans, int8range(v_position, v_position + 64));
         END LOOP;
     END LOOP;
-    RETURN int8multirange(VARIADIC v_spans);
+    IF cardinality(v_spans) <= 32 THEN RETURN int8multirange(VARIADIC v_spans); END IF;
+    -- Every reader pays for each span, so a lane with many gets a single one.
+    RETURN int8multirange(VARIADIC v_spans) + int8multirange(VARIADIC ARRAY(
+        SELECT int8range(min(lower(span)), max(upper(span)))
+        FROM unnest(int8multirange(VARIADIC v_spans)) span
+        GROUP BY concord_queue_lane_of(lower(span)) HAVING count(*) > 8));
 END $$;
 
 
 -- Return a queue's spans, and whether so much has changed since the checkpoint that a merge pays.
+-- Without a checkpoint, or with too many spans, it returns whole lanes.
 -- Called by the functions that scan messages.
 CREATE OR REPLACE FUNCTION concord_queue_spans(
     p_id bigint, OUT spans int8multirange, OUT needs_merge boolean
 ) LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    v_has_checkpoint boolean;
+    v_is_complete boolean;
 BEGIN
     -- A span costs a reader about as much as ten messages that have left.
-    SELECT coalesce(range_agg(r.span), '{}'), bool_or(r.has_checkpoint),
+    SELECT coalesce(range_agg(r.span) FILTER (WHERE r.has_checkpoint), '{}'),
+        bool_or(r.has_checkpoint) AND count(*) < concord_queue_rows_max(),
         sum(10 + r.messages) FILTER (WHERE NOT r.merged) > 500
-    INTO spans, v_has_checkpoint, needs_merge
+    INTO spans, v_is_complete, needs_merge
     FROM (SELECT d.has_checkpoint, d.merged,
             (abs(d.ready) + abs(d.delayed) + abs(d.grouped))::int AS messages,
             -- The second set keeps the rows that have no spans.
             unnest(d.spans) AS span, generate_series(1, 1)
-        FROM concord_queue_depth_rows(p_id) d) r;
-    IF v_has_checkpoint IS NOT TRUE THEN
-        spans := concord_queue_lanes(0, 15);
+        FROM concord_queue_depth_rows(p_id) d LIMIT concord_queue_rows_max()) r;
+    IF v_is_complete IS NOT TRUE THEN
+        spans := concord_queue_all_lanes();
         needs_merge := true;
     END IF;
 END $$;
@@ -1769,6 +1810,92 @@ BEGIN
             ORDER BY upper(gap) - lower(gap) DESC LIMIT 3));
     END LOOP;
     RETURN v_trimmed;
+END $$;
+
+
+-- --- Repair --------------------------------------------------------------------------------------
+--
+-- A statement that runs without the triggers, as before the end of a restore, leaves the counts
+-- wrong and its messages outside the spans. MessageCounter.repair() calls these functions.
+
+
+-- Check the first p_limit queues that have messages and an id above p_after, in one snapshot. It
+-- reads only the gaps between the spans, so the length of a queue does not matter.
+--
+--   is_damaged   a message lies outside the spans, or the counts say that the queue is empty
+--   is_unmerged  there are more rows of counts than one merge removes
+CREATE OR REPLACE FUNCTION concord_queue_inspect(p_after bigint, p_limit int)
+RETURNS TABLE (id bigint, name text, is_damaged boolean, is_unmerged boolean)
+LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    v_id bigint := p_after;
+    v_counted numeric;
+    v_gaps int8multirange;
+BEGIN
+    FOR inspected IN 1..p_limit LOOP
+        SELECT m.queue_id INTO v_id FROM concord_queue_message m
+        WHERE m.queue_id > v_id ORDER BY m.queue_id LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        SELECT coalesce(sum(d.ready + d.delayed + d.grouped + d.in_flight), 0),
+            count(*) = concord_queue_rows_max()
+        INTO v_counted, is_unmerged
+        FROM (SELECT * FROM concord_queue_depth_rows(v_id) LIMIT concord_queue_rows_max()) d;
+        v_gaps := concord_queue_all_lanes();
+        IF v_counted > 0 OR is_unmerged THEN
+            v_gaps := v_gaps - (concord_queue_spans(v_id)).spans;
+        END IF;
+        id := v_id;
+        name := (SELECT q.name FROM concord_queue q WHERE q.id = v_id);
+        is_damaged := EXISTS (SELECT FROM concord_queue_bounds(concord_queue_all_lanes()) b
+            WHERE concord_queue_first(v_id, v_gaps, b.lane, NULL) IS NOT NULL);
+        RETURN NEXT;
+    END LOOP;
+END $$;
+
+
+-- Drop a queue's checkpoints, so that the next calls read all rows of counts and scan whole lanes.
+CREATE OR REPLACE FUNCTION concord_queue_reset_spans(p_id bigint) RETURNS void
+LANGUAGE plpgsql SET jit = off AS $$
+BEGIN
+    PERFORM concord_queue_lock('merge', p_id);
+    UPDATE concord_queue_tally t SET horizon = NULL
+    WHERE t.queue_id = p_id AND t.horizon IS NOT NULL;
+    UPDATE concord_queue_depth d SET horizon = NULL
+    WHERE d.queue_id = p_id AND d.horizon IS NOT NULL;
+    PERFORM concord_queue_wake(p_id, 1000);
+END $$;
+
+
+-- Correct a queue's counts, and advance the groups whose next message was overlooked.
+--
+-- One statement reads the messages and the counts, and adds their difference. An open or prepared
+-- transaction is in neither, and brings its own counts when it commits.
+CREATE OR REPLACE FUNCTION concord_queue_recount(p_id bigint) RETURNS void
+LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    v_stuck_groups text[];
+BEGIN
+    -- Concurrent calls would each add the difference.
+    PERFORM concord_queue_lock('merge', p_id);
+    -- TRUNCATE locks the messages before the counts, too.
+    LOCK TABLE concord_queue_message IN ACCESS SHARE MODE;
+    INSERT INTO concord_queue_depth (queue_id, ready, delayed, grouped, in_flight)
+    SELECT p_id, sum(ready), sum(delayed), sum(grouped), sum(in_flight) FROM (
+        SELECT count(*) FILTER (WHERE m.stage = 0), count(*) FILTER (WHERE m.stage = 1),
+            count(*) FILTER (WHERE m.stage IN (2, 3)), count(*) FILTER (WHERE m.stage = 4)
+        FROM concord_queue_message m WHERE m.queue_id = p_id
+        UNION ALL
+        SELECT -d.ready, -d.delayed, -d.grouped, -d.in_flight FROM concord_queue_depth_rows(p_id) d
+    ) parts (ready, delayed, grouped, in_flight);
+
+    v_stuck_groups := ARRAY(SELECT m.grp FROM concord_queue_message m
+        WHERE m.queue_id + 0 = p_id AND m.grp > '' GROUP BY m.grp HAVING bool_and(m.stage = 3));
+    IF v_stuck_groups <> '{}' THEN
+        PERFORM concord_queue_lock('group', p_id);
+        PERFORM concord_queue_wake(p_id,
+            concord_queue_free(p_id, v_stuck_groups, concord_now_us()));
+    END IF;
 END $$;
 
 

@@ -49,6 +49,7 @@ from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.expired_leases import log_dead_letters
 from coordination.queues.stores.option_resolution import decode_declaration
 from coordination.queues.stores.postgresql.commit_wakeups import wake_after_commit
+from coordination.queues.stores.postgresql.repair import QueueRepair
 from coordination.queues.stores.protocol import StaleSnapshot
 from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
 from coordination.runtime.retry import retry_if_unknown
@@ -98,13 +99,17 @@ LIST_HOLDS = """
 SELECT q.name, h.branch, h.messages FROM concord_queue_hold h
 JOIN concord_queue q ON q.id = h.queue_id ORDER BY h.at_us"""
 STATS = "SELECT * FROM concord_queue_stats($1, $2)"
-COUNT_ROWS = sql_codec.count_sql(name="$1", now="concord_now_us()")
+COUNT_ROWS = sql_codec.count_sql(
+    name="$1",
+    now="concord_now_us()",
+    running_counts="concord_queue q, concord_queue_depth_rows(q.id) WHERE q.name = $1",
+)
 
 
 class PostgreSQLQueues(SqlQueues):
     """The queues of one PostgreSQL store. `QueueStore` documents the operations."""
 
-    json_integers = "SELECT json_array_elements_text({}::json)::bigint"
+    in_json_array = "= ANY (ARRAY(SELECT json_array_elements_text({}::json)))"
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         super().__init__(settings, default_deadline_ms=DEADLINE_MS)
@@ -116,6 +121,7 @@ class PostgreSQLQueues(SqlQueues):
         )
         self._wakeups = WakeupRegistry()
         self._listener = listener.subscribe(settings.using, self._wakeups, can_poll=True)
+        self._repair = QueueRepair(self._rows)
 
     def _publish(
         self,
@@ -313,6 +319,12 @@ class PostgreSQLQueues(SqlQueues):
         One SQL statement does both, so the figures are consistent.
         """
         return sql_codec.decode_counts(self._run(COUNT_ROWS, queue)[0], queue, store=self.alias)
+
+    def find_damaged(self) -> list[str]:
+        return self._repair.inspect()
+
+    def rebuild_counts(self, queue: str) -> None:
+        self._repair.rebuild(queue)
 
     # Holds
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from coordination.exceptions import NotSupportedByStore
 from coordination.queues.core.capability_errors import unsupported
@@ -11,6 +11,7 @@ from coordination.queues.core.types import (
     Declaration,
     MessageState,
     PeekedMessage,
+    ScannedMessage,
 )
 
 
@@ -21,6 +22,14 @@ class UnsupportedOperations:
 
     def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
         """Raise NotSupportedByStore: RabbitMQ cannot show messages without delivering them."""
+        raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
+
+    def newest(self, queue: Declaration, *, limit: int) -> list[ScannedMessage]:
+        """Raise NotSupportedByStore: RabbitMQ reads a queue only from its head."""
+        raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
+
+    def locate(self, queue: Declaration, ids: Collection[str]) -> Iterator[ScannedMessage]:
+        """Raise NotSupportedByStore: RabbitMQ cannot look up a message by its id."""
         raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
 
     def last_seq(self, queue: Declaration) -> int:

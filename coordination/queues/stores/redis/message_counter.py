@@ -40,6 +40,10 @@ class RedisMessageCounter:
         reply = self._script(script_keys, (queue, "", "", BLOCKS_MAX))
         return _decode_counts(reply, store=self.alias, queue=queue)
 
+    def repair(self) -> list[str]:
+        """Repair nothing: Redis has no triggers that a write could bypass."""
+        return []
+
     def ids(self, queue: str) -> set[str] | None:
         keys = keys_of(queue)
         sizes = self._store.pipeline(

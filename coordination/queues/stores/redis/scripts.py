@@ -21,5 +21,7 @@ SCRIPT_NAMES = (
     "pause",
     "stats",
     "scan",
+    "locate",
+    "last_ids",
     "read",
 )

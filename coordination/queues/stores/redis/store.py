@@ -6,7 +6,7 @@ one. A batch is one script call and one event.
 """
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -188,6 +188,26 @@ class RedisQueues(DeclaringStore):
         while cursor != b"0":
             cursor, page = self._run("scan", queue, "", last_seq, cursor, BATCH_MAX, after_seq)
             yield from codec.decode_scanned(page)
+
+    def newest(self, queue: Declaration, *, limit: int) -> list[ScannedMessage]:
+        """Return the newest messages, except those that are still in blocks."""
+        ids = [id_.decode() for id_ in self._run("last_ids", queue, "", limit)]
+        waiting = (message for message in self.locate(queue, ids) if not message.in_flight)
+        return sorted(waiting, reverse=True)[:limit]
+
+    def locate(self, queue: Declaration, ids: Collection[str]) -> Iterator[ScannedMessage]:
+        """Yield messages by id. If one may be in a block, scan the queue, which splits them all."""
+        listed = list(ids)
+        maybe_in_blocks: set[str] = set()
+        for start in range(0, len(listed), READ_PAGE_SIZE):
+            wanted = listed[start : start + READ_PAGE_SIZE]
+            has_blocks, page = self._run("locate", queue, "", *wanted)
+            found = list(codec.decode_scanned(page))
+            yield from found
+            if has_blocks:
+                maybe_in_blocks |= set(wanted) - {message.id for message in found}
+        if maybe_in_blocks:
+            yield from (message for message in self.scan(queue) if message.id in maybe_in_blocks)
 
     def read(self, queue: Declaration, keys: Sequence[MessageKey]) -> Iterator[PeekedMessage]:
         for start in range(0, len(keys), READ_PAGE_SIZE):

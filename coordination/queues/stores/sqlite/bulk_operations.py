@@ -13,6 +13,8 @@ DEAD_LETTERS_OF = (
     "queue_id + 0 = ? AND source = ? AND NOT (source = '') AND taken_by = '' AND seq <= ? "
     "ORDER BY seq LIMIT ?"
 )
+IS_WAITING = f"stage + 0 < {MessageStage.IN_FLIGHT} AND queue_id + 0 = ?"
+"""This form of the condition selects the index of message ids."""
 LAST_SEQ = "SELECT last_seq FROM concord_queue WHERE id = ?"
 
 
@@ -43,12 +45,10 @@ def run_step(  # noqa: PLR0913
     last = int(cursor) if cursor else tx.db.execute(LAST_SEQ, (tx.id,)).fetchone()[0]
     if only:
         ids = dict(only)
-        found = tx.rows(
-            "queue_id = ? AND stage < ? AND seq BETWEEN ? AND ? "
-            f"AND seq + 0 IN ({','.join('?' * len(ids))}) ORDER BY seq",
-            *(tx.id, MessageStage.IN_FLIGHT, only[0][0], last, *ids),
-        )
-        rows = [row for row in found if row["message"] == ids[row["seq"]]][:limit]
+        placeholders = ",".join("?" * len(ids))
+        where = f"{IS_WAITING} AND message IN ({placeholders}) ORDER BY seq"
+        found = tx.rows(where, tx.id, *ids.values())
+        rows = [row for row in found if row["message"] == ids.get(row["seq"])][:limit]
     elif dead_letters_of is not None:
         rows = tx.rows(DEAD_LETTERS_OF, tx.id, dead_letters_of, last, limit)
     else:
@@ -79,8 +79,8 @@ def pick(
     if (saved := tx.saved_result()) is not None:
         return saved
     rows = tx.rows(
-        "queue_id = ? AND stage < ? AND message = ? AND (? OR source = ?) LIMIT 1",
-        *(tx.id, MessageStage.IN_FLIGHT, message, dead_letters_of is None, dead_letters_of or ""),
+        f"{IS_WAITING} AND message = ? AND (? OR source = ?) LIMIT 1",
+        *(tx.id, message, dead_letters_of is None, dead_letters_of or ""),
     )
     if rows and to is not None and max_length is not None and to.length() >= max_length:
         return "full"

@@ -62,7 +62,20 @@ CLEANUP_SHARE = 0.01
 TAKE_WRITE_LOCK = "UPDATE concord_queue SET name = name WHERE name = ?"
 FIND_QUEUE = "SELECT id, declaration FROM concord_queue WHERE name = ?"
 STATS = sql_codec.stats_sql(name=":name", dead_letter=":dead_letter", now=":now")
-COUNT_ROWS = sql_codec.count_sql(name=":name", now="NULL")
+COUNT_ROWS = sql_codec.count_sql(
+    name=":name",
+    now="NULL",
+    running_counts="concord_queue_depth JOIN concord_queue ON id = queue_id WHERE name = :name",
+)
+UNCOUNTED_QUEUES = """
+SELECT q.name FROM concord_queue q LEFT JOIN concord_queue_depth d ON d.queue_id = q.id
+WHERE coalesce(d.ready + d.delayed + d.grouped + d.in_flight, 0) <= 0 AND EXISTS (
+    SELECT 1 FROM concord_queue_message m WHERE m.queue_id = q.id AND m.stage BETWEEN 0 AND 4)"""
+RECOUNT = f"""
+REPLACE INTO concord_queue_depth (queue_id, ready, delayed, grouped, in_flight)
+SELECT q.id, {sql_codec.STAGE_COUNTS}
+FROM concord_queue q LEFT JOIN concord_queue_message m ON m.queue_id = q.id
+WHERE q.name = $1 GROUP BY q.id"""  # noqa: S608
 DELETE_EXPIRED = (
     "DELETE FROM concord_queue_answer WHERE until_us <= ?",
     "DELETE FROM concord_queue_dedup WHERE until_us <= ?",
@@ -76,7 +89,7 @@ DELETE FROM concord_queue_event WHERE id <= (SELECT max(id) FROM concord_queue_e
 class SqliteQueues(SqlQueues):
     """The queues of one SQLite store. `QueueStore` documents the operations."""
 
-    json_integers = "SELECT value FROM json_each({})"
+    in_json_array = "IN (SELECT value FROM json_each({}))"
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         super().__init__(settings, default_deadline_ms=DEADLINE_MS)
@@ -236,6 +249,12 @@ class SqliteQueues(SqlQueues):
         # Read the clock last: the auditor takes each later event as not included in the count.
         at_us = clock.time_ns() // 1_000
         return sql_codec.decode_counts((at_us, *figures), queue, store=self.alias)
+
+    def find_damaged(self) -> list[str]:
+        return [name for (name,) in self._run(UNCOUNTED_QUEUES)]
+
+    def rebuild_counts(self, queue: str) -> None:
+        self._write(RECOUNT, queue)
 
     def _write(self, sql: str, *params: str | int) -> None:
         with self._file.transaction(self.deadline_ms) as db:

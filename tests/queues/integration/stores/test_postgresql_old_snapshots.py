@@ -167,6 +167,7 @@ def test_random_commits_rollbacks_retries_and_merges_skip_no_message(connect):
                 session.execute(MERGE)
             case "consume":
                 assert q.stats().held == len(expected)
+                assert q.store.find_damaged() == []
                 reserved = q.reserve(batch=2)
                 assert bool(reserved) == bool(expected)
                 for message in reserved:

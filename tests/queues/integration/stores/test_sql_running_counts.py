@@ -234,3 +234,49 @@ def test_truncating_the_messages_resets_the_counts(q: Queue) -> None:
     run(q, "TRUNCATE concord_queue_message")
 
     assert q.stats().held == 0
+
+
+@pytest.mark.every_case
+def test_counts_that_differ_from_the_messages_are_repaired(q: Queue) -> None:
+    q.publish_many(OF_ALL_KINDS)
+    one(q)
+    (counter,) = (each for each in backends.counters() if each.alias == q.store.alias)
+    assert not counter.count("a").is_miscounted
+
+    run(q, "UPDATE concord_queue_depth SET ready = delayed, delayed = ready")
+    counter.count("a")
+    assert counter.repair() == ["a"]
+    check_stats(q)
+
+    run(q, "DELETE FROM concord_queue_depth")
+    assert counter.repair() == ["a"]
+    check_stats(q)
+
+
+@pytest.mark.parametrize("q", ["sqlite"], indirect=True)
+def test_sqlite_finds_a_message_at_the_same_cost_at_any_depth(q: Queue) -> None:
+    costs = []
+    for count in (2, 1_000):
+        last = q.publish_many(range(count))[-1]
+        instructions: list[None] = []
+        database = connections[str(q.store.database)].connection
+        database.set_progress_handler(lambda seen=instructions: seen.append(None), 1)
+        assert q.store.newest(q.declared, limit=1) == list(q.store.locate(q.declared, [last]))
+        assert q.purge(only=last) == 1
+        database.set_progress_handler(None, 1)
+        costs.append(len(instructions))
+
+    assert costs[1] < costs[0] + 1_000
+
+
+@only_postgresql
+def test_deleting_by_id_reads_no_backlog_with_a_plan_for_an_empty_table(q: Queue) -> None:
+    def pick(id_: str) -> None:
+        run(q, f"SELECT concord_queue_pick('s n', 'a', 'x{id_}', 1, '{id_}', '', '{{}}', '', NULL)")
+
+    run(q, f"VACUUM (FULL, ANALYZE) {MESSAGES}")
+    pick(q.publish("first"))
+    last = q.publish_many(range(1_000))[-1]
+
+    assert rows_read(MESSAGES, lambda: pick(last)) <= 2
+    assert q.stats().held == 999

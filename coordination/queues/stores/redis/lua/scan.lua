@@ -11,6 +11,7 @@
 -- not see into blocks, so the first pages only split those.
 --#include prelude.lua
 --#include messages.lua
+--#include scanned.lua
 
 local last, cursor = tonumber(ARGV[4]), ARGV[5]
 
@@ -34,15 +35,9 @@ end
 
 local next_cursor, page = unpack(redis.call('HSCAN', KEYS[2], cursor, 'COUNT', ARGV[6]))
 local lines, after = {}, tonumber(ARGV[7])
-local any_in_flight = redis.call('EXISTS', KEYS[5]) == 1
 for index = 1, #page, 2 do
     local id, record = page[index], page[index + 1]
     local seq = tonumber(string.match(record, '^%d+'))
-    if seq > after and seq <= last then
-        local at, source_and_error =
-            string.match(record, '^%d+\n(%d+)\n%d\n[^\n]*\n%d+\n%d+\n([^\n]*\n[^\n]*)')
-        local lease = any_in_flight and redis.call('ZSCORE', KEYS[5], id) or ''
-        lines[#lines + 1] = table.concat({seq, id, lease, at, source_and_error}, '\n')
-    end
+    if seq > after and seq <= last then lines[#lines + 1] = scanned(id, record) end
 end
 return {next_cursor, table.concat(lines, '\n')}

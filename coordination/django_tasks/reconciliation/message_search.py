@@ -92,7 +92,11 @@ class MessageSearch:
         for name in names:
             if not result.gone:
                 return
-            for message in store.scan(get_declaration(store, name, {})):
+            queue = get_declaration(store, name, {})
+            is_unlisted = isinstance(store, UnlistedStore)
+            for message in (
+                store.scan(queue) if is_unlisted else store.locate(queue, {*result.gone})
+            ):
                 if message.id in result.gone:
                     result.gone.remove(message.id)
                     result.found.setdefault(name, []).append(message)

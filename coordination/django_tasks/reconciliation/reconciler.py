@@ -1,45 +1,65 @@
 """Ends the tasks whose messages are gone, and deletes the messages that are obsolete.
 
-A mistake here loses no task: if its message arrives after all, a discarded task runs.
+A usual step reads each queue's totals and the tasks that have just failed. It counts the backlog
+only if those disagree, and searches it only if the count does too; see `search_rules`.
 """
 
-import logging
 import math
 import threading
-from collections.abc import Iterator, Mapping, Sequence, Set
-from datetime import timedelta
-from typing import Any, Final
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from functools import cached_property
+from typing import Final
 
-from django.db.models import QuerySet
 from django.utils import timezone
 
-from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.django_tasks import remote_results, result_changes, results, row_states
-from coordination.django_tasks.backend import QueueBackend
-from coordination.django_tasks.core.transitions import QUEUED, TaskEvent
-from coordination.django_tasks.reconciliation.message_search import MessageSearch, Whereabouts
-from coordination.django_tasks.tables import IS_OPEN, TaskRow, call_text
+from coordination.django_tasks.backend import PREFIX, QueueBackend
+from coordination.django_tasks.reconciliation import search_rules
+from coordination.django_tasks.reconciliation.queue_reconciler import (
+    QueueReconciler,
+    receive_results,
+)
+from coordination.django_tasks.reconciliation.search_rules import RemovalBalance
+from coordination.django_tasks.reconciliation.task_queries import PAGE_ROWS, TaskQueries
 from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import DueWork, run_when_due
-from coordination.queues.bulk.steps import run_steps
-from coordination.queues.core.resent_ids import original_of, resent
-from coordination.queues.core.types import MessageKey, QueueStats
+from coordination.queues.api import Queue
+from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.queues.core.types import QueueStats
+from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import get_declaration
+from coordination.queues.stores.protocol import UnlistedStore
 from coordination.runtime import clock
-
-logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 5.0
 BUSY_SHARE: Final = 0.05
 PAUSE_MAX_S: Final = 45.0
 """With a backlog, the loop works for this share of its time, but pauses no longer than this."""
 RESCAN_S: Final = 600.0
-"""How often a queue is searched although its totals show no removal, as after a restore."""
-PRUNE_MARGIN: Final = timedelta(minutes=2)
-BATCH: Final = 500
+"""How often the tasks are counted although the totals agree, as they may after a failover."""
+RECENT: Final = timedelta(minutes=20)
+"""A failover loses the newest messages, so tasks of up to this age are then always searched."""
 NEXT_DUE: Final = """
 SELECT min(enqueued_at) + interval '2 s' FROM concord_task
 WHERE finished_at IS NULL OR has_obsolete_message"""
+
+
+@dataclass
+class _TrackedQueue:
+    backend: QueueBackend
+    name: str
+    balance: RemovalBalance = field(default_factory=RemovalBalance)
+    searched_at: float = field(default_factory=clock.monotonic)
+
+    @cached_property
+    def queue(self) -> Queue:
+        """The queue, without the backend's options, because it may belong to another backend."""
+        return Queue(PREFIX + self.name, using=self.backend.store, given={})
+
+    @cached_property
+    def reconciler(self) -> QueueReconciler:
+        return QueueReconciler(self.backend, self.name)
 
 
 class TaskReconciler:
@@ -49,7 +69,11 @@ class TaskReconciler:
         self.name = f"Reconciling the tasks of {backend.alias!r}"
         self._backend = backend
         self._poller = poller
-        self._queues: dict[str, _QueueReconciler] = {}
+        self._tasks = TaskQueries(backend)
+        self._queues: dict[str, _TrackedQueue] = {}
+        self._messages = 0
+        self._rescan_at = clock.monotonic() + RESCAN_S
+        self._is_count_due = True
         self._paused_until = -math.inf
 
     def run(self, stop: threading.Event) -> None:
@@ -60,12 +84,113 @@ class TaskReconciler:
 
     def step(self) -> None:
         """Reconcile each queue that has an unfinished task or an obsolete message."""
-        names = _open_rows(self._backend).values_list("queue_name", flat=True).distinct()
-        self._queues = {
-            name: self._queues.get(name) or _QueueReconciler(self._backend, name) for name in names
+        is_long = self._messages > search_rules.FEW_TASKS
+        few_names = None if is_long else self._tasks.queues_if_few(search_rules.FEW_TASKS)
+        if few_names == set():
+            self._queues.clear()
+            return
+        receive_results(self._backend)
+        self._tasks.postpone_pruning()
+        if isinstance(queue_store(self._backend.store), UnlistedStore):
+            self._search_unlisted()
+            return
+        for name, changed in self._tasks.with_obsolete_messages().items():
+            self._tracked(name).reconciler.reconcile({}, changed)
+        self._queues = {name: self._tracked(name) for name in few_names or self._possible_names()}
+        stats = {name: tracked.queue.stats() for name, tracked in self._queues.items()}
+        self._update_balances(stats, has_few_tasks=few_names is not None)
+        is_routine = clock.monotonic() >= self._rescan_at
+        has_suspect = any(tracked.balance.is_suspect for tracked in self._queues.values())
+        if is_routine or has_suspect or self._is_count_due:
+            self._count_and_search(is_routine=is_routine)
+
+    def _tracked(self, name: str) -> _TrackedQueue:
+        return self._queues.setdefault(name, _TrackedQueue(self._backend, name))
+
+    def _possible_names(self) -> set[str]:
+        """Return the queues that may have tasks, without reading the tasks."""
+        names = {
+            name.removeprefix(PREFIX)
+            for name in queue_store(self._backend.store).names()
+            if name.startswith(PREFIX) and not name.endswith(DEAD_LETTER_SUFFIX)
         }
-        for reconciler in self._queues.values():
-            reconciler.step()
+        if self._backend.queues:
+            names.intersection_update(self._backend.queues)
+        return names.union(self._queues)
+
+    def _search_unlisted(self) -> None:
+        """Search for all tasks, because the store has no totals that would show a removal."""
+        changed = self._tasks.with_obsolete_messages()
+        names = {*self._tasks.count_unfinished(), *changed}
+        self._queues = {name: self._tracked(name) for name in names}
+        for name, tracked in self._queues.items():
+            receipts = dict(item for page in self._tasks.waiting(name) for item in page.items())
+            tracked.reconciler.reconcile(receipts, changed.get(name, ()))
+
+    def _update_balances(self, stats: Mapping[str, QueueStats], *, has_few_tasks: bool) -> None:
+        crashed = {name: self._end_dead_letters(self._queues[name], stats[name]) for name in stats}
+        failures = self._tasks.new_failures()
+        was_long = self._messages > search_rules.FEW_TASKS
+        self._messages = sum(queue_stats.held for queue_stats in stats.values())
+        has_drained = was_long and self._messages <= search_rules.FEW_TASKS
+        for name, tracked in self._queues.items():
+            tracked.balance.update(stats[name], failures=failures[name] + crashed[name])
+            if has_drained or (has_few_tasks and not stats[name].held):
+                tracked.balance.is_suspect = True
+
+    def _end_dead_letters(self, tracked: _TrackedQueue, stats: QueueStats) -> int:
+        """End the waiting tasks of new dead letters.
+
+        Return how many others stay unfinished, as after a worker's crash in the last attempt.
+        """
+        queue = tracked.queue
+        count = min(tracked.balance.new_dead_letters(stats), PAGE_ROWS)
+        if not count or queue.declared.dead_letter is None:
+            return 0
+        holder = get_declaration(queue.store, queue.declared.dead_letter, {})
+        ids = [message.id for message in queue.store.newest(holder, limit=count)]
+        receipts = self._tasks.unfinished_of(tracked.name, ids)
+        ended = tracked.reconciler.reconcile(receipts) if receipts else None
+        return 0 if ended is None else len(receipts) - ended
+
+    def _count_and_search(self, *, is_routine: bool) -> None:
+        counts = self._tasks.count_unfinished()
+        for name in {*counts, *self._queues}:
+            tracked = self._tracked(name)
+            if name not in counts:
+                tracked.balance.record_search(ended=0)
+            elif is_routine or tracked.balance.is_suspect:
+                self._compare(tracked, counts[name], is_routine=is_routine)
+        self._is_count_due = False
+        if is_routine:
+            self._rescan_at = clock.monotonic() + RESCAN_S
+
+    def _compare(self, tracked: _TrackedQueue, tasks: int, *, is_routine: bool) -> None:
+        before = tracked.balance.stats
+        after = self._backend.queue(tracked.name).stats()
+        is_unchanged = before is not None and before.totals == after.totals
+        if search_rules.needs_full_search(
+            tasks=tasks,
+            messages=after.held if is_unchanged else None,
+            is_suspect=tracked.balance.is_suspect,
+            age_s=clock.monotonic() - tracked.searched_at,
+        ):
+            self._search(tracked, since=None)
+            tracked.searched_at = clock.monotonic()
+        elif is_routine:
+            self._search(tracked, since=timezone.now() - RECENT)
+        else:
+            tracked.balance.record_search(ended=0)
+
+    def _search(self, tracked: _TrackedQueue, *, since: datetime | None) -> None:
+        total = 0
+        for receipts in self._tasks.waiting(tracked.name, since=since):
+            ended = tracked.reconciler.reconcile(receipts)
+            if ended is None:
+                tracked.balance.is_suspect = True
+                return
+            total += ended
+        tracked.balance.record_search(ended=total)
 
     def _paced_step(self) -> int:
         started = clock.monotonic()
@@ -78,148 +203,3 @@ class TaskReconciler:
                 (clock.monotonic() - started) / BUSY_SHARE, PAUSE_MAX_S
             )
         return 0
-
-
-class _QueueReconciler:
-    def __init__(self, backend: QueueBackend, name: str) -> None:
-        self._using = backend.database
-        self._queue = backend.queue(name)
-        self._rows = _open_rows(backend).filter(queue_name=name)
-        self._search = MessageSearch(self._queue, self._using)
-        self._searched: QueueStats | None = None
-
-    def step(self) -> None:
-        self._receive_results()
-        self._keep_waiting_rows()
-        stats = self._queue.stats()
-        flagged = self._rows.filter(has_obsolete_message=True)
-        changed = list(flagged.defer("call", "value", "workers"))
-        if not (changed or _may_have_lost_messages(self._searched, stats)):
-            return
-        waiting = self._rows.filter(row_states.in_any(QUEUED, using=self._using))
-        receipts = {
-            resent(id_, retries): receipt
-            for id_, retries, receipt in waiting.values_list("pk", "retries", "receipt")
-        }
-        obsolete = {id_ for row in changed for id_ in _obsolete_ids(row)}
-        cancelled = obsolete & {row.message_id for row in changed}
-        whereabouts = self._search.find(
-            receipts.keys(), cancelled=cancelled, replaced=obsolete - cancelled
-        )
-        if whereabouts.gone and not self._receive_results():
-            return
-        self._end_tasks(receipts, whereabouts)
-        gone = whereabouts.gone | self._delete_messages(obsolete, whereabouts)
-        cleared = [row for row in changed if gone.issuperset(_obsolete_ids(row))]
-        for start in range(0, len(cleared), BATCH):
-            batch = cleared[start : start + BATCH]
-            versions = {row.pk: (row.retries, row.is_cancelled) for row in batch}
-            result_changes.clear_obsolete(versions, using=self._using)
-        self._searched = stats
-
-    def _receive_results(self) -> bool:
-        """Save the results from other projects' workers, and return whether none is left."""
-        store = self._queue.store
-        if store.database is not None:
-            return True  # every worker writes the rows in that database
-        return remote_results.receive(store.alias, using=self._using)
-
-    def _keep_waiting_rows(self) -> None:
-        """Postpone the pruning of tasks that wait for long, so that they can still be cancelled."""
-        expiring = self._rows.filter(
-            status=results.READY, forget_at__lt=timezone.now() + PRUNE_MARGIN
-        )
-        ids = list(expiring.values_list("pk", flat=True))
-        for start in range(0, len(ids), BATCH):
-            with read_committed(self._using):
-                batch = expiring.filter(pk__in=ids[start : start + BATCH])
-                batch.update(forget_at=results.prune_at() + PRUNE_MARGIN)
-
-    def _end_tasks(self, receipts: Mapping[str, str], whereabouts: Whereabouts) -> None:
-        why = (
-            f"Its message has left queue {self._queue.name!r}: it was purged, has expired or was "
-            "lost."
-        )
-        self._end(whereabouts.gone, receipts, TaskEvent.DISCARD, why)
-        self._end(whereabouts.gone, receipts, TaskEvent.ABANDON, why)
-        dead_letters = self._queue.declared.dead_letter or ""
-        dead = {message.id for message in whereabouts.found.get(dead_letters, ())}
-        why = f"Its message became a dead letter in queue {dead_letters!r}, which has the error."
-        self._end(dead, receipts, TaskEvent.DEAD_LETTER, why)
-
-    def _end(
-        self, messages: Set[str], receipts: Mapping[str, str], event: TaskEvent, why: str
-    ) -> None:
-        ids = [original_of(message) for message in messages if message in receipts]
-        using = self._using
-        ended = 0
-        for start in range(0, len(ids), BATCH):
-            with read_committed(using):
-                batch = ids[start : start + BATCH]
-                rows = result_changes.lock(batch, event, using=using)
-                if event is TaskEvent.DISCARD:
-                    rows = [row for row in rows if not _has_failed_attempt(row)]
-                unchanged = [row for row in rows if receipts.get(row.message_id) == row.receipt]
-                result_changes.end(unchanged, event, why, using=using)
-            ended += len(unchanged)
-        if ended:
-            logger.warning("%s: %s tasks have ended. For each: %s", self._queue, ended, why)
-
-    def _delete_messages(self, obsolete: Set[str], whereabouts: Whereabouts) -> set[str]:
-        deleted: set[str] = set()
-        for name, messages in whereabouts.found.items():
-            keys = sorted(
-                (message.seq, message.id)
-                for message in messages
-                if message.id in obsolete and not message.in_flight
-            )
-            if keys and self._delete(name, keys) == len(keys):
-                deleted.update(id_ for _, id_ in keys)
-        return deleted
-
-    def _delete(self, name: str, keys: Sequence[MessageKey]) -> int:
-        store = self._queue.store
-        source = get_declaration(store, name, {})
-        metadata = {"actor": "", "reason": "the task was cancelled or retried"}
-        return run_steps(
-            lambda op, size, cursor, _: store.transfer(
-                source,
-                keys,
-                to=None,
-                op=op,
-                limit=size,
-                cursor=cursor,
-                dead_letters_of=None,
-                metadata=metadata,
-            ),
-            store=store,
-            limit=None,
-            progress=None,
-        )
-
-
-def _open_rows(backend: QueueBackend) -> QuerySet[Any]:
-    rows = TaskRow.objects.using(backend.database).filter(IS_OPEN, call__backend=backend.alias)
-    return rows.annotate(queue_name=call_text("queue"))
-
-
-def _has_failed_attempt(row: TaskRow) -> bool:
-    return bool(row.workers and row.errors)
-
-
-def _obsolete_ids(row: TaskRow) -> Iterator[str]:
-    for number in range(row.retries + 1):
-        if results.is_obsolete(row, number):
-            yield resent(row.pk, number)
-
-
-def _may_have_lost_messages(before: QueueStats | None, now: QueueStats) -> bool:
-    """Return whether a message may have left the queue without an ack since `before`."""
-    if before is None or before.totals is None or now.totals is None:
-        return True
-    if now.held == 0 or (now.at - before.at).total_seconds() > RESCAN_S:
-        return True
-    if now.totals.published < before.totals.published:  # the store has lost data
-        return True
-    removals = ("purged", "expired", "moved_out", "dead")
-    return any(getattr(now.totals, name) != getattr(before.totals, name) for name in removals)

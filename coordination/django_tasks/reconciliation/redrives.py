@@ -11,12 +11,9 @@ from coordination.django_tasks.core.transitions import TaskEvent
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.api import Queue
 from coordination.queues.core.resent_ids import original_of, resent
-from coordination.queues.core.types import MessageState
 from coordination.queues.stores.declaration_cache import get_declaration
 from coordination.queues.stores.protocol import UnlistedStore
 
-LOOKUPS_MAX: Final = 20
-"""For more messages than this, one scan of the queue replaces the lookups by id."""
 BATCH: Final = 500
 
 
@@ -53,6 +50,8 @@ def waiting_messages(queue: Queue, ids: Set[str]) -> set[str]:
 
     A message in flight does not count, because a task fails just before it is dead-lettered.
     """
+    if not ids:
+        return set()
     store = queue.store
     declared = queue.declared
     if isinstance(store, UnlistedStore):
@@ -63,8 +62,4 @@ def waiting_messages(queue: Queue, ids: Set[str]) -> set[str]:
             dead_letters = store.scan(get_declaration(store, declared.dead_letter, {}))
             possible -= {message.id for message in dead_letters}
         return possible
-    if len(ids) > LOOKUPS_MAX:
-        scanned = store.scan(declared)
-        return {message.id for message in scanned if message.id in ids and not message.in_flight}
-    found = filter(None, (store.find(declared, id_) for id_ in ids))
-    return {message.id for message in found if message.state is not MessageState.IN_FLIGHT}
+    return {message.id for message in store.locate(declared, ids) if not message.in_flight}

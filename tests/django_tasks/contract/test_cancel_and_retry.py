@@ -18,7 +18,6 @@ from coordination.django_tasks import (
     task_handler,
 )
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
-from coordination.django_tasks.reconciliation import redrives
 from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
 from coordination.django_tasks.results import WorkerVanished
 from coordination.django_tasks.tables import TaskRow
@@ -372,9 +371,7 @@ def test_redriven_task_is_cancelled_although_its_row_missed_the_redrive(
     assert state(redriven) == ["FAILED", ValueError, TaskCancelled]
 
 
-@pytest.mark.parametrize("lookups_max", [0, 20])
-def test_redriven_task_waits_again(anywhere, name, monkeypatch, lookups_max):
-    monkeypatch.setattr(redrives, "LOOKUPS_MAX", lookups_max)
+def test_redriven_task_waits_again(anywhere, name):
     redriven = dead_lettered(anywhere, name)
     dead = dead_lettered(anywhere, name)
     anywhere.queue(name).redrive(limit=1)

@@ -12,6 +12,7 @@ from coordination.observing.guarantee_checks.comparisons import (
     Comparison,
     saved_comparisons,
 )
+from coordination.observing.guarantee_checks.slow_passes import saved_slow_passes
 from coordination.security.redaction import redact_text
 from coordination.translatable import Text
 
@@ -141,23 +142,30 @@ def violation_facts(evidence: Mapping[str, Any]) -> list[tuple[Text, Any]]:
 
 def comparison_facts(evidence: Mapping[str, Any]) -> list[list[dict[str, Any]]]:
     """Return, for each store, what was compared and when, in the form of `evidence_facts`."""
-    return [_comparison(each) for each in saved_comparisons(evidence)]
+    slow_passes = saved_slow_passes(evidence)
+    return [_comparison(each, slow_passes.get(each.store)) for each in saved_comparisons(evidence)]
 
 
-def _comparison(each: Comparison) -> list[dict[str, Any]]:
+def _comparison(each: Comparison, slow_pass: Comparison | None) -> list[dict[str, Any]]:
     values: list[tuple[Text, Any]] = [
         (_("Store"), each.store),
         (_("Last comparison"), each.batch_at_s or _("never")),
     ]
     if each.all_since_s is not None:
+        since = _("Recent records compared since") if slow_pass else _("All compared since")
         values += [
             (_("Records in the last full round"), number(each.names)),
-            (_("All compared since"), each.all_since_s),
+            (since, each.all_since_s),
             (_("Length of that round"), _seconds(each.round_s) if each.round_s else _("one pass")),
         ]
     if each.done:
         values.append((_("Records in the current round"), number(each.done)))
     values.append((_("Maximum age of a comparison"), _seconds(each.within_s)))
+    if slow_pass is not None:
+        older_since = slow_pass.all_since_s or _("first pass in progress")
+        values.append((_("Older records compared since"), older_since))
+        if slow_pass.done:
+            values.append((_("Records in the current slow pass"), number(slow_pass.done)))
     if each.error:
         values.append((_("Error"), redact_text(each.error)))
     return [

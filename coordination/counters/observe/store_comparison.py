@@ -18,12 +18,23 @@ from coordination.observing.guarantee_checks.audit_pass import AuditPass
 from coordination.observing.guarantee_checks.store_comparer import StoreComparer
 
 _UNWRITTEN = CounterReading(0, 0)
+# The record of shard 0 has the time of the whole counter's last change.
+_RECENT_KEYS = """
+SELECT shards.key FROM (
+    (SELECT counter FROM concord_counter_record WHERE shard = 0 ORDER BY changed_at DESC LIMIT %s)
+    UNION
+    (SELECT counter FROM concord_counter_record WHERE shard = 0 AND changed_at > %s::timestamptz
+        ORDER BY changed_at DESC LIMIT %s)
+) recent, LATERAL (
+    SELECT key FROM concord_counter_record WHERE counter = recent.counter OFFSET 0) shards
+"""
 
 
 class CounterComparer(StoreComparer[CounterAuditState, CounterReading]):
     """Compares counters. A difference is the reading that did not match."""
 
     state_table = AUDIT_STATES
+    recent_keys_sql = _RECENT_KEYS
 
     def __init__(
         self, using: str, stores: Sequence[CounterStateReader], *, is_paced: bool = True

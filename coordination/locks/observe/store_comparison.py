@@ -27,12 +27,28 @@ from coordination.observing.guarantee_checks.store_comparer import StoreComparer
 
 # `LockReconciler` restores a record with a gap from its store.
 _MARK_GAP: Final = "UPDATE concord_lock_record SET gap = true WHERE key = %s"
+# A held lock is always included. Only records that have not changed for a while are packed.
+_RECENT_KEYS: Final = """
+WITH given (fewest, since, most) AS (VALUES (%s::int, %s::timestamptz, %s::int))
+(SELECT key FROM concord_lock_record ORDER BY changed_at DESC LIMIT (SELECT fewest FROM given))
+UNION
+(SELECT r.key FROM concord_packed_record b, unnest(b.concord_lock_record) r
+    WHERE b.id = ANY(ARRAY(SELECT id FROM concord_packed_record
+        WHERE source = 'concord_lock_record' ORDER BY highest DESC LIMIT 3))
+    ORDER BY r.changed_at DESC LIMIT (SELECT fewest FROM given))
+UNION
+(SELECT key FROM concord_lock_record WHERE changed_at > (SELECT since FROM given)
+    ORDER BY changed_at DESC LIMIT (SELECT most FROM given))
+UNION
+SELECT key FROM concord_lock_record WHERE until IS NOT NULL
+"""
 
 
 class LockComparer(StoreComparer[LockAuditState, LockDifference]):
     """Compares the locks of `sources`, and those in the database `using`."""
 
     state_table = CheckerStateTable("concord_lock_watch", LockAuditState)
+    recent_keys_sql = _RECENT_KEYS
 
     def __init__(
         self, using: str, sources: Sequence[LockEventSource], *, is_paced: bool = True

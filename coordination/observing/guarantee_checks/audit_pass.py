@@ -36,6 +36,8 @@ class AuditPass:
     oldest_unsequenced_at: datetime | None
     dropped: int
     """How many events PostgreSQL has ever deleted before an observer had read them."""
+    damage_at_s: float
+    """When the latest unacknowledged violation or loss was found, in epoch seconds, or 0."""
     extra_results: Sequence[StatementResult]
     """The results of the subclass's additional SQL queries, `HistoryAuditor.extra_statements`."""
 
@@ -45,6 +47,12 @@ class AuditPass:
         waiting = self.oldest_unsequenced_at is not None or self.imports.remaining
         stalled = self.imports.problems or self.imports.age_s > IMPORT_FRESH_S
         return not (waiting or stalled or self.until < self.feed_seq)
+
+    @property
+    def has_new_damage(self) -> bool:
+        """Whether a violation, a loss or dropped events have turned up since the previous pass."""
+        has_dropped = self.dropped != self.evidence.get("dropped", 0)
+        return bool(has_dropped or self.damage_at_s > self.evidence.get("damage_at_s", 0))
 
     def has_checked(self, alias: str, *, before: datetime) -> bool:
         """Return whether this pass leaves none of a store's events from `before` unchecked."""

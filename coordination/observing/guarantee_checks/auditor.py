@@ -34,6 +34,7 @@ from coordination.observing.guarantee_checks.queries import (
     CREATE_CURSOR,
     PERIOD_S,
     READ_EVIDENCE,
+    READ_LATEST_DAMAGE,
     READ_POSITIONS,
     backlog_sql,
     flag_violated_records,
@@ -188,6 +189,7 @@ class HistoryAuditor(ABC, Generic[StateT]):
         result = self.check(audit_pass, events, states)
         result.findings += self.comparer.confirm(audit_pass, result.states)
         result.comparisons = self.comparer.compare(audit_pass, result.states)
+        result.evidence |= self.comparer.evidence()
         failpoints.hit(self.spec.failpoint)
         self._save(audit_pass, result, last_event_at=events[-1].at if events else None)
         flag = flag_violated_records(self.spec.records_table, self.spec.verdict)
@@ -197,13 +199,14 @@ class HistoryAuditor(ABC, Generic[StateT]):
 
     def _begin_pass(self) -> AuditPass:
         spec = self.spec
-        cursor, verdict, imports, unsequenced, dropped, *extra_results = database.run(
+        cursor, verdict, imports, unsequenced, dropped, damage, *extra_results = database.run(
             self.using,
             Statement(READ_POSITIONS, (FEED_CURSOR, spec.cursor)),
             Statement(READ_EVIDENCE, (spec.verdict,)),
             import_status_query(spec.object_type),
             oldest_unsequenced_query(spec.object_type),
             count_dropped(spec.object_type),
+            Statement(READ_LATEST_DAMAGE, (spec.verdict, spec.verdict)),
             *self.extra_statements,
         )
         if not cursor.rows:
@@ -222,6 +225,7 @@ class HistoryAuditor(ABC, Generic[StateT]):
             imports=parse_import_status(imports, spec.object_type, self._stores),
             oldest_unsequenced_at=unsequenced.rows[0][0] if unsequenced.rows else None,
             dropped=dropped.rows[0][0],
+            damage_at_s=damage.rows[0][0],
             extra_results=extra_results,
         )
 
@@ -296,6 +300,7 @@ def _evidence(
         last_activity: previous.get(last_activity) if active_at is None else active_at.isoformat(),
         "last_gap_at": audit_pass.now.isoformat() if has_gap else previous.get("last_gap_at"),
         "dropped": audit_pass.dropped,
+        "damage_at_s": audit_pass.damage_at_s,
         "behind": audit_pass.feed_seq - audit_pass.until,
         "unimported": audit_pass.imports.remaining,
         "stores": dict(audit_pass.imports.problems),

@@ -62,10 +62,14 @@ class CheckerStateTable(Generic[StateT]):
     def load(self, using: str, keys: Collection[str]) -> dict[str, StateT]:
         """Return the saved checker state of each object in `keys`, or else a new state."""
         states = {key: self._state_class(key) for key in sorted(keys)}
-        if states:
-            statement = Statement(_SELECT.format(table=self._table), (list(states),))
-            states |= {each.key: each for each in self._parse(database.run(using, statement)[0])}
-        return states
+        return states | {each.key: each for each in self.saved(using, states)}
+
+    def saved(self, using: str, keys: Collection[str]) -> list[StateT]:
+        """Return the states of those objects in `keys` that have a saved one."""
+        if not keys:
+            return []
+        statement = Statement(_SELECT.format(table=self._table), (list(keys),))
+        return self._parse(database.run(using, statement)[0])
 
     def page(self, using: str, alias: str, after: str, *, limit: int) -> list[StateT]:
         """Return the first `limit` states of the store `alias` whose keys sort after `after`."""

@@ -1,6 +1,7 @@
 """Records when an auditor compared its records with each store, and decides if that is recent.
 
-An auditor compares a store's names in batches. A round is one pass over all of them. No I/O.
+An auditor compares a store's names in batches. A round is one pass over all of them or, if the
+store has a slow pass (see `slow_passes`), over the recently changed ones. No I/O.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ BATCH_WITHIN_S: Final = 30.0
 ALL_WITHIN_S: Final = 60.0
 NAMES_PER_EXTRA_S: Final = 50
 """Every name must have been compared within `ALL_WITHIN_S`, plus a second for this many names."""
+RECENT_S: Final = 600
+"""For this long after its last change, an object counts as recently changed."""
 TIME_SHARE: Final = 0.1
 """The share of an auditor's time that it may spend on comparing."""
 BURST_S: Final = 0.5
@@ -50,6 +53,10 @@ class Comparison:
                 self, batch_at_s=now_s, started_s=started_s, done=done, after=after, error=""
             )
         return Comparison(self.store, self.first_due_s, now_s, started_s, done, now_s - started_s)
+
+    def restarted(self) -> Comparison:
+        """Abandon the current round."""
+        return replace(self, started_s=None, done=0, after="")
 
     def failed(self, error: object) -> Comparison:
         """Record why the store could not be read."""
@@ -90,7 +97,7 @@ def resume_comparisons(
     for alias, each in comparisons.items():
         if each.batch_at_s and now.timestamp() - each.batch_at_s > BATCH_WITHIN_S:
             # The names that an interrupted round has covered are due again.
-            comparisons[alias] = replace(each, started_s=None, done=0, after="")
+            comparisons[alias] = each.restarted()
     return comparisons
 
 

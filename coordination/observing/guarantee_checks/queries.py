@@ -29,6 +29,12 @@ SELECT a.seq, coalesce(f.seq, 0), clock_timestamp()
 FROM concord_cursor a LEFT JOIN concord_cursor f ON f.name = %s WHERE a.name = %s
 """
 READ_EVIDENCE = "SELECT checked, evidence FROM concord_verdict WHERE name = %s"
+READ_LATEST_DAMAGE = """
+SELECT coalesce(extract(epoch FROM greatest(
+    (SELECT max(found_at) FROM concord_violation WHERE acknowledged_at IS NULL AND verdict = %s),
+    (SELECT max(found_at) FROM concord_loss WHERE acknowledged_at IS NULL AND unproven ? %s)
+)), 0)::float8
+"""
 READ_IMPORT_CURSORS = """
 SELECT name, seq, epoch, extract(epoch FROM clock_timestamp() - updated_at)::float8
 FROM concord_cursor WHERE name LIKE %s

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import logging
 from abc import ABC, abstractmethod
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
+from coordination.connections.django_db import database
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
@@ -22,12 +24,14 @@ from coordination.observing.guarantee_checks.audit_pass import AuditPass
 from coordination.observing.guarantee_checks.checker_state import CheckerStateTable, StateT
 from coordination.observing.guarantee_checks.comparisons import (
     BATCH_WITHIN_S,
+    RECENT_S,
     Comparison,
     TimeBudget,
     as_repeated,
     resume_comparisons,
     saved_comparisons,
 )
+from coordination.observing.guarantee_checks.slow_passes import SlowPasses, saved_slow_passes
 from coordination.observing.guarantee_checks.verdicts import IDLE_PASS_S
 from coordination.observing.idle.rest import Rest
 from coordination.runtime import clock
@@ -35,6 +39,9 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 BATCH_NAMES: Final = 500
+RECENT_NAMES_MIN: Final = 200
+"""The last objects to change stay in every round, because a rollback would affect them first."""
+RECENT_NAMES_MAX: Final = 20_000
 PAUSE_S: Final = 5.0
 """The pause after a store's round, and after a failed read, which may block until its deadline."""
 CATCH_UPS: Final = 2
@@ -59,10 +66,17 @@ class StoreComparer(ABC, Generic[StateT, DifferenceT]):
     """Rotates through the objects of the stores `aliases`, within a time budget."""
 
     state_table: CheckerStateTable[StateT]
+    recent_keys_sql: str
+    """Selects the keys of the objects that changed last, in any store.
+
+    Its parameters are `RECENT_NAMES_MIN`, a time, and how many to select that changed since then.
+    """
 
     def __init__(self, using: str, aliases: Iterable[str], *, is_paced: bool = True) -> None:
         """Without `is_paced`, every pass compares all objects."""
-        self._using, self._every_s = using, PAUSE_S if is_paced else 0.0
+        self._using = using
+        self._is_paced = is_paced
+        self._every_s = PAUSE_S if is_paced else 0.0
         self._budget = TimeBudget() if is_paced else TimeBudget(share=1)
         self._due_at = dict.fromkeys(aliases, float("-inf"))
         self._suspicions: dict[str, _Suspicion[DifferenceT]] = {}
@@ -71,6 +85,11 @@ class StoreComparer(ABC, Generic[StateT, DifferenceT]):
         """For each suspicion that this pass has closed, when the round before it began."""
         self._all_states: dict[str, Sequence[StateT]] = {}
         """The states of each store that fits into one batch, until the next event."""
+        self._recent_keys: dict[str, list[str]] = {}
+        """The sorted keys that the current round covers, for each store with a slow pass."""
+        self._slow_passes = SlowPasses({}, self._due_at)
+        self._to_repeat: list[str] = []
+        """Keys whose suspicions were dropped. A slow pass would not return to them for hours."""
 
     @abstractmethod
     def differences(
@@ -97,6 +116,7 @@ class StoreComparer(ABC, Generic[StateT, DifferenceT]):
         """Drop the suspicions if events were dropped, or checked by another auditor."""
         if self._followed != (audit_pass.after, audit_pass.dropped):
             self._suspicions.clear()
+            self._to_repeat = audit_pass.evidence.get("suspected", [])
             self._all_states.clear()
         self._intact_s.clear()
         self._followed = None  # A pass that is not saved may have seen another auditor's states.
@@ -110,6 +130,8 @@ class StoreComparer(ABC, Generic[StateT, DifferenceT]):
     def intact_at(self, audit_pass: AuditPass, keys: Iterable[str]) -> datetime | None:
         """Return when these damaged objects last matched their store, if they ever did."""
         rounds = {each.store: each.all_since_s for each in saved_comparisons(audit_pass.evidence)}
+        for alias, slow_pass in saved_slow_passes(audit_pass.evidence).items():
+            rounds[alias] = slow_pass.all_since_s
         at_s = min(self._intact_s.get(key, rounds.get(alias_of(key))) or 0 for key in keys)
         return datetime.fromtimestamp(at_s, UTC) if at_s else None
 
@@ -136,14 +158,23 @@ class StoreComparer(ABC, Generic[StateT, DifferenceT]):
         progress = resume_comparisons(audit_pass.evidence, self._due_at, audit_pass.now)
         if states:
             self._all_states.clear()
+        self._slow_passes = SlowPasses(audit_pass.evidence, self._due_at)
+        if audit_pass.has_new_damage:  # Its cause may have damaged old objects too.
+            progress |= self._slow_passes.require_full_rounds()
         due = [alias for alias, at in self._due_at.items() if at <= clock.monotonic()]
         while due and self._budget.allows(clock.monotonic()):
             for alias in tuple(due):
-                progress[alias] = self._compare_batch(progress[alias], audit_pass, states)
+                progress[alias] = self._advance(progress[alias], audit_pass, states)
                 if progress[alias].error or not progress[alias].after:
                     self._due_at[alias] = clock.monotonic() + self._every_s
                     due.remove(alias)
         return list(progress.values())
+
+    def evidence(self) -> dict[str, Any]:
+        """Return the progress to save with the verdict, besides the result of `compare`."""
+        keys = (*self._to_repeat, *self._suspicions)
+        suspected = [key for key in keys if alias_of(key) in self._slow_passes.progress]
+        return self._slow_passes.as_evidence() | {"suspected": suspected[:BATCH_NAMES]}
 
     def limit_rest(
         self, rest: Rest, audit_pass: AuditPass, comparisons: Sequence[Comparison]
@@ -168,30 +199,84 @@ class StoreComparer(ABC, Generic[StateT, DifferenceT]):
             evidence_at=partial(as_repeated, comparisons),
         )
 
-    def _compare_batch(
+    def _advance(
         self, progress: Comparison, audit_pass: AuditPass, states: Mapping[str, StateT]
     ) -> Comparison:
-        alias, started = progress.store, clock.monotonic()
-        page = self.state_table.page(self._using, alias, progress.after, limit=BATCH_NAMES)
-        batch = {each.key: states.get(each.key, each) for each in page}
-        if not page and not progress.after:  # The store's first objects are not saved yet.
-            new = [key for key in states if alias_of(key) == alias]
-            if len(new) >= BATCH_NAMES:
-                return Comparison(alias, audit_pass.now.timestamp())
-            batch = {key: states[key] for key in new}
+        """Compare the next batch of a store's round, after one of its slow pass if that is due."""
+        alias = progress.store
+        slow = self._slow_passes
+        started = clock.monotonic()
         try:
-            found = self.differences(alias, list(batch.values()), audit_pass) if batch else {}
+            if slow.is_due(alias, audit_pass.now):
+                slow.advance(self._compare_page(slow.progress[alias], audit_pass, states))
+                if alias not in slow.progress:
+                    progress = progress.restarted()
+            if alias not in slow.progress:
+                progress = self._compare_page(progress, audit_pass, states)
+                if self._is_paced:
+                    progress = slow.take_over_if_large(progress)
+            if alias in slow.progress:
+                self._repeat_dropped(slow.progress[alias], audit_pass, states)
+                progress = self._compare_recent(progress, audit_pass, states)
         except CoordinationError as error:
             logger.info("cannot compare the records with store %s: %s", alias, error)
             return progress.failed(error)
-        for key, difference in found.items():
-            suspicion = _Suspicion(difference, audit_pass.now, progress.all_since_s)
-            self._suspicions.setdefault(key, suspicion)
         self._budget.spend(started, clock.monotonic())
+        return progress
+
+    def _compare_page(
+        self, progress: Comparison, audit_pass: AuditPass, states: Mapping[str, StateT]
+    ) -> Comparison:
+        """Compare the next batch of all objects in a store."""
+        alias = progress.store
+        page = self.state_table.page(self._using, alias, progress.after, limit=BATCH_NAMES)
+        batch = [states.get(each.key, each) for each in page]
+        if not page and not progress.after:  # The store's first objects are not saved yet.
+            batch = [state for key, state in states.items() if alias_of(key) == alias]
+            if len(batch) >= BATCH_NAMES:
+                return Comparison(alias, audit_pass.now.timestamp())
+        self._suspect_differences(batch, progress, audit_pass)
         after = page[-1].key if len(page) == BATCH_NAMES else ""
         if not (states or progress.after or after):
             self._all_states[alias] = page
         return progress.advanced(audit_pass.now, len(batch), after=after)
+
+    def _compare_recent(
+        self, progress: Comparison, audit_pass: AuditPass, states: Mapping[str, StateT]
+    ) -> Comparison:
+        """Compare the next batch of the recently changed objects in a store."""
+        alias = progress.store
+        if not progress.after or alias not in self._recent_keys:
+            self._recent_keys[alias] = self._read_recent_keys(alias, audit_pass.now)
+        recent = self._recent_keys[alias]
+        remaining = recent[bisect_right(recent, progress.after) :]
+        keys = remaining[:BATCH_NAMES]
+        batch = [states.get(each.key, each) for each in self.state_table.saved(self._using, keys)]
+        self._suspect_differences(batch, progress, audit_pass)
+        after = keys[-1] if len(remaining) > BATCH_NAMES else ""
+        return progress.advanced(audit_pass.now, len(batch), after=after)
+
+    def _repeat_dropped(
+        self, progress: Comparison, audit_pass: AuditPass, states: Mapping[str, StateT]
+    ) -> None:
+        keys = {key for key in self._to_repeat if alias_of(key) == progress.store}
+        batch = [states.get(each.key, each) for each in self.state_table.saved(self._using, keys)]
+        self._suspect_differences(batch, progress, audit_pass)
+        self._to_repeat = [key for key in self._to_repeat if key not in keys]
+
+    def _read_recent_keys(self, alias: str, now: datetime) -> list[str]:
+        since = now - timedelta(seconds=RECENT_S)
+        params = (RECENT_NAMES_MIN, since.isoformat(), RECENT_NAMES_MAX)
+        rows = database.rows(self._using, self.recent_keys_sql, params)
+        return sorted(key for (key,) in rows if alias_of(key) == alias)
+
+    def _suspect_differences(
+        self, batch: Sequence[StateT], progress: Comparison, audit_pass: AuditPass
+    ) -> None:
+        found = self.differences(progress.store, batch, audit_pass) if batch else {}
+        for key, difference in found.items():
+            suspicion = _Suspicion(difference, audit_pass.now, progress.all_since_s)
+            self._suspicions.setdefault(key, suspicion)
 
     def _has_twin(self, key: str, audit_pass: AuditPass) -> bool:
         """Return whether the object's events are split between two aliases of this database."""

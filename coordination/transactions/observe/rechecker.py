@@ -1,7 +1,7 @@
 """Compare audited transactions with the databases again, to find later damage.
 
-Each round compares the newest transactions. Between rounds, a slow pass continues through all older
-ones. If a database may have lost commits, that pass starts over at a higher pace: a re-audit.
+Each round compares the newest transactions, and a slow pass continues through all older ones at a
+fixed pace. If a database may have lost commits, that pass starts over much faster: a re-audit.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
@@ -20,6 +21,10 @@ from coordination.observing.guarantee_checks.comparisons import (
     Comparison,
     TimeBudget,
     resume_comparisons,
+)
+from coordination.observing.guarantee_checks.slow_passes import (
+    saved_slow_passes,
+    slow_pass_evidence,
 )
 from coordination.observing.idle.rest import SAFETY_S
 from coordination.runtime import clock, deadlines
@@ -38,8 +43,13 @@ OTHER_DATABASE_S = 1.0
 """How long a database that no known transaction has used may delay a round."""
 ROUND_EVERY_S = 10.0
 NEWEST = 1_000
-OLDER_PAGE, OLDER_SHARE = 250, 0.05
-REAUDIT_PAGE, REAUDIT_SHARE = 1_000, 0.4
+NEWEST_EVERY_S = 25.0
+SHORT_ROUND = 100
+"""The rounds in between compare only this many. A rollback would affect them first."""
+OLDER_PAGE = 1_000
+OLDER_EVERY_S = 25.0
+REAUDIT_PAGE = 1_000
+REAUDIT_SHARE = 0.4
 REAUDIT_RECENT = timedelta(hours=1)
 """The verdict cannot hold until a re-audit has gone back this far."""
 RETENTION_SHARE = 0.9
@@ -62,8 +72,11 @@ class Rechecker:
         self._window_ms: int = state.get("window_ms", _window_ms(is_known=not saved))
         self._window_at: datetime | None = None
         self._round_at = -math.inf
-        self._rested_at: float | None = None
-        self._budgets = {False: TimeBudget(OLDER_SHARE), True: TimeBudget(REAUDIT_SHARE)}
+        self._newest_at = -math.inf
+        self._older_at = -math.inf
+        self._slow_pass = next(iter(saved_slow_passes(saved).values()), None)
+        """The progress of the pass, which covers all databases together."""
+        self._reaudit_budget = TimeBudget(REAUDIT_SHARE)
         self._reachable: set[str] = set()
         self._errors: dict[str, str] = {}
         """The databases that are skipped until the next round."""
@@ -77,7 +90,7 @@ class Rechecker:
         saved: Mapping[str, Any],
         now: datetime,
     ) -> list[AtomicityFinding]:
-        """Run a round if one is due, or else continue the pass. Return the findings, new or not.
+        """Run a round if one is due, and continue the pass. Return the findings, new or not.
 
         `databases` are those on which the verdict depends. Raises the errors of `database.run` for
         the coordinator's database.
@@ -89,38 +102,45 @@ class Rechecker:
         # Recent rows do not name every database, least of all after the coordinator has lost rows.
         aliases = sorted({*databases, *retention_loop.databases()})
         self.comparisons = resume_comparisons({}, sorted(databases), now) | self.comparisons
-        # After a rest, the slow pass makes up for the steps that were skipped.
-        rested_s = int(min(ROUND_EVERY_S, started - (self._rested_at or started)))
-        self._rested_at = None
+        findings: list[AtomicityFinding] = []
         if started >= self._round_at + ROUND_EVERY_S or reachable != self._reachable:
             self._errors = dict(unreachable)
-            findings = self._run_round(aliases, now)
+            findings += self._run_round(aliases, now)
             self._round_at, self._reachable = clock.monotonic(), reachable
-            return findings + self._continue_pass(aliases, OLDER_PAGE * (rested_s - 1))
-        rows = REAUDIT_PAGE if self.is_reauditing else OLDER_PAGE * max(1, rested_s)
-        return self._continue_pass(aliases, rows)
+        elif self.is_reauditing and self._reaudit_budget.allows(started):
+            findings += self._continue_pass(aliases, REAUDIT_PAGE, now)
+            self._reaudit_budget.spend(started, clock.monotonic())
+        if not self.is_reauditing and started >= self._older_at + OLDER_EVERY_S:
+            findings += self._continue_pass(aliases, OLDER_PAGE, now)
+        return findings
 
     def begin_rest(self, *, is_used: bool) -> float:
         """Return how long the auditor may rest. `is_used` is whether it has audited anything."""
         if self.is_reauditing:
             return 0.0
-        self._rested_at = clock.monotonic()
         if not (is_used or self.comparisons) and retention_loop.databases() == [self._using]:
             return SAFETY_S  # The poller sees the first transaction or prepared branch.
         return self._round_at + ROUND_EVERY_S - clock.monotonic()
 
-    def _continue_pass(self, aliases: list[str], rows: int) -> list[AtomicityFinding]:
-        budget, findings = self._budgets[self.is_reauditing], list[AtomicityFinding]()
-        while rows > 0 and self._cursors and budget.allows(started := clock.monotonic()):
-            found, _, self._cursors = self._compare(aliases, self._cursors, min(rows, REAUDIT_PAGE))
-            self.is_reauditing &= bool(self._cursors)
-            budget.spend(started, clock.monotonic())
-            findings, rows = findings + found, rows - REAUDIT_PAGE
+    def _continue_pass(
+        self, aliases: list[str], rows: int, now: datetime
+    ) -> list[AtomicityFinding]:
+        if not self._cursors:
+            return []
+        findings, checked, self._cursors = self._compare(aliases, self._cursors, rows)
+        self.is_reauditing &= bool(self._cursors)
+        self._older_at = clock.monotonic()
+        progress = self._slow_pass or Comparison(self._using, now.timestamp())
+        position = min(self._cursors.values(), default="")
+        self._slow_pass = progress.advanced(now, len(checked), after=position)
         return findings
 
     def reaudit(self) -> None:
         """Start over with the newest transactions, and go through all others at a higher pace."""
         self._cursors, self.is_reauditing, self._round_at = {}, True, -math.inf
+        self._newest_at = -math.inf
+        if self._slow_pass is not None:
+            self._slow_pass = self._slow_pass.restarted()
 
     def has_recent_left(self, now: datetime) -> bool:
         """Return whether a re-audit has yet to compare some of the recent transactions."""
@@ -129,6 +149,8 @@ class Rechecker:
 
     def evidence(self, saved: Mapping[str, Any]) -> dict[str, Any]:
         """Return the entries for the verdict's evidence, which several nodes may share."""
+        progress = self._slow_pass
+        passes = [replace(progress, store=using) for using in self.comparisons] if progress else []
         return {
             "recheck": {
                 "window_ms": self._window_ms,
@@ -137,6 +159,7 @@ class Rechecker:
                 "is_reauditing": self.is_reauditing,
             },
             "orphans": saved.get("orphans", {}) | {self._node: self._orphans},
+            **slow_pass_evidence(passes),
         }
 
     def _widen_window(self, now: datetime) -> None:
@@ -158,13 +181,29 @@ class Rechecker:
             if using not in self._errors and database.is_postgresql(using):
                 with self._reading(using):
                     self._inspect(using, now)
-        findings, checked, cursors = self._compare(aliases, None, NEWEST)
-        self._cursors = self._cursors or cursors
-        self.is_reauditing &= bool(self._cursors)
+        return self._compare_newest(aliases, now)
+
+    def _compare_newest(self, aliases: list[str], now: datetime) -> list[AtomicityFinding]:
+        started = clock.monotonic()
+        is_proven = all(each.is_complete(now) for each in self.comparisons.values())
+        is_full = not is_proven or started >= self._newest_at + NEWEST_EVERY_S
+        findings, checked, cursors = self._compare(
+            aliases, None, NEWEST if is_full else SHORT_ROUND
+        )
+        if is_full:
+            self._newest_at = started
+            self._cursors = self._cursors or cursors
+            self.is_reauditing &= bool(self._cursors)
+        if not cursors:
+            self._slow_pass = None
         for using, each in self.comparisons.items():
-            count = sum(any(b.using == using for b in one.branches) for one in checked)
-            error = self._errors.get(using)
-            self.comparisons[using] = each.failed(error) if error else each.advanced(now, count)
+            if error := self._errors.get(using):
+                self.comparisons[using] = each.failed(error)
+            elif is_full or not cursors:
+                count = sum(any(b.using == using for b in one.branches) for one in checked)
+                self.comparisons[using] = each.advanced(now, count)
+            else:
+                self.comparisons[using] = replace(each, batch_at_s=now.timestamp(), error="")
         return findings
 
     def _inspect(self, using: str, now: datetime) -> None:

@@ -41,10 +41,10 @@ def lose_witness(gid):
 
 @pytest.fixture
 def small_pages(monkeypatch):
-    for name in ("NEWEST", "OLDER_PAGE", "REAUDIT_PAGE"):
+    for name in ("SHORT_ROUND", "NEWEST", "OLDER_PAGE", "REAUDIT_PAGE"):
         monkeypatch.setattr(rechecker, name, 2)
-    for name in ("OLDER_SHARE", "REAUDIT_SHARE"):
-        monkeypatch.setattr(rechecker, name, 1)
+    monkeypatch.setattr(rechecker, "REAUDIT_SHARE", 1)
+    monkeypatch.setattr(rechecker, "OLDER_EVERY_S", 0)
 
 
 FORGET = "TRUNCATE concord_transaction, concord_branch, concord_transaction_record"
@@ -106,6 +106,18 @@ def test_replaced_database_withholds_the_verdict_until_the_reaudit_is_done():
     assert state(successor) == "CHECKING"
     until(lambda: state(successor) == "HOLDS")
     assert not LossReport.objects.exists()
+
+
+@pytest.mark.usefixtures("small_pages")
+def test_old_transactions_wait_for_a_slow_pass_that_restarts_continue(monkeypatch):
+    monkeypatch.setattr(rechecker, "OLDER_EVERY_S", 600)
+    oldest, *_ = [move(1) for _ in range(9)]
+    judge()
+    lose_witness(oldest)
+    auditor = an_auditor()
+    assert {state(auditor) for _ in range(6)} == {"HOLDS"}
+
+    assert "VIOLATED" in [state(an_auditor()) for _ in range(3)]
 
 
 def test_pruning_is_no_damage_at_any_stage():

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import Any, Final
 
 from django.db import connections
 from django.db.models import (
     BooleanField,
     Case,
-    Count,
-    F,
     Func,
     IntegerField,
     Q,
@@ -25,9 +22,10 @@ from django.db.models.expressions import BaseExpression
 from django.db.models.fields.json import KT
 from django.db.models.functions import Concat
 
+from coordination.counters.observe.record_lookups import STORED_STATE
 from coordination.counters.observe.records import CounterRecord
 
-from ..database import query_timeout, records_alias
+from ..database import capped_counts, query_timeout, records_alias
 from ..event_log.changes import until_changed
 from ..limits import CHANGE_ROWS, COUNTING_MS
 from ..lists.conditions import any_of, filter_to_q, name_matches, time_at
@@ -41,6 +39,7 @@ from ..lists.pagination import (
     matching_rows,
     seek,
 )
+from ..lists.windows import ListWindow
 from .rows import (
     COUNTER_STATES,
     CounterChangeRow,
@@ -117,22 +116,57 @@ def _own_value(row: CounterRecord) -> int:
 
 @until_changed("counters")
 def count_by_state(now_ms: int) -> dict[str, int]:
-    """Return the number of counters in each state."""
-    with query_timeout() as using:
-        records = CounterRecord.objects.using(using).filter(shard=0)
-        states = records.annotate(shown=state_expression(now_ms)).order_by().values_list("shown")
-        return dict.fromkeys(COUNTER_STATES, 0) | dict(states.annotate(Count("key")))
+    """Count the counters in each state, to just above `COUNT_MAX`."""
+    parts = {
+        state.value: _state_part(records_alias(), state, None, backwards=False, now_ms=now_ms)
+        for state in CounterState
+    }
+    return capped_counts(**parts)
+
+
+@dataclass(frozen=True, slots=True)
+class _NameCursor:
+    sort_values: tuple[str, str]
+
+
+def _state_part(
+    using: str, state: CounterState, cursor: RankCursor | None, *, backwards: bool, now_ms: int
+) -> QuerySet[Any]:
+    """Return the counters in one state that lie beyond the cursor, nearest first."""
+    part = matching_records(using, RowFilter(), now_ms).filter(_in_state(state, now_ms))
+    if state is CounterState.COUNTING:  # found through the index of times, and then sorted
+        return seek(part, RANK_ORDER, cursor, backwards=backwards)
+    by_name = None
+    if cursor is not None and cursor.rank == state.rank:
+        by_name = _NameCursor(cursor.sort_values[1:])
+    elif cursor is not None and (state.rank < cursor.rank) != backwards:
+        return part.none()
+    return seek(part, tuple(BYTEWISE_NAMES), by_name, backwards=backwards)
+
+
+def _selected_states(row_filter: RowFilter) -> list[CounterState] | None:
+    """Return the states that a filter selects, or None if it tests anything else."""
+    terms = row_filter.conditions
+    if any(term.key != "state" or term.negated for term in terms):
+        return None
+    return [state for state in CounterState if all(state in term.values for term in terms)]
 
 
 def _read_page(
     row_filter: RowFilter, cursor: RankCursor | None, *, backwards: bool, now_ms: int, limit: int
 ) -> list[CounterDisplayRow]:
     with query_timeout() as using:
+        if states := _selected_states(row_filter):
+            parts = [
+                _state_part(using, state, cursor, backwards=backwards, now_ms=now_ms)
+                for state in states
+            ]
+            return _merge(parts, backwards=backwards, limit=limit)
         queryset = seek(
             matching_records(using, row_filter, now_ms), RANK_ORDER, cursor, backwards=backwards
         )
         return matching_rows(
-            queryset,
+            WINDOW.cover(using, row_filter, now_ms).restrict(queryset),
             CounterDisplayRow.from_record,
             row_filter=row_filter,
             now_ms=now_ms,
@@ -140,25 +174,45 @@ def _read_page(
         )
 
 
+def _merge(parts: list[QuerySet[Any]], *, backwards: bool, limit: int) -> list[CounterDisplayRow]:
+    """Read the first rows of all parts in one statement, in which no counter changes its state."""
+    first, *others = (part.values(*_COLUMNS)[:limit] for part in parts)
+    records = first.union(*others, all=True) if others else first
+    rows = map(CounterDisplayRow.from_record, records)
+    return sorted(rows, key=lambda row: row.sort_key, reverse=backwards)[:limit]
+
+
 def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[CounterRecord]:
     """Return a queryset that preselects counter records, annotated with the sort columns.
 
     The caller must still test each row with `row_filter.matches()`.
     """
-    queryset = CounterRecord.objects.using(using).filter(shard=0)
-    queryset = queryset.annotate(
-        rank=Case(When(disputed="", then=Value(1)), default=Value(0), output_field=IntegerField()),
-        **BYTEWISE_NAMES,
+    counters = CounterRecord.objects.using(using).filter(shard=0).alias(stored_state=STORED_STATE)
+    rank = Case(
+        When(stored_state="disputed", then=CounterState.DISPUTED.rank),
+        When(stored_state="deleted", then=CounterState.DELETED.rank),
+        default=CounterState.STILL.rank,
+        output_field=IntegerField(),
     )
-    if any(term.key == "state" for term in row_filter.terms):
-        queryset = queryset.annotate(shown=state_expression(now_ms))
-    return queryset.filter(filter_to_q(row_filter, _condition))
+    condition = filter_to_q(row_filter, lambda term: _condition(term, now_ms))
+    return counters.alias(rank=rank, **BYTEWISE_NAMES).filter(condition)
 
 
-def _condition(term: FilterTerm) -> Q:
+def _in_state(state: str, now_ms: int) -> Q:
+    is_recent = Q(changed_at__gt=time_at(ms=now_ms - COUNTING_MS), last__isnull=False)
+    match state:
+        case CounterState.COUNTING:
+            return Q(stored_state="normal") & is_recent
+        case CounterState.STILL:
+            return Q(stored_state="normal") & ~is_recent
+        case _:
+            return Q(stored_state=str(state))
+
+
+def _condition(term: FilterTerm, now_ms: int) -> Q:
     match term.key:
         case "state":
-            return Q(shown__in=term.values)
+            return any_of(_in_state(state, now_ms) for state in term.values)
         case "store":
             return Q(store__in=term.values)
         case "name":
@@ -187,23 +241,17 @@ class _TextContains(Func):
 
 def state_expression(now_ms: int) -> BaseExpression:
     """Return the SQL equivalent of `CounterDisplayRow.state_at()`."""
-    counting_since = time_at(ms=now_ms) - timedelta(milliseconds=COUNTING_MS)
-    return Case(
-        When(~Q(disputed=""), then=Value(CounterState.DISPUTED.value)),
-        When(gap=True, then=Value(CounterState.UNKNOWN.value)),
-        When(
-            Q(value=F("minimum")) | Q(value=F("maximum")),
-            then=Value(CounterState.AT_BOUND.value),
-        ),
-        When(
-            Q(changed_at__gt=counting_since) & Q(last__isnull=False),
-            then=Value(CounterState.COUNTING.value),
-        ),
-        default=Value(CounterState.STILL.value),
-        output_field=TextField(),
-    )
+    cases = (When(_in_state(state, now_ms), then=Value(state)) for state in COUNTER_STATES)
+    return Case(*cases, output_field=TextField())
 
 
+WINDOW: Final = ListWindow(
+    records=matching_records,
+    column="changed_at",
+    indexed_keys=("state", "name"),
+    is_ordered_by_time=False,
+    also=lambda _using, row_filter: Q(disputed__gt="") | Q(name__in=row_filter.texts),
+)
 LIST: Final = ListQueries(
     read=_read_page, cursor_of=RankCursor.of, cursor_from=RankCursor.parse, counts=count_by_state
 )

@@ -33,15 +33,22 @@ class CounterState(StrEnum):
     """The displayed value may be wrong, because events were lost since the counter's last full
     snapshot.
     """
+    DELETED = "deleted"
+    """The counter was deleted. Its record stays for as long as its history."""
     AT_BOUND = "at_bound"
     """The counter is at its minimum or maximum, as declared by the last caller that used it."""
     COUNTING = "counting"
     STILL = "still"
 
+    @property
+    def rank(self) -> int:
+        """The state's group in the list: violations come first, and deleted counters last."""
+        return {CounterState.DISPUTED: 0, CounterState.DELETED: 2}.get(self, 1)
+
 
 COUNTER_STATES: Final = tuple(state.value for state in CounterState)
 COUNTER_GRAMMAR: Final = FilterGrammar(
-    keys=("state", "name", "value", "store"),
+    keys=("state", "name", "value", "store", "window"),
     choices={"state": COUNTER_STATES},
     time=TimeSource(column="changed_at", attribute="changed_ms"),
 )
@@ -162,8 +169,8 @@ class CounterDisplayRow:
 
     @property
     def sort_key(self) -> tuple[int, str, str]:
-        """The sort key: counters with an open violation first, then by name."""
-        return (0 if self.disputed else 1, self.name, self.key)
+        """The sort key: the rank of the state, which is the same at any time, then the name."""
+        return (self.state_at(self.changed_ms).rank, self.name, self.key)
 
     @property
     def search_text(self) -> str:
@@ -194,6 +201,8 @@ class CounterDisplayRow:
             return CounterState.DISPUTED
         if self.gap:
             return CounterState.UNKNOWN
+        if self.last is not None and self.last.kind == "counter.deleted":
+            return CounterState.DELETED
         if self.value in (self.minimum, self.maximum):
             return CounterState.AT_BOUND
         counting = self.last is not None and now_ms - self.changed_ms < COUNTING_MS

@@ -21,6 +21,7 @@ from ..format import labels
 from ..format.guarantee_descriptions import COUNTING
 from ..format.links import counter_url
 from ..format.timestamps import now_ms
+from ..limits import COUNT_MAX
 from ..lists.quick_filters import Facets, by_state
 from ..lists.views import ListPage
 from ..package import reverse_page
@@ -53,7 +54,7 @@ PAGE: Final = ListPage(
     name="counters",
     title=gettext_lazy("Counters"),
     order=gettext_lazy("disputed first, then by name"),
-    fast_keys=gettext_lazy("state, name or store"),
+    fast_keys=gettext_lazy("state, whole name or time"),
     grammar=COUNTER_GRAMMAR,
     queries=LIST,
     table=TABLE,
@@ -66,7 +67,9 @@ PAGE: Final = ListPage(
             CounterState.DISPUTED,
             CounterState.UNKNOWN,
             CounterState.STILL,
-        )
+            CounterState.DELETED,
+        ),
+        count_max=COUNT_MAX,
     ),
 )
 

@@ -69,5 +69,5 @@ def number(value: int) -> str:
 
 
 def capped(value: int, limit: int) -> str:
-    """Format a count, as `10,000+` if it exceeds the limit at which counting stopped."""
+    """Format a count, as `1,000+` if it exceeds the limit at which counting stopped."""
     return f"{limit:,}+" if value > limit else f"{value:,}"

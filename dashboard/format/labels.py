@@ -95,6 +95,7 @@ LOCK_KIND_ICONS: Final[dict[str, str]] = {
 COUNTER_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
     "disputed": (_("Disputed"), "bad", "bad", False),
     "unknown": (_("Unknown"), "unknown", "unknown", False),
+    "deleted": (_("Deleted"), "trash", "idle", False),
     "at_bound": (_("At bound"), "bar", "wait", False),
     "counting": (_("Counting"), "counter", "busy", False),
     "still": (_("Idle"), "ended", "idle", False),

@@ -20,6 +20,7 @@ from ..lists.filters import FilterGrammar, FilterTerm, RowFilter, TimeSource
 from ..lists.globs import glob_pattern
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
+from ..lists.windows import ListWindow
 from .rows import FIELDS, InterventionRow
 
 _RESULTS: Final = {
@@ -27,7 +28,7 @@ _RESULTS: Final = {
 }
 """The status for each value of the filter key `result`."""
 INTERVENTION_GRAMMAR: Final = FilterGrammar(
-    keys=("operator", "action", "type", "result", "via", "address"),
+    keys=("operator", "action", "type", "result", "via", "address", "window"),
     choices={
         "type": (
             *("transaction", "lock", "counter", "queue", "cache", "worker", "violation"),
@@ -125,6 +126,9 @@ TABLE: Final = RecordTable(
     records=_records,
     to_row=InterventionRow.from_record,
     fields=FIELDS,
+    window=ListWindow(
+        records=_records, column="at", also=lambda _using, row_filter: Q(name__in=row_filter.texts)
+    ),
     sorts=(
         SortColumn(key="time", label=_("Time"), by="at", descending=True),
         SortColumn(key="operator", label=_("Operator"), by="actor"),

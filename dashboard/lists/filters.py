@@ -159,7 +159,9 @@ class RowFilter:
         return Window.parse(sizes[-1]) if sizes else Window()
 
     def with_window(self, window: Window) -> RowFilter:
-        """Return a copy that asks for another window."""
+        """Return a copy that asks for another window. The default one needs no term."""
+        if window == Window():
+            return RowFilter(terms=self.conditions)
         term = FilterTerm(key=WINDOW_KEY, values=(str(window),))
         return RowFilter(terms=(*self.conditions, term))
 

@@ -1,7 +1,7 @@
 """Queries for a lock's history and for the lock list.
 
-The list shows locks with an open violation first and free ones last. Within each group, it sorts by
-most waiters, then by name.
+The list shows locks with an open violation and then those in use, by most waiters and by name.
+Free locks follow by their last use, which is the only order in which packed records can be read.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from typing import Any, Final, Self
 from django.db.models import (
     BooleanField,
     Case,
-    Count,
     F,
     FloatField,
     Func,
@@ -28,9 +27,10 @@ from django.db.models import (
 from django.db.models.expressions import BaseExpression
 from django.db.models.functions import Collate
 
+from coordination.locks.observe.record_lookups import IN_USE_OR_VIOLATED, has_name
 from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusal
 
-from ..database import query_timeout, records_alias
+from ..database import capped_counts, query_timeout, records_alias
 from ..event_log.changes import until_changed
 from ..limits import ENDING_MS, ENDING_SHARE, GRANT_ROWS, REFUSAL_ROWS
 from ..lists.conditions import (
@@ -41,8 +41,11 @@ from ..lists.conditions import (
     time_at,
 )
 from ..lists.filters import FilterTerm, RowFilter
+from ..lists.globs import is_literal
 from ..lists.pagination import ListQueries, columns, matching_rows, seek
+from ..lists.windows import ListWindow
 from .rows import (
+    IDLE_RANK,
     LOCK_STATES,
     LockDisplayRow,
     LockGrantRow,
@@ -53,8 +56,10 @@ from .rows import (
 WITH_WAITERS: Final = "queued"
 """The key under which `count_by_state()` returns the number of locks that have waiters."""
 _COLUMNS: Final = columns(LockRecord)
-_CURSOR: Final = re.compile(r"^([0-2])\.(\d{1,9})\.(\S{1,100} \S{1,20} .{1,200})$")
-_ORDER: Final = ("rank", "-waiting", "name_c", "key_c")
+_CURSOR: Final = re.compile(r"^([0-2])\.(\d{1,17})\.(\S{1,100} \S{1,20} .{1,200})$")
+_ACTIVE_ORDER: Final = ("rank", "-waiting", "name_c", "key_c")
+_IDLE_ORDER: Final = ("-changed_at", "key_c")
+_IDLE: Final = Q(disputed="", holding=0, waiting=0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,27 +67,35 @@ class LockCursor:
     """A position in the lock list: the sort key of a row."""
 
     rank: int
-    waiting: int
+    position: int
+    """The number of waiters or, for an idle lock, its last change in epoch microseconds."""
     key: str
 
     @classmethod
     def of(cls, row: LockDisplayRow) -> Self:
         """Return the cursor at `row`."""
-        return cls(rank=row.sort_key[0], waiting=row.waiting, key=row.key)
+        return cls(rank=row.sort_key[0], position=-row.sort_key[1], key=row.key)
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
         """Parse a cursor from a URL parameter. Return None if it is invalid."""
         match = _CURSOR.match(text) if text.isprintable() else None
-        return match and cls(rank=int(match[1]), waiting=int(match[2]), key=match[3])
+        return match and cls(rank=int(match[1]), position=int(match[2]), key=match[3])
 
     def __str__(self) -> str:
-        return f"{self.rank}.{self.waiting}.{self.key}"
+        return f"{self.rank}.{self.position}.{self.key}"
 
     @property
-    def sort_values(self) -> tuple[int, int, str, str]:
-        """The rank (priority group), waiter count, name and key of the lock at the cursor."""
-        return self.rank, self.waiting, self.key.split(" ", 2)[2], self.key
+    def is_idle(self) -> bool:
+        """Whether the cursor is among the locks that are neither in use nor violated."""
+        return self.rank == IDLE_RANK
+
+    @property
+    def sort_values(self) -> tuple[Any, ...]:
+        """The values of the columns by which the cursor's part of the list is sorted."""
+        if self.is_idle:
+            return time_at(us=self.position), self.key
+        return self.rank, self.position, self.key.split(" ", 2)[2], self.key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,25 +145,36 @@ def _refusals(key: str) -> tuple[LockRefusalRow, ...]:
 
 @until_changed("locks")
 def count_by_state(now_ms: int) -> dict[str, int]:
-    """Return the number of locks in each state, and the number that have waiters."""
-    with query_timeout() as using:
-        records = LockRecord.objects.using(using).annotate(shown=state_expression(now_ms))
-        states = records.order_by().values_list("shown").annotate(Count("key"))
-        counts = dict.fromkeys(LOCK_STATES, 0) | dict(states)
-        counts[WITH_WAITERS] = LockRecord.objects.using(using).filter(waiting__gt=0).count()
-    return counts
+    """Count the locks in each state and those that have waiters, to just above `COUNT_MAX`."""
+    records = LockRecord.objects.alias(shown=state_expression(now_ms))
+    parts = {state: records.filter(_in_state(state)) for state in LOCK_STATES}
+    parts[WITH_WAITERS] = records.filter(waiting__gt=0)
+    return capped_counts(**parts)
 
 
 def _read_page(
     row_filter: RowFilter, cursor: LockCursor | None, *, backwards: bool, now_ms: int, limit: int
 ) -> list[LockDisplayRow]:
+    rows: list[LockDisplayRow] = []
     with query_timeout() as using:
-        queryset = seek(
-            matching_records(using, row_filter, now_ms), _ORDER, cursor, backwards=backwards
-        )
-        return matching_rows(
-            queryset, LockDisplayRow.from_record, row_filter=row_filter, now_ms=now_ms, limit=limit
-        )
+        records = matching_records(using, row_filter, now_ms)
+        coverage = WINDOW.cover(using, row_filter, now_ms)
+        for is_idle in (backwards, not backwards):
+            if cursor is not None and cursor.is_idle != is_idle:
+                continue
+            part = records.filter(_IDLE if is_idle else IN_USE_OR_VIOLATED)
+            order = _IDLE_ORDER if is_idle else _ACTIVE_ORDER
+            # A lock that is released between the two queries must not be listed twice.
+            part = part.exclude(key__in=[row.key for row in rows])
+            rows += matching_rows(
+                coverage.restrict(seek(part, order, cursor, backwards=backwards)),
+                LockDisplayRow.from_record,
+                row_filter=row_filter,
+                now_ms=now_ms,
+                limit=limit - len(rows),
+            )
+            cursor = None
+    return rows
 
 
 def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[LockRecord]:
@@ -161,25 +185,38 @@ def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet
     Names are sorted bytewise, as in Python and JavaScript.
     """
     queryset = LockRecord.objects.using(using).annotate(
-        rank=Case(
-            When(~Q(disputed=""), then=Value(0)),
-            When(Q(holding__gt=0) | Q(waiting__gt=0), then=Value(1)),
-            default=Value(2),
-            output_field=IntegerField(),
-        ),
+        rank=Case(When(disputed="", then=Value(1)), default=Value(0), output_field=IntegerField()),
         name_c=Collate("name", "C"),
         key_c=Collate("key", "C"),
     )
-    if any(term.key == "state" for term in row_filter.terms):
-        queryset = queryset.annotate(shown=state_expression(now_ms))
-    matching: QuerySet[LockRecord] = queryset.filter(filter_to_q(row_filter, _condition))
-    return matching
+    condition = filter_to_q(row_filter, lambda term: _condition(term, using))
+    matching: QuerySet[LockRecord] = queryset.alias(shown=state_expression(now_ms))
+    return matching.filter(condition)
 
 
-def _condition(term: FilterTerm) -> Q:
+def _in_state(state: str) -> Q:
+    """Match a state by indexed columns. Only locks with a holder need the alias `shown`."""
+    with_holder = Q(holding__gt=0, shown=state)
+    without_holder = Q(disputed="", gap=False, holding=0)
+    match state:
+        case LockState.DISPUTED:
+            return Q(disputed__gt="")
+        case LockState.UNKNOWN:
+            return Q(disputed="", gap=True)
+        case LockState.RAN_OUT:
+            return with_holder | (without_holder & Q(last_end="expired"))
+        case LockState.FREE:
+            return with_holder | (without_holder & ~Q(last_end="expired"))
+        case _:
+            return with_holder
+
+
+def _condition(term: FilterTerm, using: str) -> Q:
     match term.key:
         case "state":
-            return Q(shown__in=term.values)
+            return any_of(map(_in_state, term.values))
+        case "name" if all(map(is_literal, term.values)):
+            return has_name(term.values, using)
         case "store" | "kind":
             return Q(**{f"{term.key}__in": term.values})
         case "name":
@@ -278,6 +315,12 @@ class _LessThan(Func):
     output_field = BooleanField()
 
 
+WINDOW: Final = ListWindow(
+    records=matching_records,
+    column="changed_at",
+    indexed_keys=("state", "name", "queue"),
+    also=lambda using, row_filter: IN_USE_OR_VIOLATED | has_name(row_filter.texts, using),
+)
 LIST: Final = ListQueries(
     read=_read_page, cursor_of=LockCursor.of, cursor_from=LockCursor.parse, counts=count_by_state
 )

@@ -22,7 +22,7 @@ from coordination.security.redaction import redact
 from coordination.translatable import Text
 
 from ..format import labels
-from ..format.timestamps import epoch_ms
+from ..format.timestamps import epoch_ms, epoch_us
 from ..limits import ENDING_MS, ENDING_SHARE
 from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
 from ..lists.globs import matches_any_glob
@@ -46,9 +46,11 @@ class LockState(StrEnum):
     FREE = "free"
 
 
+IDLE_RANK: Final = 2
+"""The list's last group: the locks without a holder, a waiter or a violation."""
 LOCK_STATES: Final = tuple(state.value for state in LockState)
 LOCK_GRAMMAR: Final = FilterGrammar(
-    keys=("state", "name", "owner", "queue", "store", "kind"),
+    keys=("state", "name", "owner", "queue", "store", "kind", "window"),
     choices={"state": LOCK_STATES, "kind": tuple(kind.value for kind in ResourceKind)},
     time=TimeSource(column="changed_at", attribute="changed_ms"),
 )
@@ -151,7 +153,7 @@ class LockDisplayRow:
     token: int
     until_ms: int | None
     last_end: str
-    changed_ms: int
+    changed_us: int
     hold_ms_p95: int | None
     disputed: str
     gap: bool
@@ -174,7 +176,7 @@ class LockDisplayRow:
             token=int(row["token"]),
             until_ms=epoch_ms(row["until"]),
             last_end=row["last_end"],
-            changed_ms=epoch_ms(row["changed_at"]) or 0,
+            changed_us=epoch_us(row["changed_at"]) or 0,
             hold_ms_p95=row["hold_ms_p95"],
             disputed=row["disputed"],
             gap=bool(row["gap"]),
@@ -197,10 +199,16 @@ class LockDisplayRow:
     def sort_key(self) -> tuple[int, int, str, str]:
         """The sort key: locks with an open violation first, free locks last.
 
-        Within each group, locks are sorted by most waiters, then by name.
+        Free locks are sorted by their last use, and the others by most waiters, then by name.
         """
-        rank = 0 if self.disputed else 1 if self.holding or self.waiting else 2
-        return (rank, -self.waiting, self.name, self.key)
+        if self.disputed or self.holding or self.waiting:
+            return (0 if self.disputed else 1, -self.waiting, self.name, self.key)
+        return (IDLE_RANK, -self.changed_us, "", self.key)
+
+    @property
+    def changed_ms(self) -> int:
+        """When a holder or waiter last changed, in epoch milliseconds."""
+        return self.changed_us // 1000
 
     @property
     def kind_label(self) -> Text:
@@ -308,7 +316,7 @@ class LockDisplayRow:
         return self.to_json() | {
             "holders": [each.to_json() for each in self.holders],
             "waiters": [each.to_json() for each in self.waiters],
-            "changed": self.changed_ms,
+            "changed": self.changed_us / 1000,  # fractional, to sort as the server does
         }
 
 

@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from ..lists.export import time_value
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
-from .queries import matching_records, state_expression
+from .queries import WINDOW, matching_records, state_expression
 from .rows import LockDisplayRow
 
 _HOLDER: Final = NullIf("owner", Value(""), output_field=TextField())
@@ -24,6 +24,7 @@ def _holders(row: LockDisplayRow) -> list[str]:
 TABLE: Final = RecordTable(
     records=matching_records,
     to_row=LockDisplayRow.from_record,
+    window=WINDOW,
     sorts=(
         SortColumn(key="name", label=_("Name"), by="name"),
         SortColumn(key="state", label=_("State"), by=state_expression),

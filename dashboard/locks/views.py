@@ -24,7 +24,7 @@ from ..format import labels
 from ..format.guarantee_descriptions import EXCLUSION
 from ..format.links import lock_url
 from ..format.timestamps import now_ms
-from ..limits import GRANT_ROWS, WAITER_ROWS
+from ..limits import COUNT_MAX, GRANT_ROWS, WAITER_ROWS
 from ..lists.bulk_actions import RowAction, render_results, run_each
 from ..lists.filters import FilterTerm
 from ..lists.quick_filters import Facet, Facets, by_state
@@ -82,8 +82,8 @@ _WITH_WAITERS_FACET: Final = Facet(
 PAGE: Final = ListPage(
     name="locks",
     title=gettext_lazy("Locks"),
-    order=gettext_lazy("in use first, then most waiters, then by name"),
-    fast_keys=gettext_lazy("state, name or store"),
+    order=gettext_lazy("in use first, then most recently used"),
+    fast_keys=gettext_lazy("state, whole name or time"),
     grammar=LOCK_GRAMMAR,
     queries=LIST,
     table=TABLE,
@@ -100,7 +100,8 @@ PAGE: Final = ListPage(
                 LockState.UNKNOWN,
                 LockState.FREE,
             ),
-        ]
+        ],
+        count_max=COUNT_MAX,
     ),
 )
 

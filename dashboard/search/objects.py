@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -13,31 +15,34 @@ from django.db.models import Q, QuerySet
 from django.db.models.functions import Length
 from django.utils.translation import gettext as _
 
+from coordination.admin_base.windows import Window
 from coordination.caches.observe.records import CacheRecord
-from coordination.counters.observe.records import CounterRecord
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError
 from coordination.health.records import Incident
 from coordination.kernel.transaction_ids import is_gid, parse_branch_gid
-from coordination.locks.observe.records import LockRecord
 from coordination.queues.observe.records import QueueRecord
 from coordination.runtime.retry import RetryBackoff
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.workers.heartbeat_store import get_heartbeat_store
 
 from ..caches.ring_queries import find_rings
+from ..counters import queries as counter_queries
 from ..database import QueryTimeoutError, query_timeout, records_alias
 from ..format import links
+from ..format.timestamps import now_ms
 from ..limits import OUTAGE_S
-from ..lists.filters import FilterTerm
+from ..lists.filters import FilterTerm, RowFilter
+from ..lists.windows import ListWindow
+from ..locks import queries as lock_queries
 from ..package import reverse_page
 from ..queues.detail_queries import find_messages
 from ..task_results.details import find_task_result
+from ..transactions import queries as transaction_queries
 from .results import SearchResult
 
 logger = logging.getLogger(__name__)
 
-_RECENT_TRANSACTIONS: Final = 20_000
 _RECENT_INCIDENTS: Final = 200
 _ID_PART: Final = re.compile(r"[a-z0-9_-]*[0-9a-f]{6}[0-9a-f-]*")
 _ID_TAIL: Final = re.compile(r"[0-9a-f]{6}")
@@ -49,21 +54,40 @@ Otherwise an unreachable Redis would delay the results of every keystroke.
 """
 
 
-def find_objects(text: str, limit: int) -> tuple[list[SearchResult], bool]:
-    """Search for locks, transactions and other objects that match `text`.
+@dataclass(slots=True, kw_only=True)
+class ObjectSearch:
+    """One search: its text and window, its results, and what it left out."""
 
-    Return up to `limit` results of each kind, and whether every kind could be searched.
-    """
-    results: list[SearchResult] = []
-    is_complete = True
-    for find in _FINDERS if text else ():
+    text: str
+    window: Window
+    results: list[SearchResult] = field(default_factory=list)
+    is_complete: bool = True
+    """Whether every kind of object could be searched."""
+    is_windowed: bool = False
+    """Whether some old objects were compared only by their whole name."""
+
+    def covered(self, source: ListWindow, *order: str) -> QuerySet[Any]:
+        """Return the records of a list in which to search."""
+        using = records_alias()
+        by_text = RowFilter(terms=(FilterTerm(key="text", values=(self.text,)),))
+        coverage = source.cover(using, by_text.with_window(self.window), now_ms())
+        self.is_windowed |= coverage.is_partial
+        return coverage.restrict(source.records(using, RowFilter(), now_ms()).order_by(*order))
+
+
+def find_objects(text: str, limit: int, window: Window | None = None) -> ObjectSearch:
+    """Search for up to `limit` locks, transactions and objects of each other kind."""
+    search = ObjectSearch(text=text, window=window or Window())
+    finders = [partial(find, search) for find in _WINDOWED_FINDERS]
+    finders += [partial(find, text) for find in _FINDERS]
+    for find in finders if text else ():
         try:
             with query_timeout():
-                results += [*find(text, limit)][:limit]
+                search.results += [*find(limit)][:limit]
         except (QueryTimeoutError, DatabaseError, CoordinationError) as error:
             logger.info("A search of the dashboard is incomplete: %r", error)
-            is_complete = False
-    return results, is_complete
+            search.is_complete = False
+    return search
 
 
 def _by_name(
@@ -78,8 +102,10 @@ def _by_name(
     return matching.order_by(Length(column), "pk").values_list(column, *others)[:limit]
 
 
-def _locks(text: str, limit: int) -> Iterator[SearchResult]:
-    for name, store, kind in _by_name(LockRecord.objects.all(), text, limit, "store", "kind"):
+def _locks(search: ObjectSearch, limit: int) -> Iterator[SearchResult]:
+    text = search.text
+    records = search.covered(lock_queries.WINDOW)
+    for name, store, kind in _by_name(records, text, limit, "store", "kind"):
         yield SearchResult(
             kind=_("Lock"),
             icon="lock",
@@ -90,8 +116,9 @@ def _locks(text: str, limit: int) -> Iterator[SearchResult]:
         )
 
 
-def _counters(text: str, limit: int) -> Iterator[SearchResult]:
-    for name, store in _by_name(CounterRecord.objects.filter(shard=0), text, limit, "store"):
+def _counters(search: ObjectSearch, limit: int) -> Iterator[SearchResult]:
+    text = search.text
+    for name, store in _by_name(search.covered(counter_queries.WINDOW), text, limit, "store"):
         url = links.counter_url(store, name)
         yield SearchResult(
             kind=_("Counter"), icon="counter", name=name, url=url, detail=store, exact=name == text
@@ -124,19 +151,9 @@ def _rings(text: str, limit: int) -> Iterator[SearchResult]:
         )
 
 
-def _recent_transactions() -> QuerySet[TransactionRecord]:
-    """Return the newest transaction records.
-
-    A substring search is limited to these records, because it cannot use an index.
-    """
-    records = TransactionRecord.objects.using(records_alias()).order_by("-begun_at")
-    times = records.filter(begun_at__isnull=False).values_list("begun_at", flat=True)
-    oldest = times[_RECENT_TRANSACTIONS - 1 : _RECENT_TRANSACTIONS].first()
-    return records if oldest is None else records.filter(begun_at__gte=oldest)
-
-
-def _transactions(text: str, limit: int) -> Iterator[SearchResult]:
+def _transactions(search: ObjectSearch, limit: int) -> Iterator[SearchResult]:
     """Find transactions by gid, branch id, part of a gid or idempotency key."""
+    text = search.text
     part = text.lower().lstrip("….")
     gid = branch[0] if (branch := parse_branch_gid(part)) else part
     records: QuerySet[TransactionRecord]
@@ -144,7 +161,9 @@ def _transactions(text: str, limit: int) -> Iterator[SearchResult]:
         records = TransactionRecord.objects.using(records_alias()).filter(gid=gid)
     else:
         by_part = Q(gid__contains=part) if _ID_PART.fullmatch(part) else Q()
-        records = _recent_transactions().filter(Q(key=text) | by_part)
+        records = search.covered(transaction_queries.WINDOW, "-begun_at").filter(
+            Q(key=text) | by_part
+        )
     for found, name, key in records.values_list("gid", "name", "key")[:limit]:
         is_tail = _ID_TAIL.fullmatch(part) is not None and found.endswith(part)
         yield SearchResult(
@@ -157,12 +176,14 @@ def _transactions(text: str, limit: int) -> Iterator[SearchResult]:
         )
 
 
-def _transaction_names(text: str, limit: int) -> Iterator[SearchResult]:
-    matching = _recent_transactions().filter(name__icontains=text).order_by("name")
+def _transaction_names(search: ObjectSearch, limit: int) -> Iterator[SearchResult]:
+    text = search.text
+    matching = search.covered(transaction_queries.WINDOW, "name").filter(name__icontains=text)
     for name in matching.values_list("name", flat=True).distinct()[:limit]:
         # A comma or a quotation mark cannot be written in a filter value, but `?` matches it.
         term = FilterTerm(key="name", values=(re.sub('[,"]', "?", name),))
-        url = f"{reverse_page('transactions')}?{urlencode({'q': term})}"
+        by_name = RowFilter(terms=(term,)).with_window(search.window)
+        url = f"{reverse_page('transactions')}?{urlencode({'q': by_name})}"
         yield SearchResult(
             kind=_("Transactions"), icon="tx", name=name, url=url, exact=name == text
         )
@@ -228,7 +249,8 @@ def _incidents(text: str, limit: int) -> Iterator[SearchResult]:
             )
 
 
-_FINDERS: Final[tuple[Callable[[str, int], Iterable[SearchResult]], ...]] = (
-    *(_transactions, _transaction_names, _locks, _counters, _queues, _task_results, _messages),
+_WINDOWED_FINDERS: Final = (_transactions, _transaction_names, _locks, _counters)
+_FINDERS: Final[tuple[Callable[[str, int], Iterator[SearchResult]], ...]] = (
+    *(_queues, _task_results, _messages),
     *(_caches, _rings, _workers, _incidents),
 )

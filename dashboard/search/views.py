@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import tzinfo
 from typing import Any, Final
 
@@ -10,6 +11,8 @@ from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect, JsonResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
+
+from coordination.admin_base.windows import WINDOW_KEY, Window
 
 from ..counters import views as counter_views
 from ..database import QueryTimeoutError
@@ -26,7 +29,7 @@ from ..queues import views as queue_views
 from ..transactions import views as transaction_views
 from ..web.page import render_page
 from ..web.permissions import viewer_required
-from .objects import find_objects
+from .objects import ObjectSearch, find_objects
 from .pages import find_pages
 from .results import SearchResult, rank_results
 
@@ -47,13 +50,16 @@ _QUOTES: Final = frozenset({'""', "''", "``", "“”"})
 def search(request: HttpRequest) -> HttpResponse:
     """Render the search results, or redirect if just one result matches or matches exactly."""
     query = _query(request)
-    results, is_complete = _find(query, _PAGE_RESULTS)
+    window, error = _window(request)
+    found = _find(query, _PAGE_RESULTS, window)
+    results = found.results
     exact = {each.url for each in results if each.exact}
     if len(exact) == 1 and "all" not in request.GET:
         return HttpResponseRedirect(exact.pop())
-    lists = [*_matching_lists(query, viewer_zone(request))] if query else []
+    lists = [*_matching_lists(query, viewer_zone(request), window)] if query else []
+    is_exhaustive = found.is_complete and not found.is_windowed
     targets = {each.url for each in results or lists}
-    if len(targets) == 1 and len(lists) <= 1 and is_complete and "all" not in request.GET:
+    if len(targets) == 1 and len(lists) <= 1 and is_exhaustive and "all" not in request.GET:
         return HttpResponseRedirect(targets.pop())
     return render_page(
         request,
@@ -63,7 +69,10 @@ def search(request: HttpRequest) -> HttpResponse:
         data={"snapshot": True},
         query=query,
         results=[*results, *lists],
-        is_complete=is_complete,
+        is_complete=found.is_complete,
+        window=window,
+        window_notice=_window_notice(found),
+        error=error,
         limit=_PAGE_RESULTS,
     )
 
@@ -72,8 +81,29 @@ def search(request: HttpRequest) -> HttpResponse:
 @viewer_required
 def palette(request: HttpRequest) -> HttpResponse:
     """Return the best search results as JSON, for the command palette."""
-    results, is_complete = _find(_query(request), _PALETTE_RESULTS)
-    return JsonResponse({"results": [each.to_json() for each in results], "complete": is_complete})
+    found = _find(_query(request), _PALETTE_RESULTS, Window())
+    results = [each.to_json() for each in found.results]
+    return JsonResponse(
+        {"results": results, "complete": found.is_complete, "window": _window_notice(found)}
+    )
+
+
+def _window(request: HttpRequest) -> tuple[Window, str]:
+    """Return the requested window, or else the default one and an error message."""
+    try:
+        return Window.parse(request.GET.get(WINDOW_KEY, str(Window()))), ""
+    except ValueError as error:
+        return Window(), str(error)
+
+
+def _window_notice(found: ObjectSearch) -> str:
+    if not found.is_windowed:
+        return ""
+    message = _(
+        "The {count} most recent locks, counters and transactions were searched. Older ones are "
+        "found by their whole name or id."
+    )
+    return message.format(count=f"{found.window.rows:,}")
 
 
 def _query(request: HttpRequest) -> str:
@@ -81,11 +111,11 @@ def _query(request: HttpRequest) -> str:
     return "".join(filter(str.isprintable, text))
 
 
-def _find(query: str, limit: int) -> tuple[list[SearchResult], bool]:
+def _find(query: str, limit: int, window: Window) -> ObjectSearch:
     # An id that is copied from a log or from JSON often comes with its quotation marks.
     text = query[1:-1] if query[:1] + query[1:][-1:] in _QUOTES else query
-    objects, is_complete = find_objects(text, limit)
-    return rank_results([*_find_used_pages(text), *objects], text), is_complete
+    found = find_objects(text, limit, window)
+    return replace(found, results=rank_results([*_find_used_pages(text), *found.results], text))
 
 
 def _find_used_pages(text: str) -> list[SearchResult]:
@@ -101,12 +131,14 @@ def _find_used_pages(text: str) -> list[SearchResult]:
     return [page for page in pages if page.url not in unused_urls]
 
 
-def _matching_lists(query: str, zone: tzinfo) -> Iterator[SearchResult]:
+def _matching_lists(query: str, zone: tzinfo, window: Window) -> Iterator[SearchResult]:
     """Yield a link to each list in which the query, read as a filter (`state:held`), finds rows."""
     for page in _LISTS:
         detail = _("all rows that match")
         try:
             row_filter = parse_filter(query, page.grammar, zone)
+            if WINDOW_KEY in page.grammar.keys and window != Window():
+                row_filter = row_filter.with_window(window)
             if not page.has_match(row_filter):
                 continue
         except FilterError:

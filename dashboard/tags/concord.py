@@ -251,7 +251,7 @@ def health_icon(status: str) -> str:
 
 @register.filter
 def capped(count: int) -> str:
-    """Format a count, as `10,000+` if it exceeds `COUNT_MAX`, the limit at which counting stops."""
+    """Format a count, as `1,000+` if it exceeds `COUNT_MAX`, the limit at which counting stops."""
     return humanize.capped(count, COUNT_MAX)
 
 

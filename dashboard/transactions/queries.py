@@ -19,9 +19,9 @@ from coordination import conf
 from coordination.transactions.core.types import Mode
 from coordination.transactions.observe.records import TransactionRecord
 
-from ..database import aggregate_each, count_of, query_timeout, records_alias
+from ..database import capped_counts, query_timeout, records_alias
 from ..event_log.changes import until_changed
-from ..limits import COUNT_MAX, IN_DOUBT_AFTER_MS
+from ..limits import IN_DOUBT_AFTER_MS
 from ..lists.conditions import (
     any_member_matches,
     any_of,
@@ -31,6 +31,7 @@ from ..lists.conditions import (
 )
 from ..lists.filters import FilterTerm, RowFilter
 from ..lists.pagination import ListQueries, columns, matching_rows, seek
+from ..lists.windows import ListWindow
 from .rows import (
     TRANSACTION_STATES,
     TransactionDisplayRow,
@@ -109,11 +110,9 @@ def count_by_state(now_ms: int) -> dict[str, int]:
         state: TransactionRecord.objects.filter(state=state) for state in TRANSACTION_STATES
     }
     records["in_doubt"] = in_doubt_records(now_ms)
-    counts = aggregate_each(
-        **{state: count_of(rows, COUNT_MAX + 1) for state, rows in records.items()}
-    )
-    counts["voting"] = max(0, counts["voting"] - counts["in_doubt"])
-    return counts
+    before = time_at(ms=now_ms - IN_DOUBT_AFTER_MS)
+    records["voting"] = records["voting"].exclude(PREPARED, begun_at__lt=before)
+    return capped_counts(**records)
 
 
 def _read_page(
@@ -127,6 +126,7 @@ def _read_page(
     rows: list[TransactionDisplayRow] = []
     with query_timeout() as using:
         queryset = matching_records(using, row_filter, now_ms)
+        coverage = WINDOW.cover(using, row_filter, now_ms)
         for unfinished in (not backwards, backwards):
             if cursor is not None and cursor.unfinished != unfinished:
                 continue
@@ -136,7 +136,7 @@ def _read_page(
             )
             remaining = limit - len(rows)
             rows += matching_rows(
-                part,
+                coverage.restrict(part),
                 TransactionDisplayRow.from_record,
                 row_filter=row_filter,
                 now_ms=now_ms,
@@ -247,6 +247,14 @@ class _Contains(Func):
         super().__init__(value, text)
 
 
+def _always_covered(_using: str, row_filter: RowFilter) -> Q:
+    needs_attention = Q(ended_at__isnull=True) | Q(heuristic__gt="")
+    return needs_attention | Q(begun_at__isnull=True) | Q(gid__in=row_filter.texts)
+
+
+WINDOW: Final = ListWindow(
+    records=matching_records, column="begun_at", indexed_keys=("state",), also=_always_covered
+)
 LIST: Final = ListQueries(
     read=_read_page,
     cursor_of=TransactionCursor.of,

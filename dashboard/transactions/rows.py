@@ -43,7 +43,7 @@ class TransactionDisplayState(StrEnum):
 
 TRANSACTION_STATES: Final = tuple(state.value for state in TransactionDisplayState)
 TRANSACTION_GRAMMAR: Final = FilterGrammar(
-    keys=("state", "name", "protocol", "outcome", "participant", "node", "age"),
+    keys=("state", "name", "protocol", "outcome", "participant", "node", "age", "window"),
     choices={"state": TRANSACTION_STATES, "outcome": ("committed", "aborted", "none")},
     time=TimeSource(column="begun_at", attribute="begun_ms"),
 )

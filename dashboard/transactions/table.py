@@ -13,7 +13,7 @@ from ..lists.conditions import time_at
 from ..lists.export import time_value
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
-from .queries import matching_records, state_expression
+from .queries import WINDOW, matching_records, state_expression
 from .rows import TransactionDisplayRow
 
 
@@ -29,6 +29,7 @@ def _participants(row: TransactionDisplayRow) -> list[str]:
 TABLE: Final = RecordTable(
     records=matching_records,
     to_row=TransactionDisplayRow.from_record,
+    window=WINDOW,
     sorts=(
         SortColumn(key="state", label=_("State"), by=state_expression),
         SortColumn(key="name", label=_("Name"), by="name"),

@@ -24,6 +24,7 @@ _RANGE_TESTS: Final = {
     "lt": ("lowest <=",),
     "lte": ("lowest <=",),
 }
+_OPERATORS: Final = {"exact": "=", "gt": ">", "gte": ">=", "lt": "<", "lte": "<="}
 _BIGINT_MAX: Final = 2**63 - 1
 
 
@@ -65,7 +66,9 @@ def batch_condition(layout: RecordFormat, node: Any, alias: str) -> Sql:
 def _lookup_condition(layout: RecordFormat, column: str, lookup: str, values: list[Any]) -> Sql:
     if column in layout.names and lookup in ("exact", "in"):
         return layout.has_names(), [values]
-    if column == layout.ended and lookup == "isnull" and values == [True]:
+    if column in layout.constants and lookup in _OPERATORS:
+        return f"{layout.constants[column]} {_OPERATORS[lookup]} %s", values
+    if column in (layout.ended, layout.order) and lookup == "isnull" and values == [True]:
         return "false", []
     if column == "id" and any(value is None or abs(value) > _BIGINT_MAX for value in values):
         return "true", []

@@ -112,6 +112,7 @@ def test_transaction_filter_keys_and_states() -> None:
         "participant",
         "node",
         "age",
+        "window",
     )
     assert "in_doubt" in TRANSACTION_STATES
 

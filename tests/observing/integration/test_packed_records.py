@@ -14,6 +14,8 @@ from coordination import lock, queue
 from coordination.connections.django_db import database
 from coordination.kernel.events import StoreEvent
 from coordination.locks.observe import stale_writes
+from coordination.locks.observe.record_lookups import has_name
+from coordination.locks.observe.records import LockWatch
 from coordination.locks.observe.writer import LockProjection
 from coordination.models import Event, LockGrant, LockRecord, MessageRecord
 from coordination.observing.event_log import EventLog
@@ -114,12 +116,20 @@ def test_pages_search_and_admin_find_packed_records(packed):
         response = client.get(url)
         assert (response.status_code, text in response.text) == (200, True), url
     for name in ("order:3", message):
-        assert [result.name for result in find_objects(name, 5)[0]] == [name]
+        assert [result.name for result in find_objects(name, 5).results] == [name]
     for model in MODELS:
         page = f"admin:coordination_{model._meta.model_name}"
         listed = client.get(reverse(f"{page}_changelist")).context["cl"].result_list
         assert len(listed) == COUNT
         assert client.get(reverse(f"{page}_change", args=[listed[0].pk])).status_code == 200
+
+
+def test_packed_lock_is_found_by_name_without_its_store_in_the_settings(packed, settings):
+    settings.COORDINATION = {"NODE": "test", "STORES": {"other": {"BACKEND": "database"}}}
+    for store in ("data", "database-2"):
+        LockWatch.objects.create(key=f"{store} lock a", version=1, state={})
+
+    assert LockRecord.objects.get(has_name(["order:3"], "default")).key == "database lock order:3"
 
 
 def test_queries_give_the_same_results_from_overlapping_batches():
@@ -131,7 +141,7 @@ def test_queries_give_the_same_results_from_overlapping_batches():
     filters = [
         Q(), Q(key=middle.key), ~Q(key=middle.key), Q(key__in=[]), Q(pk=middle.pk), Q(pk=2**70),
         Q(granted_at__lte=middle.granted_at), Q(granted_at__gt=middle.granted_at) | Q(token=90),
-        Q(ended="expired"), Q(ended_at=None), Q(token__in=[2, 93]),
+        Q(ended="expired"), Q(ended_at=None), Q(token__in=[2, 93]), Q(ended__gt="f") | Q(pk=0),
         Q(pk__in=LockGrant.objects.order_by("-granted_at").values("pk")[:5]),
     ]  # fmt: skip
 

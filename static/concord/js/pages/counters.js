@@ -13,10 +13,12 @@ import { liveList } from "../live/list.js";
 import { Spark } from "../parts/chart.js";
 import { counterUrl, html } from "../ui.js";
 
-// Sort disputed counters first, then by name, as the server does.
+const RANKS = { disputed: 0, deleted: 2 };
+const rank = (row) => RANKS[stateAt(row, row.changed, shell)] ?? 1;
+
+// Sort disputed counters first and deleted ones last, then by name, as the server does.
 function before(a, b) {
-  const disputed = Boolean(b.disputed) - Boolean(a.disputed);
-  if (disputed !== 0) return disputed;
+  if (rank(a) !== rank(b)) return rank(a) - rank(b);
   if (a.name !== b.name) return a.name < b.name ? -1 : 1;
   return a.id < b.id ? -1 : 1;
 }

@@ -14,10 +14,11 @@ const ARRANGE_MS = 1000;
 
 const rank = (row) => (row.disputed ? 0 : row.holding || row.waiting ? 1 : 2);
 
-// Sort disputed locks first and free ones last, then by the most waiters and by name, as the server
-// does.
+// Sort as the server does: disputed locks and then those in use by the most waiters and by name,
+// then free ones by their last use.
 function before(a, b) {
   if (rank(a) !== rank(b)) return rank(a) - rank(b);
+  if (rank(a) === 2) return b.changed - a.changed || (a.id < b.id ? -1 : 1);
   if (a.waiting !== b.waiting) return b.waiting - a.waiting;
   if (a.name !== b.name) return a.name < b.name ? -1 : 1;
   return a.id < b.id ? -1 : 1;

@@ -17,6 +17,7 @@ function summary(body) {
   if (body === null) return t("The search failed. Check the connection, and sign in again if necessary.");
   if (!body.complete) return t("Some results may be missing, because a database or store did not respond in time.");
   const count = body.results.length;
+  if (body.window) return body.window;
   return count === 0 ? t("No page, name or id matches.") : tn("{count} result", "{count} results", count);
 }
 

@@ -81,7 +81,7 @@ def test_pages_and_search_find_a_packed_transaction():
 
     assert gid in client.get(reverse_page("transactions"), {"q": "participant:test.a.add"}).text
     assert client.get(reverse_page("transaction", gid)).status_code == 200
-    assert [result.name for result in find_objects("first", 5)[0]] == [gid]
+    assert [result.name for result in find_objects("first", 5).results] == [gid]
 
 
 @pytest.mark.parametrize(

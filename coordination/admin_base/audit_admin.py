@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from django.contrib import admin
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 
@@ -47,6 +47,7 @@ class ResultFilter(StatusFilter):
     title = _("result")
     parameter_name = "outcome"
     CHOICES = {status: (label, {"final_status": status}) for status, label in RESULT_LABELS.items()}
+    WINDOWED = tuple(RESULT_LABELS)
 
 
 @admin.register(AuditEntry)
@@ -63,6 +64,10 @@ class AuditEntryAdmin(ReadOnlyAdmin):
     )
     search_fields = ("actor", "name", "reason", "address")
     ordering = ("-at", "-number")
+    window_column = "at"
+
+    def always_listed(self, search: str, using: str) -> Q:
+        return Q(name=search) if search else Q()
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         return audited_actions(conf.current().transactions.using).order_by(*self.ordering)

@@ -1,6 +1,7 @@
 """The admin's list of all failures, with those of branches that another project coordinates."""
 
 from django.contrib import admin
+from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.columns import AdminColumns
@@ -27,6 +28,10 @@ class FailureAdmin(ReadOnlyAdmin):
     fieldsets = (FAILURE.fieldset(None, *_SUMMARY),)
     search_fields = ("name", "step", "worker")
     ordering = ("-id",)
+    window_column = "id"
+
+    def always_listed(self, search: str, using: str) -> Q:
+        return Q(name=search)
 
     def failure_key(self, row: Failure) -> tuple[str, ...]:
         return row.object, row.name, row.part

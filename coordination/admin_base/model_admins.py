@@ -16,7 +16,7 @@ from django.contrib.admin import helpers
 from django.contrib.admin.options import IS_POPUP_VAR
 from django.contrib.admin.utils import quote, unquote
 from django.core.exceptions import PermissionDenied
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.loader import render_to_string
 from django.template.response import TemplateResponse
@@ -72,6 +72,8 @@ class StatusFilter(admin.SimpleListFilter):
     title = gettext_lazy("status")
     parameter_name = "standing"  # the released name, which bookmarked URLs contain
     CHOICES: ClassVar[dict[str, tuple[Text, dict[str, Any]]]]
+    WINDOWED: ClassVar[tuple[str, ...]] = ()
+    """The choices that have no index and need no attention. They search only the list's window."""
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Text]]:
         return [(choice, label) for choice, (label, _lookups) in self.CHOICES.items()]
@@ -89,7 +91,10 @@ class ReadOnlyAdmin(RevealMixin, ModelAdmin):
 
     view_permission = VIEW_DASHBOARD
     """Opens the page, as the model's own view permission does."""
+    window_column = ""
+    """For a table that grows, the indexed column by which the list covers the newest rows."""
     show_full_result_count = False
+    change_list_template = "admin/coordination/list.html"
     empty_value_display = EMPTY
     object_history_template = "admin/coordination/history.html"
 
@@ -103,6 +108,24 @@ class ReadOnlyAdmin(RevealMixin, ModelAdmin):
 
         render = partial(render_to_string, "admin/coordination/outage.html")
         return [with_outage_page(route, render) for route in super().get_urls()]
+
+    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> Any:
+        from coordination.admin_base.change_list import WindowedChangeList  # not needed at start-up
+
+        return WindowedChangeList if self.window_column else super().get_changelist(request)
+
+    def always_listed(self, search: str, using: str) -> Q:
+        """Return the rows that no window leaves out. Each alternative needs an index.
+
+        These are the rows that need attention, and those that `search` names exactly.
+        """
+        return Q() if self.opts.auto_field else Q(pk=search)
+
+    def precedes_window(self, list_filter: admin.ListFilter) -> bool:
+        """Return whether a filter applies to the whole table, and the window to its matches."""
+        if isinstance(list_filter, StatusFilter):
+            return list_filter.value() not in list_filter.WINDOWED
+        return isinstance(list_filter, admin.SimpleListFilter | admin.DateFieldListFilter)
 
     def change_view(
         self, request: HttpRequest, object_id: str, *args: Any, **kwargs: Any
@@ -162,7 +185,6 @@ class InterventionAdmin(ReadOnlyAdmin):
     """A page whose actions first show the affected rows and require a reason."""
 
     change_form_template = "admin/coordination/detail.html"
-    change_list_template = "admin/coordination/list.html"
     actions_module: str
     """The module that declares the page's operator actions.
 

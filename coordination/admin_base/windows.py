@@ -88,14 +88,12 @@ class Coverage:
         return self.start is not None
 
     def restrict(self, rows: QuerySet[Any]) -> QuerySet[Any]:
-        """Return the covered part of `rows`. Order them first."""
-        return self.sort(rows.filter(self.condition))
+        """Return the covered part of `rows`. Order them first.
 
-    def sort(self, covered: QuerySet[Any]) -> QuerySet[Any]:
-        """Make the database read the window and then sort it.
-
-        It might otherwise follow an index of the order through the whole table.
+        The database must read the window and then sort it. If it could use an index for the order,
+        it might follow that index through the whole table.
         """
+        covered = rows.filter(self.condition)
         match covered.query.order_by:
             case [str(first), *others] if self.is_partial:
                 column = F(first.removeprefix("-"))

@@ -3,7 +3,7 @@
 from typing import Any
 
 from django.contrib import admin
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
@@ -14,6 +14,7 @@ from coordination.admin_base.model_admins import (
     StatusFilter,
 )
 from coordination.admin_base.operator_actions import ActionInputError
+from coordination.counters.observe.record_lookups import STORED_STATE
 from coordination.counters.observe.records import CounterRecord
 
 COUNTER = AdminColumns(
@@ -31,6 +32,7 @@ COUNTER = AdminColumns(
         "last": _("last change"),
         "disputed": _("violation"),
         "gap": _("events lost"),
+        "is_deleted": _("deleted"),
     }
 )
 
@@ -40,9 +42,14 @@ class CounterStatusFilter(StatusFilter):
 
     CHOICES = {
         "disputed": (_("with a violation"), {"disputed__gt": ""}),
-        "events lost": (_("events lost"), {"gap": True}),
+        "events lost": (
+            _("events lost"),
+            {"gap": True, "stored_state__in": ("unknown", "disputed")},
+        ),
         "sharded": (_("sharded"), {"shards__gt": 1}),
+        "deleted": (_("deleted"), {"stored_state": "deleted"}),
     }
+    WINDOWED = ("sharded",)
 
 
 @admin.register(CounterRecord)
@@ -52,23 +59,28 @@ class CounterRecordAdmin(InterventionAdmin):
     audit_object = "counter"
     count_format = ngettext_lazy("{count} counter", "{count} counters", "count")
     confirmation_template = "admin/coordination/confirm_counters.html"
-    list_display = COUNTER.pick("name", "store", "value", "changed_at", "disputed")
+    list_display = COUNTER.pick("name", "store", "value", "changed_at", "disputed", "is_deleted")
     list_filter = (CounterStatusFilter, COUNTER.filter("store"))
     fieldsets = (
-        COUNTER.fieldset(None, "name", "store", "value"),
+        COUNTER.fieldset(None, "name", "store", "value", "is_deleted"),
         COUNTER.fieldset(_("Options"), "initial", "minimum", "maximum", "shards"),
         COUNTER.fieldset(_("Activity"), "writes", "changes", "changed_at", "last"),
         COUNTER.fieldset(_("Consistency"), "disputed", "gap"),
     )
     search_fields = ("name",)
     ordering = ("-changed_at",)
+    window_column = "changed_at"
+
+    def always_listed(self, search: str, using: str) -> Q:
+        return Q(disputed__gt="") | Q(name=search)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[CounterRecord]:
         """Return one row per counter: that of shard 0, which holds the sum of all the counter's
         shards.
         """
-        records: QuerySet[CounterRecord] = super().get_queryset(request)
-        return records.filter(shard=0)
+        records = super().get_queryset(request).filter(shard=0).alias(stored_state=STORED_STATE)
+        counters: QuerySet[CounterRecord] = records.annotate(is_deleted=Q(stored_state="deleted"))
+        return counters
 
     def posted_form(self, request: HttpRequest, row: Any) -> dict[str, str]:
         value, _comma, op_id = request.POST.get(f"shown:{row.key}", "").partition(",")

@@ -3,6 +3,7 @@
 from typing import Any
 
 from django.contrib import admin
+from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
@@ -12,6 +13,7 @@ from coordination.admin_base.model_admins import (
     ReadOnlyAdmin,
     StatusFilter,
 )
+from coordination.locks.observe.record_lookups import IN_USE_OR_VIOLATED, has_name
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.translatable import Text
 
@@ -115,6 +117,10 @@ class LockRecordAdmin(InterventionAdmin):
     )
     search_fields = ("name", "owner")
     ordering = ("-waiting", "key")
+    window_column = "changed_at"
+
+    def always_listed(self, search: str, using: str) -> Q:
+        return IN_USE_OR_VIOLATED | has_name([search], using)
 
     @admin.display(description=_("waiters"), ordering="waiting")
     def waiters_in_line(self, record: LockRecord) -> Text:
@@ -138,3 +144,7 @@ class LockGrantAdmin(ReadOnlyAdmin):
     )
     search_fields = ("key", "owner")
     ordering = ("-granted_at",)
+    window_column = "granted_at"
+
+    def always_listed(self, search: str, using: str) -> Q:
+        return Q(key=search) | has_name([search], using)

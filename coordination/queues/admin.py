@@ -4,7 +4,7 @@ import hashlib
 from typing import Any
 
 from django.contrib import admin
-from django.db.models import F
+from django.db.models import F, Q
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
@@ -148,6 +148,7 @@ class MessageFilter(StatusFilter):
         "dead letters": (_("dead letters"), {"state": "waiting", "source__gt": ""}),
         "failed before": (_("failed before"), {"error__gt": ""}),
     }
+    WINDOWED = ("failed before",)
 
 
 @admin.register(QueueRecord)
@@ -216,6 +217,10 @@ class MessageRecordAdmin(InterventionAdmin):
     )
     search_fields = ("message", "key")
     ordering = ("-id",)
+    window_column = "id"
+
+    def always_listed(self, search: str, using: str) -> Q:
+        return Q(message=search)
 
     def failure_key(self, row: Any) -> tuple[str, ...]:
         return "message", f"{row.key.partition(' ')[0]} {row.message}"
@@ -245,6 +250,10 @@ class QueueSweepAdmin(ReadOnlyAdmin):
     )
     search_fields = ("queue", "actor", "reason")
     ordering = (F("ended_at").desc(nulls_first=True), "-began_at")
+    window_column = "began_at"
+
+    def always_listed(self, search: str, using: str) -> Q:
+        return Q(state="running")
 
     @admin.display(description=_("progress"))
     def progress(self, row: QueueSweep) -> str:

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
@@ -22,6 +22,10 @@ if TYPE_CHECKING:
     BranchTable = admin.TabularInline[Branch, Transaction]
 else:  # Django's class is not generic at runtime
     BranchTable = admin.TabularInline
+
+# Exactly the unfinished transactions have `next_at`, which is indexed.
+_UNFINISHED = {"next_at__isnull": False}
+_NEEDS_ATTENTION = Q(**_UNFINISHED) | Q(heuristic__gt="")
 
 
 def _callback(row: Transaction) -> object:
@@ -164,8 +168,8 @@ class OutcomeFilter(StatusFilter):
     """
 
     CHOICES = {
-        "undecided": (_("undecided"), {"outcome__isnull": True}),
-        "unfinished": (_("unfinished"), {"outcome__isnull": False, "ended_at__isnull": True}),
+        "undecided": (_("undecided"), {"outcome__isnull": True, **_UNFINISHED}),
+        "unfinished": (_("unfinished"), {"outcome__isnull": False, **_UNFINISHED}),
         "ended": (_("finished"), {"ended_at__isnull": False}),
         "heuristic": (_("heuristic"), {"heuristic__gt": ""}),
     }
@@ -200,7 +204,11 @@ class TransactionAdmin(InterventionAdmin):
     search_fields = ("gid", "name", "key")
     ordering = ("-created_at",)
     date_hierarchy = "created_at"
+    window_column = "created_at"
     inlines = (BranchInline,)
+
+    def always_listed(self, search: str, using: str) -> Q:
+        return _NEEDS_ATTENTION | Q(gid=search)
 
     def failure_key(self, row: Any) -> tuple[str, ...]:
         return "transaction", row.gid
@@ -223,6 +231,14 @@ class BranchAdmin(ReadOnlyAdmin):
     )
     search_fields = ("transaction__gid", "participant")
     ordering = ("-id",)
+    window_column = "id"
+
+    def always_listed(self, search: str, using: str) -> Q:
+        # As a subquery, this alternative could not use an index.
+        gids = (
+            Transaction.objects.using(using).filter(_NEEDS_ATTENTION).values_list("gid", flat=True)
+        )
+        return Q(transaction_id__in=[search, *gids])
 
     def failure_key(self, row: Any) -> tuple[str, ...]:
         return "transaction", row.transaction_id, str(row.seq)

@@ -6,7 +6,8 @@ Message rates are stored in a separate table, and are read only for the listed q
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from itertools import islice
+from typing import Any, Final
 
 from django.db.models import (
     Case,
@@ -25,7 +26,7 @@ from django.db.models.expressions import BaseExpression
 from django.utils.translation import gettext_lazy as _
 
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
-from coordination.queues.observe.records import QueueBucket, QueueRecord
+from coordination.queues.observe.records import QueueBucket, QueueRecord, current_at
 
 from ..database import query_timeout, records_alias
 from ..event_log.changes import until_changed
@@ -39,7 +40,7 @@ from ..lists.pagination import (
     ListQueries,
     RankCursor,
     columns,
-    matching_rows,
+    scan,
     seek,
 )
 from ..lists.sorting import SortColumn
@@ -52,7 +53,7 @@ from .rows import (
     QueueState,
 )
 
-_COLUMNS: Final = columns(QueueRecord)
+_COLUMNS: Final = (*columns(QueueRecord), "current_at")
 _IS_DEAD_LETTER_QUEUE: Final = Q(name__endswith=DEAD_LETTER_SUFFIX)
 _IS_PAUSED: Final = Q(publishing_paused=True) | Q(consuming_paused=True)
 _BUCKET_COLUMNS: Final = (
@@ -60,9 +61,13 @@ _BUCKET_COLUMNS: Final = (
 )
 
 
+def _all_records(using: str) -> QuerySet[Any]:
+    return QueueRecord.objects.using(using).annotate(current_at=current_at())
+
+
 def get_row(key: str) -> QueueDisplayRow | None:
     """Return a queue's row without rates, or None if the observer has not recorded the queue."""
-    row = QueueRecord.objects.using(records_alias()).filter(key=key).values(*_COLUMNS).first()
+    row = _all_records(records_alias()).filter(key=key).values(*_COLUMNS).first()
     return None if row is None else QueueDisplayRow.from_record(row)
 
 
@@ -94,7 +99,7 @@ def recent_buckets(
 def count_by_state(now_ms: int) -> dict[str, int]:
     """Return the number of queues in each state."""
     with query_timeout() as using:
-        records = QueueRecord.objects.using(using).annotate(shown=_state_expression(now_ms))
+        records = _all_records(using).annotate(shown=_state_expression(now_ms))
         states = records.order_by().values_list("shown").annotate(Count("key"))
         return dict.fromkeys(QUEUE_STATES, 0) | dict(states)
 
@@ -107,10 +112,9 @@ def _read_page(
         queryset = seek(
             _records(using, row_filter, now_ms), RANK_ORDER, cursor, backwards=backwards
         )
-        rows = matching_rows(
-            queryset, QueueDisplayRow.from_record, row_filter=row_filter, now_ms=now_ms, limit=limit
-        )
-        return _with_rates(rows, now_ms)
+        rows = map(QueueDisplayRow.from_record, scan(queryset.values(*_COLUMNS), limit))
+        matching = (row for row in rows if row_filter.matches(row, now_ms))
+        return _with_rates(list(islice(matching, limit)), now_ms)
 
 
 def _with_rates(rows: Sequence[QueueDisplayRow], now_ms: int) -> list[QueueDisplayRow]:
@@ -123,7 +127,7 @@ def _records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[QueueRe
 
     The caller must still test each row with `row_filter.matches()`.
     """
-    queryset = QueueRecord.objects.using(using).annotate(
+    queryset = _all_records(using).annotate(
         rank=Case(
             When(~Q(disputed=""), then=Value(0)),
             When(_IS_DEAD_LETTER_QUEUE, then=Value(3)),
@@ -159,7 +163,7 @@ def _state_expression(now_ms: int) -> BaseExpression:
         return time_at(ms=now_ms - ms)
 
     busy = Q(ready__gt=0) | Q(in_flight__gt=0) | Q(event_at__gte=ago(QUEUE_BUSY_MS))
-    silent = Q(seen_at__isnull=True) | Q(seen_at__lt=ago(QUEUE_SILENT_MS))
+    silent = Q(seen_at__isnull=True) | Q(current_at__lt=ago(QUEUE_SILENT_MS))
     return Case(
         When(~Q(disputed=""), then=Value(QueueState.DISPUTED.value)),
         When(silent, then=Value(QueueState.UNKNOWN.value)),
@@ -184,6 +188,7 @@ LIST: Final = ListQueries(
 TABLE: Final = RecordTable(
     records=_records,
     to_row=QueueDisplayRow.from_record,
+    fields=_COLUMNS,
     sorts=(
         SortColumn(key="name", label=_("Queue"), by="name", css="cut"),
         SortColumn(key="state", label=_("State"), by=_state_expression),

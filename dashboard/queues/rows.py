@@ -95,6 +95,7 @@ class QueueDisplayRow:
     name: str
     sampled_ms: int | None
     seen_ms: int | None
+    """When the statistics were last known to be current."""
     ready: int
     grouped: int
     delayed: int
@@ -127,7 +128,7 @@ class QueueDisplayRow:
             store=row["store"],
             name=row["name"],
             sampled_ms=epoch_ms(row["sampled_at"]),
-            seen_ms=epoch_ms(row["seen_at"]),
+            seen_ms=epoch_ms(row["current_at" if row["is_dormant"] else "seen_at"]),
             ready=row["ready"],
             grouped=row["grouped"],
             delayed=row["delayed"],

@@ -55,6 +55,11 @@ READ_USED_QUEUES: Final = """
 SELECT key FROM concord_queue_watch WHERE starts_with(key, %s)
     AND (state @? '$.totals.*.* ? (@ > 0)' OR state @? '$.depth.arrived ? (@ > 0)')
 """
+READ_UNCHANGED_FOR: Final = """
+SELECT key, coalesce(extract(epoch FROM clock_timestamp() - (
+    SELECT event_at FROM concord_queue_record WHERE key = w.key)), 0)::float8
+FROM concord_queue_watch w WHERE starts_with(key, %s) ORDER BY state->'totals'->'counted_us', key
+"""
 READ_QUEUE_STATES: Final = "SELECT key, state FROM concord_queue_watch WHERE key = ANY(%s::text[])"
 # The LIMIT keeps PostgreSQL from turning the lookup into a join, whose order it could reverse.
 _GIVEN_MESSAGES: Final = """unnest(%s::text[], %s::text[]) AS x(key, message), LATERAL (
@@ -187,6 +192,14 @@ class QueueAuditRepository:
         prefix = queue_key(store, "")
         rows = database.rows(self._using, READ_USED_QUEUES, (prefix,))
         return {key.removeprefix(prefix) for (key,) in rows}
+
+    def unchanged_for(self, store: str) -> dict[str, float]:
+        """Return the seconds since each queue's last event, least recently counted queue first."""
+        prefix = queue_key(store, "")
+        _, found, _ = database.run(
+            self._using, *with_index_lookups(Statement(READ_UNCHANGED_FOR, (prefix,)))
+        )
+        return {key.removeprefix(prefix): age_s for key, age_s in found.rows}
 
     def load_states(self, keys: Iterable[str]) -> dict[str, QueueAuditState]:
         """Load the auditor's saved state for each queue in `keys`.

@@ -23,6 +23,7 @@ from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import from_us
 from coordination.kernel.violations import Finding
 from coordination.observing.guarantee_checks.comparisons import as_repeated, resume_comparisons
+from coordination.observing.guarantee_checks.slow_passes import slow_pass_evidence
 from coordination.observing.guarantee_checks.verdicts import is_settled
 from coordination.observing.guarantee_checks.violations import violation_from_finding
 from coordination.observing.idle.rest import Rest
@@ -46,7 +47,7 @@ from coordination.queues.observe.verdict import QueueAuditCoverage
 from coordination.queues.stores.protocol import IDS_MAX, DepthReader, MessageCounter
 from coordination.runtime import clock
 
-QUEUES_MAX: Final = 300
+QUEUES_MAX: Final = 500
 """The maximum number of queues per store whose messages are counted in one audit pass."""
 BATCH_SIZE: Final = 10
 """The number of queues that are counted before the time budget is checked again."""
@@ -122,8 +123,14 @@ class QueueAuditor:
 
     @cached_property
     def _stores(self) -> list[CountProgress]:
-        used = self._repository.used_queues
-        return [CountProgress(counter, used(counter.alias)) for counter in self._counters]
+        return [self._resume(counter) for counter in self._counters]
+
+    def _resume(self, counter: MessageCounter | DepthReader) -> CountProgress:
+        alias = counter.alias
+        used = self._repository.used_queues(alias)
+        store = CountProgress(counter, used, has_events=alias not in self._unmonitored)
+        store.schedule.resume(self._repository.unchanged_for(alias), clock.monotonic())
+        return store
 
     def step(self) -> int:
         """Audit the next batch of events, and count the messages of queues due for a recount.
@@ -136,6 +143,7 @@ class QueueAuditor:
         if self._saved_until != position.after:  # The last pass failed, or was another auditor's.
             for store in self._stores:
                 store.baselines.clear()
+                store.count_all_soon()
         self._saved_until = None
         until, events = self._repository.events(position)
         messages = sorted(
@@ -158,6 +166,9 @@ class QueueAuditor:
         for store, keys in zip(self._stores, due, strict=True):
             queues = [states[key] for key in keys]
             self._count_queues(store, queues, audit, position.now, caught_up=caught_up)
+            store.note_rare_queues()
+            if audit.findings or audit.losses:  # Their cause may have damaged other queues too.
+                store.count_all_soon()
         published += sum(queue_state.published for queue_state in states.values())
         coverage = self._coverage(position, until, events, published=published)
         result = self._result(position, until, coverage, audit)
@@ -198,6 +209,7 @@ class QueueAuditor:
         prefix = queue_key(store.counter.alias, "")
         names = {key.removeprefix(prefix) for key in active if key.startswith(prefix)}
         store.used |= names
+        store.schedule.note_changes(names, clock.monotonic())
         for name in names:  # A store that went back to this count must not look unchanged.
             store.baselines.pop(name, None)
         return [prefix + name for name in store.due(now, limit=QUEUES_MAX)]
@@ -212,51 +224,51 @@ class QueueAuditor:
         caught_up: bool,
     ) -> None:
         """Compare `queues` with their store, until it fails or its time budget is spent."""
-        for index, queue_state in enumerate(queues):
-            name, started = queue_state.key.partition(" ")[2], clock.monotonic()
-            if index % BATCH_SIZE == 0 and not store.budget.allows(started):
-                return
+        states = {queue_state.key.partition(" ")[2]: queue_state for queue_state in queues}
+        try:
+            short = store.count_short(list(states))
+        except CoordinationError as error:
+            store.fail(error)
+            return
+        reads = 0
+        for name, queue_state in states.items():
+            started = clock.monotonic()
+            if name not in short:
+                if reads and reads % BATCH_SIZE == 0 and not store.budget.allows(started):
+                    continue
+                reads += 1
             try:
                 if isinstance(store.counter, DepthReader):
                     snapshot = _check_depth(store.counter, name, queue_state, audit)
-                else:
-                    counts = self._count(store.counter, name, queue_state, audit, caught_up)
-                    snapshot = counts.totals, counts.held
-                    (store.too_large.discard if counts.exact else store.too_large.add)(name)
-                    store.baselines[name] = counts
-                    if (
-                        counts.version > queue_state.version
-                        or counts.missing != queue_state.missing
-                    ):
-                        del store.baselines[name]
+                    store.record_depth(name, snapshot, now, cost_s=store.charge(started))
+                elif counts := short.get(name) or store.count_if_needed(name, now):
+                    self._check_count(store.counter, counts, queue_state, audit, caught_up)
+                    cost_s = 0.0 if name in short else store.charge(started)
+                    store.record_count(counts, queue_state, now, cost_s=cost_s)
             except CoordinationError as error:
                 store.fail(error)
                 store.schedule.postpone(name, started)
                 return
-            store.record_count(name, started, snapshot)
             is_used = queue_state.came or queue_state.depth.arrived
             (store.used.add if is_used else store.used.discard)(name)
-            if snapshot is not None:
-                store.counted[name] = now.timestamp()
-                store.pending.pop(name, None)
 
-    def _count(
+    def _check_count(
         self,
         counter: MessageCounter,
-        name: str,
+        counts: QueueCounts,
         queue_state: QueueAuditState,
         audit: _QueueAuditPass,
         caught_up: bool,
-    ) -> QueueCounts:
-        """Count a queue's messages, and add any violation or loss to `audit`.
+    ) -> None:
+        """Check a count of a queue's messages, and add any violation or loss to `audit`.
 
         The count must equal the number of messages that ever entered the queue minus the number
         that left it, and neither number may fall.
         """
-        counts, totals = counter.count(name), queue_state.totals
+        totals = queue_state.totals
         missing_ids = self._missing_ids(counter, queue_state, counts)
         if missing_ids is None:
-            return counts
+            return
         totals.went_back |= checker.was_rolled_back(queue_state, counts)
         if counts.exact and (deleted := counts.missing - max(0, queue_state.missing)) > 0:
             audit.add_loss(queue_state.key, LossKind.DELETED, Shortfall(deleted, totals.counted_us))
@@ -274,7 +286,6 @@ class QueueAuditor:
             queue_state.version = counts.version
             totals.restart(counts)
         audit.findings += checker.check_counts(queue_state, counts, missing_ids)
-        return counts
 
     def _events_overdue(
         self, queue_state: QueueAuditState, message_counts: QueueCounts, caught_up: bool
@@ -406,6 +417,7 @@ class QueueAuditor:
             "uncounted": [each.alias for each in self._counters if isinstance(each, DepthReader)],
             "unseen": list(self._unmonitored),
             "stores": dict(coverage.unreadable),
+            **slow_pass_evidence(filter(None, (store.slow_pass() for store in self._stores))),
         }
 
 

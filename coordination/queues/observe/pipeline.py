@@ -6,8 +6,6 @@ and delete old events.
 
 from __future__ import annotations
 
-from functools import partial
-
 from coordination import conf
 from coordination.observing.committer import EventCommitter
 from coordination.observing.guarantee_checks.queries import backlog_sql
@@ -23,7 +21,7 @@ from coordination.queues.observe.sampler import QueueSampler, aliases
 from coordination.queues.observe.writer import QueueProjection
 from coordination.queues.stores.backends import counters, depth_readers, event_sources, unmonitored
 
-_DECLARED = "(SELECT count(*) FROM concord_queue)"
+_DECLARED = "(SELECT max(id) FROM concord_queue)"
 # Shows the activity in stores whose events the observer does not get.
 _SAMPLED = "(SELECT ROW(count(*), sum(ready), sum(published)) FROM concord_queue_record)"
 
@@ -34,7 +32,7 @@ def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLo
 
 def make_sampler() -> QueueSampler:
     """Return a sampler that saves the queue statistics of every store that supports queues."""
-    return QueueSampler(_using(), aliases())
+    return QueueSampler(_using(), aliases(), without_events=_without_events())
 
 
 def make_auditor() -> QueueAuditor:
@@ -52,13 +50,17 @@ def make_pruner() -> QueuePruner:
     return QueuePruner(_using())
 
 
+def _without_events() -> list[str]:
+    return [*unmonitored(), *(reader.alias for reader in depth_readers())]
+
+
 def _using() -> str:
     return conf.current().transactions.using
 
 
 def _make_loops(using: str) -> list[ObserverLoop]:
     sampler, auditor, events = make_sampler(), make_auditor(), events_of("message", "queue")
-    has_events = not (depth_readers() or unmonitored())
+    other_changes = _SAMPLED if _without_events() else _DECLARED
     history_s = conf.current().history_days * 86_400
     packer = RecordPacker(using, MessageRecord.packing, retention_s=history_s)
     return [
@@ -66,7 +68,7 @@ def _make_loops(using: str) -> list[ObserverLoop]:
             "queue sampler",
             LoopRole.SAMPLER,
             sampler.step,
-            rest=partial(sampler.rest, has_events=has_events),
+            rest=sampler.rest,
             wakes_on=(events, _DECLARED),
         ),
         ObserverLoop(
@@ -74,7 +76,7 @@ def _make_loops(using: str) -> list[ObserverLoop]:
             LoopRole.AUDITOR,
             auditor.step,
             rest=auditor.rest,
-            wakes_on=(events, _SAMPLED, backlog_sql("queue")),
+            wakes_on=(events, other_changes, backlog_sql("queue")),
         ),
         ObserverLoop("queue pruner", LoopRole.PRUNER, make_pruner().step),
         *packing_loops("message", packer),

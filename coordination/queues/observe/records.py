@@ -13,7 +13,9 @@ Times are on the clock of the queue's store, unless a field says otherwise.
 from __future__ import annotations
 
 from django.db import models
-from django.db.models import Q
+from django.db.models import Case, F, Q, When
+from django.db.models.expressions import RawSQL
+from django.db.models.functions import Cast
 from django.utils.translation import gettext_lazy as _
 
 from coordination.observing.storage.record_format import RecordFormat
@@ -21,6 +23,10 @@ from coordination.observing.storage.record_models import PackableRecord
 from coordination.queues.observe.projection import MessageRecordState
 
 _NOTHING = models.Value({}, output_field=models.JSONField())
+_LATEST_SAMPLES = """
+SELECT json_object_agg(store, seen_at)
+FROM (SELECT store, max(seen_at) AS seen_at FROM concord_queue_record GROUP BY store) stores
+"""
 
 
 class QueueRecord(models.Model):
@@ -41,6 +47,8 @@ class QueueRecord(models.Model):
     """When the queue was last sampled, on this database's clock. Used to compute the sample's
     age.
     """
+    is_dormant = models.BooleanField(db_default=False)
+    """Whether the queue is empty, and sampled rarely until its next event. See `current_at`."""
     ready = models.BigIntegerField(db_default=0)
     """The number of messages that are due and not reserved.
 
@@ -130,12 +138,34 @@ class QueueRecord(models.Model):
             models.Index(fields=("store", "name"), name="concord_queuerec_name"),
             models.Index(fields=("-event_at", "key"), name="concord_queuerec_event"),
             models.Index(
+                fields=("key",),
+                condition=Q(ready__gt=0) | Q(dead__gt=0),
+                name="concord_queuerec_held",
+            ),
+            models.Index(
                 fields=("key",), condition=~Q(disputed=""), name="concord_queuerec_dispute"
             ),
         )
 
     def __str__(self) -> str:
         return self.key
+
+
+def current_at() -> Case:
+    """Return an expression for when a `QueueRecord` was last known to be current.
+
+    An event would wake a dormant queue, so its record is as current as its store's latest sample.
+    """
+    latest_samples = RawSQL(_LATEST_SAMPLES, ())  # noqa: S611 - a constant
+    of_store = models.Func(
+        latest_samples,
+        F("store"),
+        function="json_extract_path_text",
+        output_field=models.TextField(),
+    )
+    return Case(
+        When(is_dormant=True, then=Cast(of_store, models.DateTimeField())), default="seen_at"
+    )
 
 
 class QueueBucket(models.Model):

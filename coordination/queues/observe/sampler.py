@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
@@ -29,10 +29,11 @@ from coordination.observing.idle.rest import Rest
 from coordination.queues.core import declarations
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.types import Declaration, QueueStats
+from coordination.queues.observe.dormant_queues import DormantQueues
 from coordination.queues.observe.poll_schedule import BUSY_S, IDLE_S, PollSchedule
 from coordination.queues.observe.records import QueueRecord
 from coordination.queues.stores.backends import queue_store
-from coordination.queues.stores.protocol import QueueStore
+from coordination.queues.stores.protocol import BatchStatsReader, QueueStore
 from coordination.runtime import clock
 from coordination.runtime.retry import RetryBackoff
 
@@ -45,7 +46,9 @@ SAMPLE_GAP_MAX_S: Final = 30
 After a longer break, it is unknown in which interval (`QueueBucket`) the messages were processed.
 """
 SAMPLES_MAX: Final = 100
-"""The maximum number of queues per store whose statistics one `QueueSampler.step` reads."""
+"""The maximum number of queues per store whose statistics one step reads one by one."""
+BATCH_SAMPLES_MAX: Final = 500
+"""The same for a store that reads many queues with one call."""
 RETRY_S, RETRY_S_MAX = 1.0, 10.0
 
 _COUNTS: Final = ("delivered", "acked", "died", "expired", "lapsed")
@@ -82,9 +85,9 @@ def _increase_sql(column: str) -> str:
     expression = "published + {0}.moved_in + {0}.redriven" if column == "came" else column
     new, old = (f"{name}.{expression.format(name)}" for name in ("x", "was"))
     present = "x.died IS NOT NULL AND " if column == "died" else ""
+    is_recent = f"was.seen_at > clock_timestamp() - interval '{SAMPLE_GAP_MAX_S} s'"
     increase = (
-        f"CASE WHEN {present}was.seen_at > clock_timestamp() - interval '{SAMPLE_GAP_MAX_S} s' "
-        f"THEN greatest(0, {new} - ({old})) END"
+        f"CASE WHEN {present}(was.is_dormant OR {is_recent}) THEN greatest(0, {new} - ({old})) END"
     )
     return f"coalesce({increase}, {_UNSEEN_DEAD_LETTERS})" if column == "died" else increase
 
@@ -139,6 +142,8 @@ class _SampledStore:
     """The polling schedule, cached queue options and retry backoff of one sampled store."""
 
     alias: str
+    has_events: bool
+    dormant: DormantQueues
     schedule: PollSchedule = field(default_factory=PollSchedule)
     declared: dict[str, Declaration] = field(default_factory=dict)
     """The last known options of each queue, by queue name. Used to find its dead-letter queue."""
@@ -150,9 +155,15 @@ class QueueSampler:
     `QueueBucket` rows in the database alias `using`.
     """
 
-    def __init__(self, using: str, aliases: Sequence[str]) -> None:
+    def __init__(
+        self, using: str, aliases: Sequence[str], *, without_events: Collection[str] = ()
+    ) -> None:
+        """In the stores `without_events`, only a sample finds a new or changed queue."""
         self._using = using
-        self._stores = [_SampledStore(alias) for alias in aliases]
+        self._stores = [
+            _SampledStore(alias, alias not in without_events, DormantQueues(using, alias))
+            for alias in aliases
+        ]
 
     def step(self) -> int:
         """Save the statistics of the queues that are due for polling. Return the queue count.
@@ -161,23 +172,24 @@ class QueueSampler:
         """
         return sum(self._sample(sampled) for sampled in self._stores)
 
-    def rest(self, *, has_events: bool) -> Rest | None:
+    def rest(self) -> Rest | None:
         """Rest if all queues are idle. Without events, only a step finds a new queue."""
         now = clock.monotonic()
         if any(each.backoff.is_active or not each.schedule.is_idle(now) for each in self._stores):
             return None
         due_s = min((each.schedule.due_in(now) for each in self._stores), default=IDLE_S)
+        has_events = all(each.has_events for each in self._stores)
         return Rest(seconds=max(BUSY_S, due_s) if has_events else BUSY_S)
 
     def _sample(self, sampled: _SampledStore) -> int:
         if sampled.backoff.is_active:
             return 0
+        sampled.dormant.flag_only(sampled.schedule.rarely_polled())
+        sampled.schedule.note_changes(sampled.dormant.changed(), clock.monotonic())
         samples: list[QueueStats] = []
         try:
-            store = queue_store(sampled.alias)
-            due = sampled.schedule.due(store.names(), clock.monotonic(), limit=SAMPLES_MAX)
             # Extend from a generator, so that the samples taken before an error are kept.
-            samples.extend(_sample_queue(sampled, store, name) for name in due)
+            samples.extend(_sample_due(sampled))
             sampled.backoff.reset()
         except CoordinationError as error:
             if samples:
@@ -188,7 +200,11 @@ class QueueSampler:
             )
         if samples:
             rows = sorted(map(as_row, samples), key=lambda row: str(row["key"]))
-            database.run(self._using, Statement(SAVE, (json.dumps(rows),)))
+            try:
+                database.run(self._using, Statement(SAVE, (json.dumps(rows),)))
+            except Exception:
+                sampled.schedule.note_changes({each.name for each in samples}, clock.monotonic())
+                raise
         return len(samples)
 
 
@@ -233,6 +249,20 @@ def _has_queues(alias: str) -> bool:
     return True
 
 
+def _sample_due(sampled: _SampledStore) -> Iterator[QueueStats]:
+    store = queue_store(sampled.alias)
+    due = sampled.schedule.due(store.names(), clock.monotonic(), limit=BATCH_SAMPLES_MAX)
+    if not isinstance(store, BatchStatsReader):
+        yield from (_sample_queue(sampled, store, name) for name in due[:SAMPLES_MAX])
+    elif due:
+        started = clock.monotonic()
+        samples = store.stats_many(due)
+        took_s = (clock.monotonic() - started) / len(due)
+        for stats in samples:
+            _schedule_next(sampled, stats, took_s=took_s)
+        yield from samples
+
+
 def _sample_queue(sampled: _SampledStore, store: QueueStore, name: str) -> QueueStats:
     started = clock.monotonic()
     try:
@@ -247,10 +277,19 @@ def _sample_queue(sampled: _SampledStore, store: QueueStore, name: str) -> Queue
         sampled.schedule.record_poll(name, clock.monotonic(), took_s=0, snapshot=None)
         raise
     sampled.declared[name] = stats.declaration or known
-    now = clock.monotonic()
-    snapshot = (stats.totals, stats.ready, stats.delayed, stats.in_flight, stats.dead)
-    sampled.schedule.record_poll(name, now, took_s=now - started, snapshot=snapshot)
+    _schedule_next(sampled, stats, took_s=clock.monotonic() - started)
     return stats
+
+
+def _schedule_next(sampled: _SampledStore, stats: QueueStats, *, took_s: float) -> None:
+    depths = (stats.ready, stats.delayed, stats.in_flight, stats.dead)
+    sampled.schedule.record_poll(
+        stats.name,
+        clock.monotonic(),
+        took_s=took_s,
+        snapshot=(stats.totals, depths),
+        may_sleep=sampled.has_events and not any(depths),
+    )
 
 
 def as_row(stats: QueueStats) -> dict[str, Any]:

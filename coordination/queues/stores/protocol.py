@@ -391,6 +391,12 @@ class MessageCounter(Protocol):
     def count(self, queue: str) -> QueueCounts:
         """Atomically read a queue's message counts and its totals (published, acked and so on)."""
 
+    def count_short(self, queues: Sequence[str], /) -> dict[str, QueueCounts]:
+        """Count many queues with one call. Omit the long ones, or all if the store cannot."""
+
+    def estimate(self, queue: str) -> QueueCounts:
+        """Like `count`, but from the store's running counts, at a cost that does not grow."""
+
     def ids(self, queue: str) -> set[str] | None:
         """Return the ids of all messages in a queue, or None if there are more than `IDS_MAX`."""
 
@@ -400,6 +406,14 @@ class MessageCounter(Protocol):
         This covers the wrong running counts that `count` has seen. It also searches the store, at a
         cost that does not depend on the lengths of its queues.
         """
+
+
+@runtime_checkable
+class BatchStatsReader(Protocol):
+    """A store that reads the statistics of many queues at once."""
+
+    def stats_many(self, names: Sequence[str]) -> list[QueueStats]:
+        """Return the statistics of those queues in `names` that exist."""
 
 
 @runtime_checkable

@@ -104,12 +104,12 @@ FROM concord_queue q,
 WHERE q.name = {name}"""  # noqa: S608
 
 
-def count_sql(*, name: str, now: str, running_counts: str) -> str:
+def count_sql(*, name: str, now: str, running_counts: str, most: int = COUNTED_MAX) -> str:
     """Return the SQL query that counts a queue's messages. The arguments are SQL expressions.
 
     `decode_counts` decodes the result. The query counts the message rows instead of reading a
     running count, because the auditor must check how many messages really exist. It compares
-    them with `running_counts`, the queue's rows of `concord_queue_depth`.
+    them with `running_counts`, the queue's rows of `concord_queue_depth`. It stops above `most`.
     """
     messages = _rows_of("concord_queue_message", name)
     return f"""
@@ -119,12 +119,22 @@ SELECT {now}, c.held,
             coalesce(sum(in_flight), 0)
         FROM {running_counts}) AS int),
     (SELECT count(*) FROM (SELECT stage, grp, taken_by FROM {messages}
-        ORDER BY stage DESC, sort DESC, seq DESC LIMIT {INSPECTED_MAX}) m
+        ORDER BY stage DESC, sort DESC, seq DESC LIMIT {min(most, INSPECTED_MAX)}) m
         WHERE {_IMPOSSIBLE_STAGE}),
     t.*
 FROM (SELECT count(*) AS held, {STAGE_COUNTS}
-        FROM (SELECT stage FROM {messages} ORDER BY stage LIMIT {COUNTED_MAX + 1}) m) c,
+        FROM (SELECT stage FROM {messages} ORDER BY stage LIMIT {most + 1}) m) c,
     (SELECT {_TOTALS} FROM {_rows_of("concord_queue_tally", name)}) t"""  # noqa: S608
+
+
+def estimate_sql(*, name: str, now: str, running_counts: str) -> str:
+    """Like `count_sql`, but trust the running counts unless the queue has no row at all."""
+    first = f"SELECT seq FROM {_rows_of('concord_queue_message', name)} ORDER BY stage, sort, seq"  # noqa: S608
+    return f"""
+SELECT {now}, CASE WHEN ({first} LIMIT 1) IS NULL THEN 0 ELSE (
+        SELECT coalesce(sum(ready + delayed + grouped + in_flight), 0) FROM {running_counts}) END,
+    0 AS differs, 0 AS misplaced, {_TOTALS}
+FROM {_rows_of("concord_queue_tally", name)}"""  # noqa: S608
 
 
 def encode_batch(batch: Sequence[OutgoingMessage]) -> tuple[str, ...]:

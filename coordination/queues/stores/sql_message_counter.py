@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from coordination.exceptions import CoordinationError
@@ -31,6 +33,14 @@ class SqlMessageCounter:
         if counts.is_miscounted:
             self._damaged.add(queue)
         return counts
+
+    def count_short(self, queues: Sequence[str]) -> dict[str, QueueCounts]:
+        counted = self._store.count_short(queues) if queues else []
+        self._damaged.update(counts.queue for counts in counted if counts.is_miscounted)
+        return {counts.queue: counts for counts in counted}
+
+    def estimate(self, queue: str) -> QueueCounts:
+        return replace(self._store.estimate_rows(queue), exact=False)
 
     def repair(self) -> list[str]:
         self._damaged.update(self._store.find_damaged())

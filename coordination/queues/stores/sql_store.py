@@ -251,6 +251,14 @@ class SqlQueues(DeclaringStore):
         One SQL statement does both, so the figures are consistent.
         """
 
+    def count_short(self, _queues: Sequence[str], /) -> list[QueueCounts]:
+        """See `MessageCounter.count_short`. It saves nothing on a database without a server."""
+        return []
+
+    @abstractmethod
+    def estimate_rows(self, queue: str) -> QueueCounts:
+        """Like `count_rows`, with the query of `sql_codec.estimate_sql`."""
+
     @abstractmethod
     def find_damaged(self) -> list[str]:
         """Return queues with messages that the triggers have not recorded, without counting any.

@@ -107,12 +107,13 @@ def test_poll_interval_depends_on_activity_and_cost() -> None:
     assert rounds.due(["a", "b", "c"], BUSY_S, limit=9) == ["a"]
     rounds.record_poll("a", BUSY_S, took_s=0.0, snapshot=1)
     assert rounds.due(["a", "b", "c"], 3 * BUSY_S, limit=9) == []
-    assert rounds.due(["a", "b", "c"], 1 / TIME_SHARE_MAX, limit=9) == ["c", "a", "b"]
+    assert rounds.due(["a", "b", "c"], 1 / TIME_SHARE_MAX, limit=9) == ["a", "c", "b"]
     assert IDLE_S > BUSY_S
 
 
 def test_deleted_queue_is_dropped_from_the_schedule() -> None:
     rounds = PollSchedule()
+    assert rounds.due(["a"], 0.0, limit=9) == ["a"]
     rounds.record_poll("a", 0.0, took_s=0.0, snapshot=1)
     assert rounds.due([], 0.0, limit=9) == []
     assert rounds.due(["a"], 0.0, limit=9) == ["a"]

@@ -99,11 +99,21 @@ LIST_HOLDS = """
 SELECT q.name, h.branch, h.messages FROM concord_queue_hold h
 JOIN concord_queue q ON q.id = h.queue_id ORDER BY h.at_us"""
 STATS = "SELECT * FROM concord_queue_stats($1, $2)"
-COUNT_ROWS = sql_codec.count_sql(
-    name="$1",
-    now="concord_now_us()",
-    running_counts="concord_queue q, concord_queue_depth_rows(q.id) WHERE q.name = $1",
+_NOW = "concord_now_us()"
+_RUNNING_COUNTS = "concord_queue q, concord_queue_depth_rows(q.id) WHERE q.name = {}"
+COUNT_ROWS = sql_codec.count_sql(name="$1", now=_NOW, running_counts=_RUNNING_COUNTS.format("$1"))
+ESTIMATE = sql_codec.estimate_sql(name="$1", now=_NOW, running_counts=_RUNNING_COUNTS.format("$1"))
+SHORT_MESSAGES = 100
+_COUNT_GIVEN = sql_codec.count_sql(
+    name="given", now=_NOW, running_counts=_RUNNING_COUNTS.format("given"), most=SHORT_MESSAGES
 )
+COUNT_SHORT = f"""
+SELECT given, counted.* FROM json_array_elements_text($1::json) given,
+    LATERAL ({_COUNT_GIVEN}) counted WHERE held <= {SHORT_MESSAGES}"""  # noqa: S608
+DECLARATIONS = """
+SELECT name, declaration FROM concord_queue
+WHERE name = ANY (ARRAY(SELECT json_array_elements_text($1::json)))"""
+STATS_MANY = "SELECT key, s.* FROM json_each_text($1::json), concord_queue_stats(key, value) s"
 
 
 class PostgreSQLQueues(SqlQueues):
@@ -313,12 +323,27 @@ class PostgreSQLQueues(SqlQueues):
             rows = self._run(STATS, queue.name, queue.dead_letter or "")
         return sql_codec.decode_stats(rows[0], queue, store=self.alias)
 
+    def stats_many(self, names: Sequence[str]) -> list[QueueStats]:
+        """See `BatchStatsReader.stats_many`."""
+        saved = self._run(DECLARATIONS, json.dumps(list(names)))
+        queues = {name: decode_declaration(self.alias, name, text) for name, text in saved}
+        dead_letters = {name: queue.dead_letter or "" for name, queue in queues.items()}
+        rows = self._run(STATS_MANY, json.dumps(dead_letters))
+        return [sql_codec.decode_stats(row, queues[name], store=self.alias) for name, *row in rows]
+
     def count_rows(self, queue: str) -> QueueCounts:
         """Count a queue's message rows, and read its cumulative totals (published, acked etc.).
 
         One SQL statement does both, so the figures are consistent.
         """
         return sql_codec.decode_counts(self._run(COUNT_ROWS, queue)[0], queue, store=self.alias)
+
+    def estimate_rows(self, queue: str) -> QueueCounts:
+        return sql_codec.decode_counts(self._run(ESTIMATE, queue)[0], queue, store=self.alias)
+
+    def count_short(self, queues: Sequence[str]) -> list[QueueCounts]:
+        rows = self._run(COUNT_SHORT, json.dumps(list(queues)))
+        return [sql_codec.decode_counts(row, name, store=self.alias) for name, *row in rows]
 
     def find_damaged(self) -> list[str]:
         return self._repair.inspect()

@@ -31,13 +31,23 @@ class RedisMessageCounter:
         return self._queues.names()
 
     def count(self, queue: str) -> QueueCounts:
+        return self._count(queue, BLOCKS_MAX)
+
+    def count_short(self, _queues: Sequence[str], /) -> dict[str, QueueCounts]:
+        """Count nothing: one script cannot read queues in different hash slots."""
+        return {}
+
+    def estimate(self, queue: str) -> QueueCounts:
+        return self._count(queue, blocks_max=0)
+
+    def _count(self, queue: str, blocks_max: int) -> QueueCounts:
         keys = keys_of(queue)
         script_keys = (
             *keys[:RESULT_KEY_INDEX],
             keys[RESULT_KEY_INDEX],
             *keys[RESULT_KEY_INDEX + 1 :],
         )
-        reply = self._script(script_keys, (queue, "", "", BLOCKS_MAX))
+        reply = self._script(script_keys, (queue, "", "", blocks_max))
         return _decode_counts(reply, store=self.alias, queue=queue)
 
     def repair(self) -> list[str]:

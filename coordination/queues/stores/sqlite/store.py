@@ -62,11 +62,9 @@ CLEANUP_SHARE = 0.01
 TAKE_WRITE_LOCK = "UPDATE concord_queue SET name = name WHERE name = ?"
 FIND_QUEUE = "SELECT id, declaration FROM concord_queue WHERE name = ?"
 STATS = sql_codec.stats_sql(name=":name", dead_letter=":dead_letter", now=":now")
-COUNT_ROWS = sql_codec.count_sql(
-    name=":name",
-    now="NULL",
-    running_counts="concord_queue_depth JOIN concord_queue ON id = queue_id WHERE name = :name",
-)
+_RUNNING_COUNTS = "concord_queue_depth JOIN concord_queue ON id = queue_id WHERE name = :name"
+COUNT_ROWS = sql_codec.count_sql(name=":name", now="NULL", running_counts=_RUNNING_COUNTS)
+ESTIMATE = sql_codec.estimate_sql(name=":name", now="NULL", running_counts=_RUNNING_COUNTS)
 UNCOUNTED_QUEUES = """
 SELECT q.name FROM concord_queue q LEFT JOIN concord_queue_depth d ON d.queue_id = q.id
 WHERE coalesce(d.ready + d.delayed + d.grouped + d.in_flight, 0) <= 0 AND EXISTS (
@@ -244,8 +242,14 @@ class SqliteQueues(SqlQueues):
 
         One SQL statement does both, so the figures are consistent.
         """
+        return self._read_counts(COUNT_ROWS, queue)
+
+    def estimate_rows(self, queue: str) -> QueueCounts:
+        return self._read_counts(ESTIMATE, queue)
+
+    def _read_counts(self, sql: str, queue: str) -> QueueCounts:
         with self.reading() as db:
-            _, *figures = db.execute(COUNT_ROWS, {"name": queue}).fetchone()
+            _, *figures = db.execute(sql, {"name": queue}).fetchone()
         # Read the clock last: the auditor takes each later event as not included in the count.
         at_us = clock.time_ns() // 1_000
         return sql_codec.decode_counts((at_us, *figures), queue, store=self.alias)

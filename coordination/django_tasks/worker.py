@@ -37,6 +37,7 @@ def run_worker(backend: QueueBackend, names: Sequence[str], options: ConsumerOpt
             future.add_done_callback(lambda _: stop.set())
         announce_until(stop, [backend.store])
         task_queues = [f"{backend.alias} {name}" for name in names]
-        send_heartbeats_until(stop, ProcessKind.PERFORM, task_queues=task_queues)
+        slots = options.workers * len(names)
+        send_heartbeats_until(stop, ProcessKind.PERFORM, task_queues=task_queues, slots=slots)
     for future in running:
         future.result()

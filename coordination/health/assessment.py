@@ -126,7 +126,7 @@ def _unknown_causes(facts: HealthFacts) -> set[Cause]:
     if facts.heartbeats is None and facts.needs.sends_heartbeats:
         unknown.add(Cause.MODULE_SKIPPED)
         unknown |= PROCESS_CAUSES | {Cause.PARTICIPANT_WORKER_MISSING, Cause.QUEUE_STALLED}
-        unknown.add(Cause.LONG_POSTPONED)
+        unknown |= {Cause.LONG_POSTPONED, Cause.QUEUE_FAILING}
     if facts.coordinator is None:
         unknown |= set(Cause) - SERVER_CAUSES
     elif facts.coordinator.observer.is_stale:

@@ -106,6 +106,12 @@ class Cause(StrEnum):
 
     The problem's subject is the queue in which the messages failed, as `<store> <queue name>`.
     """
+    QUEUE_FAILING = "queue_failing"
+    """Most attempts in a queue fail. The subject is `<store> <queue name>`."""
+    SCHEDULE_OVERDUE = "schedule_overdue"
+    """A periodic task's run was not enqueued. The subject is the task's dotted path."""
+    SCHEDULE_FAILED = "schedule_failed"
+    """A periodic task's last run has failed. The subject is the task's dotted path."""
     LONG_POSTPONED = "long_postponed"
     """A handler has postponed a message for very long. The subject is `<store> <queue name>`."""
     VACUUM_BLOCKED = "vacuum_blocked"

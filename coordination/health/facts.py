@@ -31,6 +31,8 @@ class ServerUse:
     is_acceptor: bool = False
     is_coordinator: bool = False
     holds_heartbeats: bool = False
+    is_for_blocks: bool = False
+    """Whether only `distributed_atomic()` blocks need this database."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

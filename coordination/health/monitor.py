@@ -75,13 +75,19 @@ class HealthMonitor:
         followers = [
             probe for probe in self._probes if probe.inspection and probe.inspection.follows_servers
         ]
+        servers = {server: probe for probe in self._probes if (server := probe.server)}
         for probe in self._probes:
             if fresh and probe.inspection:
                 probe.inspection.expire()
             if probe not in followers:
                 probe.request()
         start = clock.monotonic()
-        histories = {each.server: each.wait(start + wait_s) for each in self._probes if each.server}
+        histories = {server: probe.wait(start + wait_s) for server, probe in servers.items()}
+        for probe in self._probes:
+            # The coordinator's data may just have shown that blocks need this database.
+            if (server := probe.server) and server not in histories:
+                probe.request()
+                histories[server] = probe.wait(start + wait_s)
         for probe in followers:
             probe.request()
             # During an outage, it would only wait for the same server again.

@@ -166,7 +166,9 @@ SELECT g.verdict,
 FROM unnest(ARRAY(SELECT verdict FROM violated WHERE verdict IS NOT NULL)) AS g(verdict)
 ORDER BY g.verdict"""
 
-_MAY_HAVE_PROBLEM: Final = f"""(dead > 0 OR ready > grouped AND coalesce(
+# The first condition is that of an index, which skips the empty queues.
+_MAY_HAVE_PROBLEM: Final = f"""(ready > 0 OR dead > 0)
+    AND (dead > 0 OR ready > grouped AND coalesce(
     oldest_at < sampled_at - {thresholds.BACKLOG_MS} * interval '1 millisecond', true))"""
 
 # A dead-letter queue has no consumer, and its source queue reports its messages. A store that keeps
@@ -187,7 +189,8 @@ FROM (
     SELECT * FROM concord_queue_record q
     WHERE seen_at > {sql_ago(thresholds.SAMPLE_STALE_MS)} AND name NOT LIKE '%%{DEAD_LETTER_SUFFIX}'
         AND {_MAY_HAVE_PROBLEM}
-        AND (store, name) NOT IN (SELECT store, dead_letter FROM concord_queue_record)
+        AND (ready = 0
+            OR (store, name) NOT IN (SELECT store, dead_letter FROM concord_queue_record))
     ORDER BY ready > grouped DESC, event_at DESC NULLS LAST, key LIMIT {QUEUES_MAX}
 ) AS q, LATERAL (
     SELECT sum(published) AS published, sum(died) AS died,

@@ -25,6 +25,10 @@ def explains(root: Problem, symptom: Problem) -> bool:
         return True
     if symptom.cause is Cause.OUTBOX_STALLED:
         return root.cause is Cause.SWEEPER_MISSING and not symptom.params["error"]
+    if symptom.cause is Cause.SCHEDULE_OVERDUE:
+        return root.cause is Cause.SWEEPER_MISSING or bool(root.params.get("is_coordinator"))
+    if symptom.cause is Cause.QUEUE_FAILING:
+        return root.key == (Cause.DEAD_LETTERS, symptom.subject)
     if root.cause is Cause.TASK_WORKER_MISSING:
         waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
         is_its_queue = queue_name(root.subject) in (

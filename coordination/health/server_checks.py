@@ -5,6 +5,7 @@ Each check is cheap, has a deadline and reuses its connection.
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from celery import current_app
@@ -14,19 +15,22 @@ from django.db import connections
 
 from coordination import conf
 from coordination.celery_support import application
-from coordination.connections.backend_settings import cache_aliases
+from coordination.connections.backend_settings import cache_aliases, task_entries
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.connections.redis.address import is_redis
 from coordination.health.abandoned import review
 from coordination.health.causes import KEY_CHECK_ID, Cause
 from coordination.health.facts import ServerUse
 from coordination.health.probes import database_pings, store_pings
+from coordination.health.probes.attempt_inspection import AttemptInspection
+from coordination.health.probes.block_databases import BlockDatabases
 from coordination.health.probes.broker_check import BrokerConnection, WaitingTaskInspection
 from coordination.health.probes.database_inspection import OutboxInspection, PostgreSQLInspection
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.probes.key_inspection import KeyInspection
 from coordination.health.probes.layout_inspection import LayoutInspection
 from coordination.health.probes.module_inspection import ModuleInspection
+from coordination.health.probes.schedule_inspection import ScheduleInspection
 from coordination.health.probes.stall_inspection import StallInspection
 from coordination.health.probes.store_pings import address_of
 from coordination.kernel.settings.values import (
@@ -57,6 +61,8 @@ def configured_checks() -> list[ServerCheck]:
     if not sends_heartbeats():
         checks.append(ServerCheck(None, inspection=StallInspection()))
         checks.append(ServerCheck(None, inspection=ModuleInspection()))
+    checks.append(ServerCheck(None, inspection=AttemptInspection()))
+    checks += [ServerCheck(None, inspection=ScheduleInspection(alias)) for alias in task_entries()]
     if review.is_enabled():
         checks.append(ServerCheck(None, inspection=LayoutInspection()))
     return checks
@@ -81,18 +87,20 @@ def _database_checks(settings: Settings) -> Iterator[ServerCheck]:
     essential = {coordinator, *(store.using for store in stores if _is_essential(store, settings))}
     essential |= {each.using for each in registered().values() if each.route is None}
     essential.update(settings.atomic_databases)
+    unnamed = connections.settings.keys() - essential - acceptors
+    blocks = BlockDatabases(unnamed, node=settings.node)
     for alias, entry in sorted(connections.settings.items()):
-        if alias not in essential | acceptors:
+        if alias in unnamed:
             with suppress(ImproperlyConfigured):  # its driver is missing, so nothing uses it
                 if not entry["TEST"].get("MIRROR"):
-                    yield _outbox_check(alias)
+                    yield _unnamed_database_check(alias, blocks)
             continue
         vendor = connections[alias].vendor
         is_coordinator = alias == coordinator and vendor == "postgresql"
         server = ServerUse(
             cause=Cause.DATABASE_UNREACHABLE,
             alias=alias,
-            address=f"{entry['HOST']}:{entry['PORT']}" if entry["HOST"] else "",
+            address=_database_address(alias),
             is_essential=alias in essential,
             is_acceptor=alias in acceptors,
             is_coordinator=is_coordinator,
@@ -103,7 +111,7 @@ def _database_checks(settings: Settings) -> Iterator[ServerCheck]:
             inspection = PostgreSQLInspection(alias, pool, is_used=True)
             run: Callable[[], object] = partial(database_pings.ping_postgresql, pool)
             if server.is_coordinator:
-                run = database_pings.CoordinatorReader(pool, settings, inspection).read
+                run = database_pings.CoordinatorReader(pool, settings, inspection, blocks).read
             yield ServerCheck(server, run, pool.drop, inspection)
         elif vendor != "sqlite":
             run = partial(database_pings.ping_with_django, alias)
@@ -113,6 +121,26 @@ def _database_checks(settings: Settings) -> Iterator[ServerCheck]:
             yield ServerCheck(server, run, connections.close_all, OutboxInspection(alias))
         else:
             yield _outbox_check(alias)
+
+
+def _database_address(alias: str) -> str:
+    entry = connections.settings[alias]
+    return f"{entry['HOST']}:{entry['PORT']}" if entry["HOST"] else ""
+
+
+def _unnamed_database_check(alias: str, blocks: BlockDatabases) -> ServerCheck:
+    """Return a check that inspects the outbox, and pings the database once blocks need it."""
+    server = ServerUse(
+        cause=Cause.DATABASE_UNREACHABLE,
+        alias=alias,
+        address=_database_address(alias),
+        is_for_blocks=True,
+    )
+    run: Callable[[], object] = partial(database_pings.ping_with_django, alias)
+    if connections[alias].vendor == "postgresql":
+        run = partial(blocks.ping, database_pool(alias))
+    is_needed = partial(blocks.is_needed, alias)
+    return replace(_outbox_check(alias), server=server, run=run, is_needed=is_needed)
 
 
 def _outbox_check(alias: str) -> ServerCheck:

@@ -120,6 +120,12 @@ class Health:
     """Whether each needed or running role has a process. None if there is no evidence."""
 
     @property
+    def failing_queues(self) -> frozenset[str]:
+        """The keys of the queues whose attempts mostly fail."""
+        problems = self.problems_and_symptoms
+        return frozenset(p.subject for p in problems if p.cause is Cause.QUEUE_FAILING)
+
+    @property
     def problems_and_symptoms(self) -> tuple[Problem, ...]:
         """A flat sequence of all problems: each root cause, then the problems that it causes."""
         return tuple(each for problem in self.problems for each in (problem, *problem.symptoms))

@@ -19,6 +19,7 @@ from coordination.queues.bulk.auditing import audited_with_actor
 from coordination.queues.bulk.signals import messages_moved
 from coordination.queues.bulk.steps import ProgressCallback, audit_metadata, pick_message, run_steps
 from coordination.queues.client import acknowledgements, aio, op_ids, options
+from coordination.queues.client.activity import activity
 from coordination.queues.client.consumer_options import ConsumerOptions, PoolName
 from coordination.queues.client.delivery import Delivery, decode_body
 from coordination.queues.client.handler_failures import capture_failure, log_dead_receipts
@@ -588,13 +589,15 @@ class Queue:
         Set `settled` on each `Delivery` in `items` whose receipt the store accepted. Raises
         StaleReceipt if any receipt is no longer valid.
         """
-        batch = [
-            outcome
-            for each, outcome in zip(items, batch, strict=True)
-            if not (isinstance(each, Delivery) and each._attempt.intercept(outcome))
+        direct = [
+            (item, outcome)
+            for item, outcome in zip(items, batch, strict=True)
+            if not (isinstance(item, Delivery) and item._attempt.intercept(outcome))
         ]
-        if items and not batch:
+        if items and not direct:
             return
+        batch = [outcome for _, outcome in direct]
+        activity.record(self, [item for item, _ in direct], batch)
         stale = acknowledgements.try_settle(self.store, self.declared, batch)
         for each in items:
             if isinstance(each, Delivery) and each.receipt not in stale:

@@ -16,9 +16,8 @@ from celery.signals import worker_ready, worker_shutdown
 from coordination.connections import celery_compat
 from coordination.runtime import clock
 from coordination.workers.heartbeat import INTERVAL_S, ProcessHeartbeat, host
-from coordination.workers.types import ProcessKind, ProcessStatus, RunningTask
+from coordination.workers.types import JOBS_MAX, ProcessKind, ProcessStatus, RunningTask
 
-JOBS_MAX: Final = 16
 _GID: Final = re.compile(r"'gid': '([a-z0-9_-]{1,64})'")
 
 

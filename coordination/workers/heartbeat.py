@@ -11,13 +11,17 @@ from typing import Final
 
 from coordination import runtime
 from coordination.exceptions import CoordinationError
+from coordination.queues.client.activity import activity
+from coordination.queues.core.attempt_history import AttemptHistory
 from coordination.queues.core.stall_rules import QueueStall
 from coordination.runtime import clock
 from coordination.runtime.process_identity import identity
 from coordination.runtime.retry import RetryBackoff
 from coordination.runtime.shutdown import wait_for_stop
+from coordination.workers import report_files
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.key_fingerprints import current_keys, known_keys
+from coordination.workers.task_load import TaskLoad
 from coordination.workers.types import ProcessKind, ProcessStatus, SkippedModule
 
 logger = logging.getLogger(__name__)
@@ -40,6 +44,7 @@ class HeartbeatState:
 
     def _reset(self) -> None:
         self.is_sending = False
+        self.has_sent = False
         self.skipped_modules: tuple[SkippedModule, ...] = ()
         self.stalls: dict[str, Sequence[QueueStall]] = {}
 
@@ -66,7 +71,11 @@ class ProcessHeartbeat:
 
     def send(self) -> None:
         """Send one heartbeat. Logs errors without raising."""
-        if self._pause.is_active or (store := get_heartbeat_store()) is None:
+        if self._pause.is_active:
+            return
+        if (store := get_heartbeat_store()) is None:
+            report_files.save_attempts(activity.histories())
+            self._due_at = clock.monotonic() + INTERVAL_S
             return
         try:
             report = replace(self._report(), current_keys=current_keys(), known_keys=known_keys())
@@ -81,30 +90,45 @@ class ProcessHeartbeat:
             self._pause.begin()
             logger.exception("The heartbeat of %s failed; retrying.", self._name)
 
-    def deregister(self) -> None:
+    def deregister(self, attempts: tuple[AttemptHistory, ...] = ()) -> None:
         """Replace this process's heartbeat with a record of its clean shutdown."""
-        if self._last is None or (store := get_heartbeat_store()) is None:
+        if (store := get_heartbeat_store()) is None:
+            report_files.save_attempts(attempts)
+            return
+        if self._last is None:
             return
         try:
             # A Celery worker cannot make a new report once its pool has stopped.
-            store.save_shutdown(self._name, self._last)
+            store.save_shutdown(self._name, replace(self._last, attempts=attempts))
         except CoordinationError as error:
             logger.info("Could not remove the heartbeat of %s: %s", self._name, error)
 
 
 def send_heartbeats_until(
-    stop: Event, kind: ProcessKind, *, consumes: str = "", task_queues: Sequence[str] = ()
+    stop: Event,
+    kind: ProcessKind,
+    *,
+    consumes: str = "",
+    task_queues: Sequence[str] = (),
+    slots: int = 0,
 ) -> None:
-    """Send heartbeats for this process until `stop` is set."""
-    report = status_reader(kind, consumes=consumes, task_queues=task_queues)
+    """Send heartbeats for this process, which runs up to `slots` tasks, until `stop` is set."""
+    read_status = status_reader(kind, consumes=consumes, task_queues=task_queues)
+    load = TaskLoad(slots)
+
+    def report() -> ProcessStatus:
+        status = replace(read_status(), attempts=activity.histories())
+        return load.add_to(status) if slots else status
+
     heartbeat = ProcessHeartbeat(f"{kind}@{identity()}", report)
     local.is_sending = True
+    local.has_sent = True
     try:
         heartbeat.send()
         wait_for_stop(stop, heartbeat.send_if_due)
     finally:
         local.is_sending = False
-    heartbeat.deregister()
+    heartbeat.deregister(activity.histories())
 
 
 def status_reader(

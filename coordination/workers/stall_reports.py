@@ -9,7 +9,7 @@ from threading import Event
 from coordination.queues import stall_reporter
 from coordination.queues.core.stall_rules import QueueStall
 from coordination.runtime.process_identity import identity
-from coordination.workers import heartbeat, stall_files
+from coordination.workers import heartbeat, report_files
 from coordination.workers.heartbeat_store import sends_heartbeats
 from coordination.workers.types import ProcessKind
 
@@ -28,8 +28,8 @@ def report_while_stalled(queue: str, read: stall_reporter.ReadStalls, stop: Even
 def _open_channel(queue: str, stack: ExitStack) -> Callable[[Sequence[QueueStall]], None]:
     """Return the function that reports a stall. Closing `stack` withdraws the report."""
     if not sends_heartbeats():
-        stack.callback(stall_files.remove, queue)
-        return lambda stalls: stall_files.save(stalls[0])  # a file holds only the worst
+        stack.callback(report_files.remove_stall, queue)
+        return lambda stalls: report_files.save_stall(stalls[0])  # a file holds only the worst
     own_heartbeat = None
     if not heartbeat.local.is_sending:  # the project has called `Queue.run()` itself
         read_status = heartbeat.status_reader(ProcessKind.CONSUME, consumes=queue)

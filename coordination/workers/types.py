@@ -6,12 +6,14 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
+from coordination.queues.core.attempt_history import AttemptHistory, known_fields
 from coordination.queues.core.stall_rules import QueueStall
 
 SILENT_MS: Final = 10_000
 """A process without a heartbeat for this long may be dead."""
+JOBS_MAX: Final = 16
 
 
 class ProcessKind(StrEnum):
@@ -79,17 +81,24 @@ class ProcessStatus:
     held: int = 0
     """The number of messages that the process has prefetched but not started."""
     rate: float = 0.0
-    """Tasks started per second since the last report."""
+    """Tasks per second since the last report."""
     jobs: tuple[RunningTask, ...] = ()
     """Some of the running tasks, longest first."""
     stalls: tuple[QueueStall, ...] = ()
     postponed: tuple[QueueStall, ...] = ()
     """Apart from `stalls`, because earlier releases would report these as stalled queues."""
+    attempts: tuple[AttemptHistory, ...] = ()
+    """Their time 0 is that of this report. Earlier releases send none."""
     skipped_modules: tuple[SkippedModule, ...] = ()
     """Only the sweeper sends these."""
     current_keys: Mapping[str, str] = field(default_factory=dict)
     known_keys: Mapping[str, list[str]] = field(default_factory=dict)
     """See `key_fingerprints`. Both are empty in the heartbeats of earlier releases."""
+
+    @property
+    def counts_tasks(self) -> bool:
+        """Whether the process reports a load. The task workers of earlier releases do not."""
+        return self.kind is ProcessKind.WORKER or self.slots > 0
 
     def text(self) -> str:
         """Serialize the status as JSON."""
@@ -101,20 +110,21 @@ class ProcessStatus:
     def read(cls, text: str | bytes) -> ProcessStatus:
         """Parse a status from JSON, ignoring fields that newer versions added."""
         data = json.loads(text)
-        jobs = tuple(RunningTask(**_known_fields(RunningTask, job)) for job in data.get("jobs", ()))
+        jobs = tuple(RunningTask(**known_fields(RunningTask, job)) for job in data.get("jobs", ()))
         rest = {
             "kind": ProcessKind.CONSUME if data.get("consumes") else ProcessKind(data["kind"]),
             "queues": tuple(data.get("queues", ())),
             "task_queues": tuple(data.get("task_queues", ())),
             "jobs": jobs,
             "skipped_modules": tuple(
-                SkippedModule(**_known_fields(SkippedModule, skipped))
+                SkippedModule(**known_fields(SkippedModule, skipped))
                 for skipped in data.get("skipped_modules", ())
             ),
+            "attempts": tuple(map(AttemptHistory.from_json, data.get("attempts", ()))),
             "stalls": tuple(map(QueueStall.from_json, data.get("stalls", ()))),
             "postponed": tuple(map(QueueStall.from_json, data.get("postponed", ()))),
         }
-        return cls(**_known_fields(cls, data) | rest)
+        return cls(**known_fields(cls, data) | rest)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,7 +152,3 @@ class ProcessReports:
     """Whether processes may be running whose release sends no heartbeats to this store."""
     is_reconnecting: bool = False
     """Whether the server has only just started, so that a silent process may be alive."""
-
-
-def _known_fields(cls: type[Any], data: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in data.items() if name in cls.__dataclass_fields__}

@@ -36,6 +36,7 @@ QUEUE_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
     "disputed": (_("Disputed"), "bad", "bad", False),
     "unknown": (_("Unknown"), "unknown", "unknown", False),
     "paused": (_("Paused"), "pause", "wait", False),
+    "failing": (_("Failing"), "bad", "bad", False),
     "dead": (_("Dead letters"), "mail", "wait", False),
     "backing_up": (_("Backlog"), "bar", "wait", False),
     "flowing": (_("Flowing"), "ok", "ok", True),

@@ -5,6 +5,7 @@ import threading
 from typing import Final
 
 from coordination import runtime
+from coordination.health.facts import ServerUse
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.reachability import ProbeHistory
 from coordination.runtime import clock
@@ -29,17 +30,22 @@ class BackgroundProbe:
     """
 
     def __init__(self, check: ServerCheck) -> None:
-        self.server = check.server
         self.inspection = check.inspection
         self._check = check
         self._history = ProbeHistory()
         self._attempt_at: float | None = None
         """When the current attempt began, or None while the probe is idle."""
         self._is_closed = False
-        name = (self.server.alias or "broker") if self.server else "inspection"
+        name = (check.server.alias or "broker") if check.server else "inspection"
         self._thread = runtime.BackgroundThread(
             f"concord-health-{name}", self._serve, has_work=self._has_work
         )
+
+    @property
+    def server(self) -> ServerUse | None:
+        """The server whose outage is a problem, or None if only the inspection matters."""
+        is_needed = self._check.is_needed
+        return self._check.server if is_needed is None or is_needed() else None
 
     def request(self) -> None:
         """Start a check, unless one is running or there is nothing to do."""
@@ -97,7 +103,8 @@ class BackgroundProbe:
         try:
             if self.inspection is not None:
                 self.inspection.run_if_due()
-            result = self._check.run()
+            if self.server is not None:
+                result = self._check.run()
         except Exception as failure:  # each server's client has its own errors
             logger.debug("The health check of %s failed.", self.server, exc_info=True)
             error = _describe(failure)

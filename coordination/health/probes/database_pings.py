@@ -16,6 +16,7 @@ from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import queries
 from coordination.health.facts import CoordinatorFacts, ServerReading
+from coordination.health.probes.block_databases import BlockDatabases
 from coordination.health.probes.database_inspection import PostgreSQLInspection
 from coordination.health.probes.inspections import DEADLINE_MS
 from coordination.kernel.settings.values import (
@@ -84,14 +85,20 @@ class CoordinatorReader:
     """
 
     def __init__(
-        self, pool: PostgreSQLPool, settings: Settings, inspection: PostgreSQLInspection
+        self,
+        pool: PostgreSQLPool,
+        settings: Settings,
+        inspection: PostgreSQLInspection,
+        blocks: BlockDatabases,
     ) -> None:
         self._pool, self._settings, self._inspection = pool, settings, inspection
+        self._blocks = blocks
         self._has_failed = False
 
     def read(self) -> ServerReading:
         """Query the health data, and the heartbeats unless Redis holds them."""
         facts = self._read_facts()
+        self._blocks.read_if_due(self._pool)
         holds_heartbeats = self._settings.transactions.mailbox is None
         return ServerReading(facts, self._read_heartbeats() if holds_heartbeats else None)
 

@@ -23,6 +23,8 @@ class Inspection(ABC):
     every_s = 5.0
     follows_servers = False
     """Whether it starts after the servers' checks, so that it can reuse a pooled connection."""
+    rechecks_findings = True
+    """False if a finding already proves that its problem has lasted."""
 
     def __init__(self, *, first_after_s: float = 0.0) -> None:
         self.findings: tuple[Finding, ...] = ()
@@ -51,7 +53,7 @@ class Inspection(ABC):
 
     def _pause_s(self) -> float:
         # One unlucky sample must not last long enough to become an incident.
-        return 0.0 if self.findings else self.every_s
+        return 0.0 if self.findings and self.rechecks_findings else self.every_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,3 +70,5 @@ class ServerCheck:
     close: Callable[[], object] = lambda: None
     inspection: Inspection | None = None
     """Runs before `run` in the same thread, so that it needs no connection of its own."""
+    is_needed: Callable[[], bool] | None = None
+    """For a server that no setting names: whether it is known to be in use, and so is checked."""

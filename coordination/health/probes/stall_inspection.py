@@ -7,7 +7,7 @@ from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.stall_problems import stalled_queues
 from coordination.runtime import clock
-from coordination.workers import stall_files
+from coordination.workers import report_files
 
 
 class StallInspection(Inspection):
@@ -16,4 +16,4 @@ class StallInspection(Inspection):
     causes = frozenset({Cause.QUEUE_STALLED, Cause.LONG_POSTPONED})
 
     def _find(self) -> Iterator[RawProblem]:
-        return stalled_queues(stall_files.read(), clock.time_ms())
+        return stalled_queues(report_files.read_stalls(), clock.time_ms())

@@ -8,6 +8,7 @@ from coordination.health.findings import RawProblem
 from coordination.health.rules import (
     abandoned_problems,
     abort_problems,
+    attempt_problems,
     cache_problems,
     database_problems,
     format_problems,
@@ -18,6 +19,7 @@ from coordination.health.rules import (
     orphan_problems,
     process_problems,
     queue_problems,
+    schedule_problems,
     server_problems,
     stall_problems,
     transaction_problems,
@@ -43,6 +45,8 @@ RULE_SETS: Final = (
     lock_problems.RULES,
     cache_problems.RULES,
     queue_problems.RULES,
+    attempt_problems.RULES,
+    schedule_problems.RULES,
     vacuum_problems.RULES,
 )
 DEFINITIONS: Final = {

@@ -19,6 +19,7 @@ from coordination.health.findings import (
     RawProblem,
 )
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet, problem_if_any
+from coordination.health.rules.task_links import link_to_tasks_of
 from coordination.health.rules.text_parts import concord_command, is_task_queue, queue_label
 from coordination.queues.core.events import queue_key
 from coordination.queues.declared_consumers import declared_consumers
@@ -141,11 +142,21 @@ def _describe_dead_letters(key: str, params: Params) -> ProblemDescription:
         "{count:,} messages have failed and are not retried.",
         count,
     )
+    if is_task_queue(key):
+        fix = _(
+            "Read their errors and fix the cause. Then retry the tasks that have no attempt left."
+        )
+        link = link_to_tasks_of(key, _("Review failed tasks"), status="failed")
+    else:
+        fix = _(
+            "Read their errors on the queue's page. Fix the cause, then redrive the dead letters."
+        )
+        link = PageLink(_("Review dead letters"), "dead-letters", key=key)
     return ProblemDescription(
         format_lazy(title, name=queue_label(key), count=count),
         format_lazy(effect, count=count),
-        _("Read their errors on the queue's page. Fix the cause, then redrive the dead letters."),
-        link=PageLink(_("Review dead letters"), "dead-letters", key=key),
+        fix,
+        link=link,
     )
 
 

@@ -33,6 +33,7 @@ def _find(facts: HealthFacts) -> Iterator[RawProblem]:
                 "stops_work": stops_work,
                 "is_coordinator": server.is_coordinator,
                 "holds_heartbeats": server.holds_heartbeats,
+                "is_for_blocks": server.is_for_blocks,
             },
             since_ms=outage.since_ms,
         )
@@ -56,6 +57,8 @@ def unmigrated_store(alias: str) -> RawProblem:
 
 def _describe_database(alias: str, params: Params) -> ProblemDescription:
     effect = _("Transactions with a participant in this database abort or cannot finish.")
+    if params.get("is_for_blocks"):
+        effect = _("The distributed_atomic() blocks that use this database fail.")
     if params.get("is_coordinator"):
         effect = _("No transaction can begin or finish, and nothing is audited.")
     titles = (

@@ -12,14 +12,16 @@ from celery import current_app
 from django.db import connections
 from django.db.models.functions import Now
 
-from coordination import queue
+from coordination import distributed_atomic, queue
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.health import queries, server_checks, thresholds
 from coordination.health.api import read_health, reset_health
+from coordination.health.records import Incident
 from coordination.health.types import Cause
 from coordination.management.subcommands import doctor
 from coordination.observing.records import Verdict
 from coordination.queues.outbox.tables import OutboxMessage
+from coordination.transactions.block import declarations
 from coordination.transactions.stores.tables import Branch, Transaction
 from coordination.workers.heartbeat import ProcessHeartbeat
 from coordination.workers.types import ProcessKind, ProcessStatus
@@ -27,6 +29,7 @@ from tests.support.connections.own_redis import own_redis
 from tests.support.dashboard.workers import known
 from tests.support.databases import WITH_LEDGERS
 from tests.support.health import all_processes_running
+from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
 
 __all__ = ["own_redis"]
@@ -120,6 +123,33 @@ def test_a_database_that_becomes_read_only(monkeypatch, using):
         (problem,) = problems().values()
 
     assert (str(problem.title), problem.status) == (f"The database {using} rejects writes", "down")
+    assert problems() == {}
+
+
+@pytest.mark.slow
+@pytest.mark.core(1)
+@pytest.mark.parametrize("evidence", ["commit", "decorator", "incident", None])
+def test_an_unnamed_database_is_down_only_if_blocks_need_it(monkeypatch, evidence):
+    monkeypatch.setattr(server_checks, "registered", dict)
+    monkeypatch.setattr(declarations, "decorated", {})
+    key = (Cause.DATABASE_UNREACHABLE, "bank_a")
+    block = distributed_atomic("default", "bank_a")
+    if evidence == "commit":
+        with block:
+            for using in block.aliases:
+                execute(using, "UPDATE ledger SET amount = 1")
+    elif evidence == "decorator":
+        block(problems)
+    elif evidence == "incident":
+        params = {"is_for_blocks": True}
+        Incident.objects.create(cause=key[0], subject=key[1], params=params, started_at=Now())
+    allow = f"ALTER DATABASE {connections['bank_a'].settings_dict['NAME']} ALLOW_CONNECTIONS"
+
+    with changed("default", f"{allow} false", f"{allow} true"):
+        server_checks.database_pool("bank_a").drop()
+        statuses = {found: problem.status for found, problem in problems().items()}
+
+    assert statuses == ({key: "down"} if evidence else {})
     assert problems() == {}
 
 

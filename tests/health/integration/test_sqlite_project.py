@@ -16,8 +16,10 @@ from django.db import connection
 from django.db.models.functions import Now
 from coordination.health.api import read_health, reset_health
 from coordination.queues.outbox.tables import OutboxMessage
-from coordination.workers import stall_files
+from coordination.workers import report_files
 from coordination.queues.core.stall_rules import QueueStall
+from coordination.queues.core.attempt_history import AttemptHistory
+from coordination.workers.attempt_reports import read_histories
 
 def report():
     print(json.dumps([str(each.title) for each in read_health(fresh=True).problems]))
@@ -25,14 +27,17 @@ def report():
 
 with connection.schema_editor() as editor:
     editor.create_model(OutboxMessage)
-stall_files.SILENT_MS = 120_000
-stall_files.save(QueueStall(queue="database emails", error="locked", ms=30_000))
+report_files.SILENT_MS = 120_000
+report_files.save_stall(QueueStall(queue="database emails", error="locked", ms=30_000))
 report()
-stall_files.remove("database emails")
+report_files.remove_stall("database emails")
 OutboxMessage.objects.create(given={}, outgoing={})
 report()
 OutboxMessage.objects.update(created_at=Now() - datetime.timedelta(seconds=40))
 report()
+history = AttemptHistory(queue="database emails", due_ms=0)
+report_files.save_attempts([history])
+assert [found.queue for found in read_histories(deadline_ms=1)] == [history.queue]
 database["NAME"] = f"file:{sys.argv[1]}?mode=ro"
 report()
 """

@@ -68,6 +68,12 @@ def once(context: TaskContext[Any, Any], name: str) -> str:
 
 
 @task
+def rejecting(*, rejects: bool = True) -> None:
+    if rejects:
+        raise Reject("no such customer")
+
+
+@task
 def endless() -> None:
     pass_time(600)
 

@@ -9,6 +9,7 @@ from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind,
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.queues.client import acknowledgements, exactly_once, op_ids
+from coordination.queues.client.activity import activity
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.stall_tracker import StallTracker
 from coordination.queues.client.execution.suspect_gate import gate
@@ -60,6 +61,7 @@ class MessageSettler:
         lease_ends = max(each.trusted_until for each in deliveries)
         try:
             self._stalls.record(deliveries, outcomes)
+            activity.record(self._queue, deliveries, outcomes)
             stale = self._send(deliveries, outcomes, retry_until=lease_ends)
             if self._inbox is not None:
                 self._inbox.add(

@@ -14,6 +14,7 @@ from typing import Final
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.connections.thread_pools import bind_worker
 from coordination.exceptions import CoordinationError, HandlerTimeout
+from coordination.queues.client.activity import RunningAttempt, activity
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
@@ -162,6 +163,7 @@ class Workers:
     ) -> Delivery | None:
         """Settle a message as `attempt` decides. Return this worker's next message, if any."""
         is_last, started = is_last_attempt(self.declared, delivery.attempts), clock.monotonic()
+        activity.running[delivery] = RunningAttempt(self._handler, started)
         if self._outages and is_timed:
             delivery._attempt.outage = self._outages.pop(delivery.id, None)
         try:
@@ -182,6 +184,7 @@ class Workers:
             self._settler.drop([delivery])
         elif not waits:
             self._settler.settle([delivery], [outcome])
+        activity.running.pop(delivery, None)
         return self._buffer.finish(
             to_ack=delivery if waits else None,
             # Last attempts are never prefetched, so a run of them must not raise the prefetch.

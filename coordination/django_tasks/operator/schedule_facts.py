@@ -1,0 +1,93 @@
+"""Reads the schedules and their latest runs for health, with the same few statements for all."""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from django.db import connections
+
+from coordination.connections.django_db.deadlines import statement_deadlines
+from coordination.django_tasks.configured_backends import task_backends
+from coordination.django_tasks.message_body import ENCODED
+from coordination.django_tasks.operator.indexes import IS_NOT_RUNNING, NAME_KEY, Stage
+from coordination.django_tasks.schedule import repository
+from coordination.django_tasks.schedule.declarations import periodic_tasks
+from coordination.django_tasks.schedule.status import OVERDUE_US
+from coordination.django_tasks.schedule.tables import ScheduleRow
+from coordination.django_tasks.tables import TaskRow
+from coordination.health.rules.schedule_problems import FAILING_RUNS, RunFacts, ScheduleFacts
+from coordination.kernel.timestamps import to_us
+from coordination.queues.app_modules import load_declarations
+from coordination.runtime import clock, deadlines
+from coordination.runtime.datetimes import instants
+from coordination.security.redaction import redact_text
+
+SEARCHED_TASKS_MAX: Final = 500
+"""Only PostgreSQL indexes the names. Elsewhere, earlier runs are sought among the newest tasks."""
+
+_LATEST_RUNS: Final = f"""
+SELECT run.id FROM unnest(%s::text[]) AS name,
+    unnest(ARRAY[{Stage.RETRYING}, {Stage.FAILED}, {Stage.SUCCESSFUL}]) AS stage, LATERAL (
+    SELECT id FROM concord_task
+    WHERE {NAME_KEY} = hashtextextended(name, stage) AND {IS_NOT_RUNNING}
+    ORDER BY enqueued_at DESC LIMIT {FAILING_RUNS}) AS run
+"""  # noqa: S608 - only constants are interpolated
+
+
+def read_schedules(alias: str, *, deadline_ms: int) -> list[ScheduleFacts]:
+    """Return the schedules that the backend with this alias should be running."""
+    load_declarations()
+    names = periodic_tasks(alias)
+    backend = task_backends().named(alias) if names else None
+    if backend is None:
+        return []
+
+    def read() -> list[ScheduleFacts]:
+        with statement_deadlines():
+            return list(_schedules(names, alias=alias, using=backend.database))
+
+    return deadlines.run(read, until=clock.monotonic() + deadline_ms / 1000)
+
+
+def _schedules(names: Collection[str], *, alias: str, using: str) -> Iterator[ScheduleFacts]:
+    now_us = repository.now_us(using)
+    stored = repository.read(names, using=using).values()
+    rows = [row for row in stored if not (row.is_paused or row.is_retired)]
+    runs = _read_runs(rows, now_us=now_us, using=using)
+    for row in rows:
+        late_us = now_us - row.next_run_us
+        yield ScheduleFacts(
+            name=row.name,
+            backend=alias,
+            overdue_ms=late_us // 1000 if late_us > OVERDUE_US else None,
+            error=redact_text(row.error.partition("\n")[0]),  # further lines may quote a row
+            runs=runs.get(row.name, ()),
+        )
+
+
+def _read_runs(
+    rows: Collection[ScheduleRow], *, now_us: int, using: str
+) -> dict[str, list[RunFacts]]:
+    """Return the latest runs by task name, including those that the project has enqueued itself."""
+    ids = _latest_ids([row.name for row in rows], using)
+    for row in rows:
+        ids += [row.last_result_id, *(row.unfinished_ids or ())[:FAILING_RUNS]]
+    tasks = TaskRow.objects.using(using).filter(pk__in=ids, is_cancelled=False)
+    columns = tasks.values_list("call__task", "status", "enqueued_at", "finished_at", "errors")
+    runs: dict[str, list[RunFacts]] = defaultdict(list)
+    for name, status, enqueued_at, finished_at, errors in columns.order_by("-enqueued_at"):
+        at = instants(finished_at or enqueued_at)[0]
+        exception = errors[-1]["exception_class_path"].rpartition(".")[2] if errors else ""
+        run = RunFacts(status=status, age_ms=(now_us - to_us(at)) // 1000, exception=exception)
+        runs[name.removesuffix(ENCODED)].append(run)
+    return runs
+
+
+def _latest_ids(names: list[str], using: str) -> list[str]:
+    connection = connections[using]
+    if connection.vendor == "postgresql":
+        with connection.cursor() as cursor:
+            cursor.execute(_LATEST_RUNS, [names])
+            return [row[0] for row in cursor.fetchall()]
+    newest = TaskRow.objects.using(using).order_by("-enqueued_at")[:SEARCHED_TASKS_MAX]
+    return [pk for pk, name in newest.values_list("pk", "call__task") if name in names]

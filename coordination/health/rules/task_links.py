@@ -1,0 +1,30 @@
+"""Builds the links from health problems to the list of Django's tasks."""
+
+from urllib.parse import urlencode
+
+from coordination import registry
+from coordination.connections.backend_settings import task_entries
+from coordination.health.findings import PageLink
+from coordination.health.rules.text_parts import queue_name
+from coordination.translatable import Text
+
+
+def link_to_tasks(label: Text, *, backend: str, **terms: str) -> PageLink:
+    """Return a link to the tasks that match the filter's `terms`."""
+    if backend and len(task_entries()) > 1:  # it selects the database
+        terms["backend"] = backend
+    query = " ".join(f"{key}:{value}" for key, value in terms.items())
+    return PageLink(label, "task-results", f"?{urlencode({'q': query})}")
+
+
+def link_to_tasks_of(key: str, label: Text, *, status: str) -> PageLink:
+    """Return a link to the tasks with this status in the queue with this key."""
+    store = key.partition(" ")[0]
+    name = queue_name(key).partition(".")[2]
+    routed = registry.route("queue", "tasks.default", using=None)
+    backends = [
+        alias
+        for alias, entry in task_entries().items()
+        if (entry.get("OPTIONS", {}).get("USING") or routed) == store
+    ]
+    return link_to_tasks(label, backend=",".join(backends), status=status, queue_name=name)

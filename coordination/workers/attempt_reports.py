@@ -1,0 +1,82 @@
+"""Passes the histories of attempts from the consumers' processes to health.
+
+They travel with the heartbeats, whose store keeps a process's last report for an hour. A restart
+therefore does not hide a failing queue. A project on SQLite alone uses files instead.
+"""
+
+import logging
+import os
+from typing import Final
+
+from coordination import runtime
+from coordination.exceptions import CoordinationError
+from coordination.queues.client.activity import activity
+from coordination.queues.core.attempt_history import AttemptHistory
+from coordination.runtime import testmode
+from coordination.runtime.process_identity import identity
+from coordination.workers import heartbeat, report_files
+from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.types import ProcessKind, ProcessStatus
+
+logger = logging.getLogger(__name__)
+
+
+def read_histories(*, deadline_ms: int) -> list[AttemptHistory]:
+    """Return the histories of running and ended processes, in which the present is time 0."""
+    store = get_heartbeat_store()
+    if store is None:
+        return list(report_files.read_attempts())
+    reports = store.read_reports(deadline_ms=deadline_ms)
+    return [
+        history.shifted(-last.ago_ms)
+        for last in (*reports.heartbeats, *reports.shutdowns)
+        for history in last.report.attempts
+    ]
+
+
+class AttemptReporter:
+    """Reports for a process without heartbeats, in which the project's own code consumes."""
+
+    def __init__(self) -> None:
+        self._reported = 0
+        self._thread = runtime.BackgroundThread(
+            "concord-attempt-report", self._report, has_work=self._has_news, is_optional=True
+        )
+
+    def request(self) -> None:
+        """Have the latest attempts reported soon, unless a heartbeat does that."""
+        if not (heartbeat.local.has_sent or testmode.active()):
+            self._thread.start()
+
+    def _has_news(self) -> bool:
+        return activity.finished != self._reported and not heartbeat.local.has_sent
+
+    def _report(self) -> None:
+        with self._thread.mutex:
+            is_paused = self._thread.changed.wait_for(
+                self._thread.should_stop, heartbeat.INTERVAL_S
+            )
+        if is_paused or not self._has_news():
+            return
+        finished = activity.finished
+        try:
+            _save(activity.histories())
+            self._reported = finished
+        except CoordinationError as error:
+            logger.info("Could not report the attempts of this process: %s", error)
+
+
+def _save(histories: tuple[AttemptHistory, ...]) -> None:
+    store = get_heartbeat_store()
+    if store is None:
+        report_files.save_attempts(histories)
+        return
+    status = ProcessStatus(
+        kind=ProcessKind.WORKER, host=heartbeat.host(), pid=os.getpid(), up_ms=0, attempts=histories
+    )
+    # Unlike a heartbeat, a last report promises no further one, so the process is never missed.
+    store.save_shutdown(f"attempts@{identity()}", status)
+
+
+_reporter: Final = AttemptReporter()
+activity.on_suspicion = _reporter.request

@@ -1,0 +1,134 @@
+"""Health sees failing tasks and schedules, and heartbeats count the running tasks."""
+
+import pytest
+
+from coordination.django_tasks import pause_schedule, periodic
+from coordination.django_tasks.schedule import declarations, repository, status
+from coordination.django_tasks.schedule.scheduler import TaskScheduler
+from coordination.django_tasks.schedule.tables import ScheduleRow
+from coordination.health.api import read_health
+from coordination.health.rules import schedule_problems
+from coordination.health.types import Cause
+from coordination.queues.app_modules import TASK_MODULES
+from coordination.queues.client.activity import activity
+from coordination.queues.core import failure_rules
+from coordination.workers import attempt_reports, heartbeat
+from dashboard.workers.queries import read_workers
+from tests.support.dashboard.workers import forget_workers, known
+from tests.support.databases import ALIASES
+from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.task_queues import attempt_next
+from tests.support.queues.consumption import one
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+
+
+@pytest.fixture(autouse=True)
+def _without_delays(monkeypatch):
+    monkeypatch.setattr(failure_rules, "CONFIRM_MS", 0)
+    monkeypatch.setattr(failure_rules, "RECOVERY_MS", 0)
+    monkeypatch.setattr(schedule_problems, "FAILED_MS", 0)
+    activity._reset()
+    forget_workers()
+    yield
+    forget_workers()
+
+
+@pytest.fixture
+def nightly(anywhere, name, monkeypatch):
+    """Register a periodic task that is not due for decades."""
+    TASK_MODULES.load()
+    monkeypatch.setattr(declarations, "_declared", {})
+    task = task_bodies.rejecting.using(queue_name=name)
+    periodic(cron="0 0 * 2 1#5", timezone="UTC")(task)
+    TaskScheduler(anywhere).step()
+    return task
+
+
+def problems(cause):
+    found = read_health(fresh=True).problems_and_symptoms
+    return [problem for problem in found if problem.cause is cause]
+
+
+@pytest.mark.slow
+@pytest.mark.core(1)
+def test_a_failing_queue_outlasts_its_worker_and_ends_with_successes(every_store, name, worker):
+    task = task_bodies.rejecting.using(queue_name=name)
+    for _ in range(10):
+        task.enqueue()
+    first = worker(every_store)
+    until(lambda: [p for p in problems(Cause.QUEUE_FAILING) if p.status == "down"])
+    first.kill()
+
+    (problem,) = problems(Cause.QUEUE_FAILING)
+    assert (problem.params["task"], problem.params["error"]) == (task.module_path, "Reject")
+    assert problem.link.page == "task-results"
+
+    for _ in range(3):
+        task.enqueue(rejects=False)
+    worker(every_store)
+    until(lambda: not problems(Cause.QUEUE_FAILING))
+
+
+def test_a_process_without_heartbeats_reports_until_the_queue_is_purged(
+    anywhere, name, monkeypatch
+):
+    monkeypatch.setattr(heartbeat, "INTERVAL_S", 0.01)
+    monkeypatch.setattr(heartbeat.local, "has_sent", False)
+    monkeypatch.setattr(activity, "on_suspicion", attempt_reports._reporter._thread.start)
+    q = anywhere.queue(name)
+    q.publish_many(list(range(5)))
+    for _ in range(5):
+        one(q).nack(delay=3600)
+
+    until(lambda: problems(Cause.QUEUE_FAILING))
+    assert not known().read()
+    q.purge()
+    assert not problems(Cause.QUEUE_FAILING)
+
+
+def test_postponing_is_no_attempt(database, name, tmp_path):
+    task_bodies.scripted.using(queue_name=name).enqueue(str(tmp_path / "calls"), [60])
+    attempt_next(database, name)
+    assert activity.histories() == ()
+
+
+@pytest.mark.slow
+def test_the_workers_page_counts_running_tasks(database, name, worker):
+    for _ in range(2):
+        task_bodies.endless.using(queue_name=name).enqueue()
+    worker(database, concurrency=3)
+
+    (row,) = until(lambda: [row for row in read_workers(0).rows if row.report.busy == 2])
+
+    assert (row.state, row.report.slots) == ("working", 3)
+    assert row.report.jobs[0].task == task_bodies.endless.module_path
+
+
+def test_a_schedule_is_overdue_unless_it_is_retired(anywhere, nightly):
+    rows = ScheduleRow.objects.using(anywhere.database)
+    assert not problems(Cause.SCHEDULE_OVERDUE)
+    rows.update(next_run_us=1, error="QueuePaused: it is paused")
+
+    (problem,) = problems(Cause.SCHEDULE_OVERDUE)
+    assert "QueuePaused" in str(problem.effect)
+
+    repository.retire(rows.get(), at_us=0, using=anywhere.database)
+    assert not problems(Cause.SCHEDULE_OVERDUE)
+
+
+def test_a_schedule_has_failed_until_a_success_or_a_pause(anywhere, name, nightly):
+    status.run_now(nightly.module_path)
+    attempt_next(anywhere, name)
+    nightly.enqueue(rejects=False)
+    (problem,) = problems(Cause.SCHEDULE_FAILED)
+    assert (problem.subject, problem.params["error"]) == (nightly.module_path, "Reject")
+    attempt_next(anywhere, name)
+    assert not problems(Cause.SCHEDULE_FAILED)
+
+    nightly.enqueue()
+    attempt_next(anywhere, name)
+    assert problems(Cause.SCHEDULE_FAILED)
+    pause_schedule(nightly.module_path)
+    assert not problems(Cause.SCHEDULE_FAILED)

@@ -39,7 +39,7 @@ class Figure:
 
     label: Text
     value: float | None
-    unit: Literal["count", "rate", "percent", "micros"] = "count"
+    unit: Literal["count", "capped", "rate", "percent", "micros"] = "count"
     """The value's unit. While the observer's records are out of date, only counts are shown."""
     alarm: str = ""
     """The colour (`bad` or `wait`) that highlights the value if it is not zero. Empty for none."""
@@ -122,12 +122,12 @@ def _lock_figures(as_of_ms: int) -> tuple[Figure, ...]:
 
 def _counter_figures(as_of_ms: int) -> tuple[Figure, ...]:
     counts = counter_queries.count_by_state(as_of_ms)
-    if not (total := sum(counts.values())):
+    if not (total := sum(count for state, count in counts.items() if state != "deleted")):
         return ()
     return (
-        Figure(_("Total"), total),
-        Figure(_("Counting"), counts["counting"]),
-        Figure(_("At bound"), counts["at_bound"]),
+        Figure(_("Total"), total, "capped"),
+        Figure(_("Counting"), counts["counting"], "capped"),
+        Figure(_("At bound"), counts["at_bound"], "capped"),
     )
 
 
@@ -187,9 +187,12 @@ def _cache_figures(as_of_ms: int) -> tuple[Figure, ...]:
 def _worker_figures() -> tuple[Figure, ...]:
     if not (reports := live_processes()):
         return ()
-    workers = [report for report in reports if report.kind is ProcessKind.WORKER]
+    online = Figure(_("Processes online"), len(reports))
+    if any(report.kind is ProcessKind.PERFORM and not report.counts_tasks for report in reports):
+        return (online,)  # the sums would lack a task worker of an earlier release
+    workers = [report for report in reports if report.counts_tasks]
     return (
-        Figure(_("Processes online"), len(reports)),
+        online,
         Figure(_("Task slots"), sum(each.slots for each in workers)),
         Figure(_("Running tasks"), sum(each.busy for each in workers)),
         Figure(_("Tasks"), sum(each.rate for each in workers), "rate"),

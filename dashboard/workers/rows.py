@@ -87,14 +87,16 @@ class WorkerRow:
             "queues": self.queues,
         }
         jobs = [asdict(job) for job in self.report.jobs]
-        return asdict(self.report) | rest | {"up": self.up_since_ms, "jobs": jobs}
+        report = asdict(self.report)
+        del report["attempts"]
+        return report | rest | {"up": self.up_since_ms, "jobs": jobs}
 
 
 def _state(heartbeat: LastHeartbeat) -> WorkerState:
     report = heartbeat.report
     if heartbeat.is_silent:
         return WorkerState.SILENT
-    if report.kind is not ProcessKind.WORKER:
+    if not report.counts_tasks:
         return WorkerState.RUNNING
     return WorkerState.WORKING if report.busy or report.rate else WorkerState.IDLE
 
@@ -209,7 +211,7 @@ def summarize_workers(
     alive = [worker.report for worker in workers if worker.alive]
     if not alive:
         return WorkersSummary(icon="ended", hue="idle", text=_("No process is sending heartbeats."))
-    reports = [report for report in alive if report.kind is ProcessKind.WORKER]
+    reports = [report for report in alive if report.counts_tasks]
     if not reports:
         online = ngettext_lazy(
             "{count} process is online.", "{count} processes are online.", len(alive)

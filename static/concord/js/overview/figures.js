@@ -51,10 +51,10 @@ export function Windows({ rates }) {
     <td class="num r">${figure((count / all) * 100)} %</td><td class="num r ps">${number(count)}</td></tr>`)}</tbody></table>`;
 }
 
-const FORMATS = { count: number, micros, rate: (value) => t("{rate}/s", { rate: figure(value) }), percent: (value) => `${figure(value)} %` };
+const FORMATS = { count: number, capped: (value) => capped(value, shell.count_max), micros, rate: (value) => t("{rate}/s", { rate: figure(value) }), percent: (value) => `${figure(value)} %` };
 
 function Figure({ label, value, unit, alarm }) {
-  const isUnknown = value === null || (dataStale.value && unit !== "count");
+  const isUnknown = value === null || (dataStale.value && !["count", "capped"].includes(unit));
   return html`<div data-s=${value ? alarm : ""}><dt>${label}</dt><dd>${isUnknown ? UNKNOWN : FORMATS[unit](value)}</dd></div>`;
 }
 

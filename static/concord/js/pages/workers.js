@@ -40,7 +40,7 @@ function Jobs({ row }) {
 
 // Hide the numbers of a silent worker, because its last report is outdated.
 const figures = (row) => row.slots > 0 && row.state !== "silent" && !isStale();
-// A phone has room for one `pb` cell: a Celery worker's load, or the queues of any other process.
+// A phone has room for one `pb` cell: a worker's load, or the queues of any other process.
 const Worker = ({ row }) => html`<tr data-id=${row.id}><td class="pm main mono short" title=${row.id}>${row.called}</td>
   <td class="ps"><${State} words=${shell.labels.workers} state=${row.state} /></td><td class="cut pa"><${Jobs} row=${row} /></td>
   <td class=${row.slots ? "mono mid short" : "mono mid short pb"} title=${row.queues.join(", ")}>${row.queues.join(", ")}</td>

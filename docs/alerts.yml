@@ -88,7 +88,28 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.queue }} has dead letters: {{ $value }}"
-          description: "The queue's dashboard page shows their errors and can redrive or purge them."
+          description: "The dashboard's Overview links to their errors. Retry tasks, and redrive other messages."
+      - alert: ConcordQueueFailing
+        expr: concord_queue_failing > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Most attempts in {{ $labels.queue }} fail"
+          description: "The dashboard's Overview links to the failing tasks or messages, and their errors."
+      - alert: ConcordScheduleOverdue
+        expr: concord_schedule_overdue > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The periodic task {{ $labels.task }} is overdue"
+          description: "The dashboard's Schedule page shows the error. If there is none, check the sweeper."
+      - alert: ConcordScheduleFailed
+        expr: concord_schedule_failed > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The periodic task {{ $labels.task }} has failed"
+          description: "The dashboard's Overview links to its runs. Fix the cause, then retry the last one."
       - alert: ConcordQueueBacksUp
         # A dead-letter queue has no consumer.
         expr: concord_queue_oldest_seconds{queue!~".*\\.dlq"} > 300

@@ -7,7 +7,7 @@ time series for each value.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from prometheus_client.core import (
@@ -30,11 +30,13 @@ from coordination.observing.metric_totals import EVENTS_PREFIX
 from coordination.observing.verdict_state import VerdictState
 from coordination.transactions.observe.rollups import WINDOWS_MS
 from coordination.transactions.observe.writer import TOTALS
+from coordination.workers.types import ProcessStatus
 
 
 def families(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     """Yield all metric families. A metric whose value is unknown is omitted."""
     yield from _health(snapshot.health)
+    yield from _failing_work(snapshot.health)
     yield from _events(snapshot)
     yield from _transactions(snapshot)
     yield from _verdicts(snapshot.verdicts)
@@ -42,6 +44,7 @@ def families(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     yield from _queues(snapshot.queues)
     yield from _caches(snapshot.caches)
     yield from _workers(snapshot.workers)
+    yield from _task_workers(snapshot.task_workers)
 
 
 def _gauge(name: str, text: str, value: float | None) -> Iterator[Metric]:
@@ -61,6 +64,24 @@ def _health(health: Health) -> Iterator[Metric]:
         for status in (HealthStatus.DEGRADED, HealthStatus.DOWN):
             family.add_metric([cause.value, status.value], counts[cause, status])
     yield family
+
+
+def _failing_work(health: Health) -> Iterator[Metric]:
+    failing = GaugeMetricFamily(
+        "concord_queue_failing", "1 while most attempts in a queue fail.", labels=["store", "queue"]
+    )
+    for key in sorted(health.failing_queues):
+        failing.add_metric(key.split(" ", 1), 1)
+    yield failing
+    for cause, text in (
+        (Cause.SCHEDULE_OVERDUE, "1 while a periodic task's run is overdue."),
+        (Cause.SCHEDULE_FAILED, "1 from a periodic task's failure until its next success."),
+    ):
+        family = GaugeMetricFamily(f"concord_{cause}", text, labels=["task"])
+        for problem in health.problems_and_symptoms:
+            if problem.cause is cause:
+                family.add_metric([problem.subject], 1)
+        yield family
 
 
 def _events(snapshot: MetricsSnapshot) -> Iterator[Metric]:
@@ -199,14 +220,21 @@ def _queues(rows: tuple[QueueMetrics, ...]) -> Iterator[Metric]:
         "Messages that were published, acked, dead-lettered or expired.",
         labels=[*labels, "how"],
     )
+    failed = CounterMetricFamily(
+        "concord_queue_attempts_failed",
+        "Attempts that ended in a retry or a dead letter.",
+        labels=labels,
+    )
     for row in rows:
+        if row.failed is not None:
+            failed.add_metric([row.store, row.name], row.failed)
         for state in ("ready", "delayed", "in_flight", "dead"):
             messages.add_metric([row.store, row.name, state], getattr(row, state))
         oldest.add_metric([row.store, row.name], row.oldest_s or 0)
         for event in ("published", "acked", "died", "expired"):
             if getattr(row, event) is not None:
                 passed.add_metric([row.store, row.name, event], getattr(row, event))
-    yield from (messages, oldest, passed)
+    yield from (messages, oldest, passed, failed)
 
 
 def _caches(rows: tuple[CacheMetrics, ...]) -> Iterator[Metric]:
@@ -233,6 +261,14 @@ def _caches(rows: tuple[CacheMetrics, ...]) -> Iterator[Metric]:
             unflushed.add_metric([row.key], row.unflushed)
             oldest.add_metric([row.key], row.unflushed_s or 0)
     yield from (reads, unflushed, oldest)
+
+
+def _task_workers(reports: Sequence[ProcessStatus]) -> Iterator[Metric]:
+    if reports and all(report.counts_tasks for report in reports):
+        slots = sum(report.slots for report in reports)
+        running = sum(report.busy for report in reports)
+        yield from _gauge("task_slots", "Django's tasks that the workers can run at once.", slots)
+        yield from _gauge("tasks_running", "Django's tasks that are running.", running)
 
 
 def _workers(consumers: Mapping[str, int] | None) -> Iterator[Metric]:

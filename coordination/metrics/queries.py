@@ -8,7 +8,7 @@ records, so that they are reported even while no observer is running.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -23,11 +23,13 @@ from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.verdict_state import VerdictState
 from coordination.transactions.diagnostics.stuck_transactions import IS_STUCK
 from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
 
 DEADLINE_MS: Final = 5_000
 QUEUES_MAX: Final = 1_000
-"""The maximum number of queues in the metrics, taken in order of name. The limit exists because
-each queue adds several time series.
+"""The maximum number of queues in the metrics, because each adds several time series.
+
+Queues that hold messages come first, and then those that were used last.
 """
 UNFINISHED_MAX: Final = 10_000
 """The maximum number of unfinished transactions that are counted, so that the query stays cheap
@@ -65,8 +67,9 @@ GROUP BY store, kind ORDER BY store, kind
 """  # noqa: S608
 QUEUES: Final = f"""
 SELECT store, name, ready, delayed, in_flight, dead, {_AGE.format("oldest_at")},
-    published, acked, died, expired
-FROM concord_queue_record WHERE seen_at IS NOT NULL ORDER BY key LIMIT %s
+    published, acked, died, expired, retried + died
+FROM concord_queue_record WHERE seen_at IS NOT NULL
+ORDER BY ready + delayed + in_flight + dead = 0, event_at DESC NULLS LAST, key LIMIT %s
 """  # noqa: S608
 CACHES: Final = """
 SELECT key, hits, fetched - absent, absent,
@@ -110,8 +113,8 @@ class LockMetrics(NamedTuple):
 class QueueMetrics(NamedTuple):
     """The metrics of one queue.
 
-    `published`, `acked`, `died` (dead-lettered) and `expired` are running totals, or None if the
-    store keeps no totals.
+    `published`, `acked`, `died` (dead-lettered), `expired` and `failed` (attempts) are running
+    totals, or None if the store keeps no totals.
     """
 
     store: str
@@ -125,6 +128,7 @@ class QueueMetrics(NamedTuple):
     acked: int | None
     died: int | None
     expired: int | None
+    failed: int | None
 
 
 class CacheMetrics(NamedTuple):
@@ -158,6 +162,8 @@ class MetricsSnapshot:
     """The number of workers for each Celery queue, or None if unknown. A queue stays listed with 0
     for an hour after the last heartbeat of its last worker.
     """
+    task_workers: Sequence[ProcessStatus] = ()
+    """The last report of each running worker of Django's tasks."""
 
 
 def read() -> MetricsSnapshot:
@@ -178,6 +184,8 @@ def read() -> MetricsSnapshot:
         deadline_ms=DEADLINE_MS,
     )
     rows: Iterator[list[tuple[Any, ...]]] = iter([reply.rows for reply in replies])
+    heartbeats = _read_heartbeats()
+    running = [last.report for last in heartbeats or () if not last.is_silent]
     return MetricsSnapshot(
         health=read_health(),
         totals=dict(next(rows)),
@@ -190,17 +198,21 @@ def read() -> MetricsSnapshot:
         locks=tuple(LockMetrics(*row) for row in next(rows)),
         queues=tuple(QueueMetrics(*row) for row in next(rows)),
         caches=tuple(CacheMetrics(*row) for row in next(rows)),
-        workers=_count_workers(),
+        workers=None if heartbeats is None else _count_workers(heartbeats),
+        task_workers=[report for report in running if report.kind is ProcessKind.PERFORM],
     )
 
 
-def _count_workers() -> Mapping[str, int] | None:
+def _read_heartbeats() -> Sequence[LastHeartbeat] | None:
     if (worker_registry := get_heartbeat_store()) is None:
         return None
     try:
-        heartbeats = worker_registry.read()
+        return worker_registry.read()
     except CoordinationError:
         return None
+
+
+def _count_workers(heartbeats: Sequence[LastHeartbeat]) -> Mapping[str, int]:
     counts: Counter[str] = Counter()
     for each in heartbeats:
         counts.update(dict.fromkeys(each.report.queues, 0 if each.is_silent else 1))

@@ -6,10 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coordination.health.types import Health, HealthStatus
-from coordination.metrics import queries
 from coordination.metrics.definitions import families
-from coordination.observing.verdict_state import VerdictState
+from tests.support.metrics_snapshot import BUSY
 
 PATH = Path(__file__).resolve().parents[3] / "deploy/grafana-dashboard.json"
 TARGETS = [
@@ -17,18 +15,7 @@ TARGETS = [
     for panel in json.loads(PATH.read_text())["panels"]
     for target in panel.get("targets", ())
 ]
-SNAPSHOT = queries.MetricsSnapshot(
-    health=Health(status=HealthStatus.OK),
-    totals={"events:lock.granted": 7, "events:counter.added": 2},
-    unfinished=queries.UnfinishedTransactionMetrics(1, 0.5, 1, 0.4, 0, 0.0),
-    silent_s=0.2,
-    verdicts=(queries.VerdictMetrics("atomicity", 0, VerdictState.HOLDS),),
-    locks=(queries.LockMetrics("redis", "lock", 1, 1, 0.1),),
-    queues=(queries.QueueMetrics("redis", "emails", 1, 0, 0, 0, None, 1, 0, 0, 0),),
-    caches=(queries.CacheMetrics("default", 1, 1, 0, 0, None),),
-    workers={"bank.prepare": 2},
-)
-SAMPLES = [sample for family in families(SNAPSHOT) for sample in family.samples]
+SAMPLES = [sample for family in families(BUSY) for sample in family.samples]
 
 
 def test_every_metric_is_on_the_dashboard_and_no_other():

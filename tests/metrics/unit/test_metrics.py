@@ -6,34 +6,19 @@ from pathlib import Path
 from coordination.health.types import Health, HealthStatus
 from coordination.metrics.definitions import families
 from coordination.metrics.queries import (
-    CacheMetrics,
-    LockMetrics,
     MetricsSnapshot,
-    QueueMetrics,
     UnfinishedTransactionMetrics,
-    VerdictMetrics,
 )
-from coordination.observing.verdict_state import VerdictState
+from tests.support.metrics_snapshot import BUSY
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
-BUSY = MetricsSnapshot(
-    health=Health(status=HealthStatus.OK),
-    totals={"events:lock.granted": 7, "transactions:begun": 2, "transactions:window_10ms": 1},
-    unfinished=UnfinishedTransactionMetrics(1, 0.5, 1, 0.4, 0, 0.0),
-    silent_s=0.2,
-    verdicts=(VerdictMetrics("atomicity", 0, VerdictState.HOLDS),),
-    locks=(LockMetrics("redis", "lock", 1, 1, 0.1),),
-    queues=(QueueMetrics("redis", "emails", 1, 0, 0, 0, None, 1, 0, 0, 0),),
-    caches=(CacheMetrics("default", 1, 1, 0, 0, None),),
-    workers={"bank.prepare": 2},
-)
 SAMPLES = {sample.name for family in families(BUSY) for sample in family.samples}
 
 
 def test_alerts_use_only_exported_metrics() -> None:
     expressions = re.findall(r"expr: (.*)", (DOCS / "alerts.yml").read_text())
     used = {name for each in expressions for name in re.findall(r"concord_\w+", each)}
-    assert (len(expressions), len(used)) == (13, 11)
+    assert (len(expressions), len(used)) == (16, 14)
     assert used <= SAMPLES
 
 

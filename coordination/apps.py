@@ -50,6 +50,7 @@ class CoordinationConfig(AppConfig):
         from coordination.runtime import testmode
         from coordination.security import telemetry
         from coordination.workers import (  # noqa: F401
+            attempt_reports,
             celery_heartbeat,
             celery_worker,
             connection_reuse,

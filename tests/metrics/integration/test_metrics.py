@@ -144,6 +144,25 @@ def test_queues_report_only_the_totals_that_their_store_counts() -> None:
     assert ("concord_queue_messages_passed_total", "died", "emails", "redis") not in samples
 
 
+def test_empty_queues_do_not_displace_busy_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queries, "QUEUES_MAX", 2)
+    queues = {"empty": {}, "retrying": {"delayed": 1}, "used": {"event_at": Now()}}
+    for name, fields in queues.items():
+        QueueRecord.objects.create(
+            key=f"redis {name}",
+            store="redis",
+            name=name,
+            seen_at=Now(),
+            retried=4,
+            died=1,
+            **fields,
+        )
+
+    failed = {key[1]: n for key, n in scrape().items() if key[0].endswith("attempts_failed_total")}
+
+    assert failed == {"retrying": 5, "used": 5}
+
+
 def test_celery_queue_without_workers_reports_zero() -> None:
     forget_workers()
     assert not [name for name, *_ in scrape() if name == "concord_workers"]

@@ -38,7 +38,7 @@ class AttemptReporter:
     """Reports for a process without heartbeats, in which the project's own code consumes."""
 
     def __init__(self) -> None:
-        self._reported = 0
+        self._is_requested = False
         self._thread = runtime.BackgroundThread(
             "concord-attempt-report", self._report, has_work=self._has_news, is_optional=True
         )
@@ -46,10 +46,11 @@ class AttemptReporter:
     def request(self) -> None:
         """Have the latest attempts reported soon, unless a heartbeat does that."""
         if not (heartbeat.local.has_sent or testmode.active()):
+            self._is_requested = True
             self._thread.start()
 
     def _has_news(self) -> bool:
-        return activity.finished != self._reported and not heartbeat.local.has_sent
+        return self._is_requested and not heartbeat.local.has_sent
 
     def _report(self) -> None:
         with self._thread.mutex:
@@ -58,11 +59,11 @@ class AttemptReporter:
             )
         if is_paused or not self._has_news():
             return
-        finished = activity.finished
+        self._is_requested = False
         try:
             _save(activity.histories())
-            self._reported = finished
         except CoordinationError as error:
+            self._is_requested = True
             logger.info("Could not report the attempts of this process: %s", error)
 
 

@@ -1,5 +1,7 @@
 """Health sees failing tasks and schedules, and heartbeats count the running tasks."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from coordination.django_tasks import pause_schedule, periodic
@@ -76,7 +78,7 @@ def test_a_process_without_heartbeats_reports_until_the_queue_is_purged(
 ):
     monkeypatch.setattr(heartbeat, "INTERVAL_S", 0.01)
     monkeypatch.setattr(heartbeat.local, "has_sent", False)
-    monkeypatch.setattr(activity, "on_suspicion", attempt_reports._reporter._thread.start)
+    monkeypatch.setattr(attempt_reports, "testmode", SimpleNamespace(active=lambda: False))
     q = anywhere.queue(name)
     q.publish_many(list(range(5)))
     for _ in range(5):

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 from bench import (
+    aged,
     caches,
     counters,
     dashboard,
@@ -33,11 +34,13 @@ PARTS = {
     "security": security.measure,
     "dashboard": dashboard.measure,
     "system": system.measure,
+    "aged": aged.measure,
     "scaling": scaling.measure,
     "project-tests": project_tests.measure,
 }
-SECONDS, SECURITY_SECONDS = 80, 25
+SECONDS = 80
 """The default time for each table."""
+SHORTER_SECONDS = {"security": 25, "aged": 30}
 
 
 def main() -> int:
@@ -50,7 +53,7 @@ def main() -> int:
             if failed:
                 print(f"error: these parts failed: {', '.join(failed)}", file=sys.stderr)
             return 1 if failed else 0
-        seconds = arguments.seconds or (SECURITY_SECONDS if parts == ["security"] else SECONDS)
+        seconds = arguments.seconds or SHORTER_SECONDS.get(parts[0], SECONDS)
         report = PARTS[parts[0]](seconds=seconds, broker=arguments.broker)
         print(json.dumps(report.as_json(), indent=2) if arguments.json else report.as_text())
     except KeyboardInterrupt:
@@ -77,7 +80,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--seconds",
         type=float,
-        help=f"time for each table ({SECONDS}; security: {SECURITY_SECONDS})",
+        help=f"time for each table ({SECONDS}; less for {', '.join(SHORTER_SECONDS)})",
     )
     parser.add_argument("--broker", choices=("redis", "rabbitmq"), default="redis")
     parser.add_argument("--json", action="store_true", help="print data instead of tables")

@@ -1,7 +1,6 @@
 """Measures the time from a change of a counter to the frame in which Chromium shows it."""
 
 import random
-import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -9,15 +8,13 @@ from dataclasses import dataclass
 
 from django.db import connections
 
+from bench.dashboard.browser import logged_in_page, open_live
 from bench.dashboard.figures import Figures, Totals, paint_delays, percentile
 from bench.dashboard.system import observer_lag_ms, sequenced_events
-from bench.harness.chunks import CaseFailed
-from bench.harness.failures import NOT_AVAILABLE
 
 PROBE = "a-probe"
 """The counter that is timed. Its name puts it at the top of the list."""
 LAST_PAINT_MS = 10_000
-_ARGUMENTS = ("--no-sandbox", "--disable-gpu", "--disable-background-networking")
 # A new ResizeObserver fires after a frame's layout and before its paint, so it reads what the frame
 # shows. A message that it posts is handled after the paint.
 _RECORD_PAINTS = """([container, selector]) => {
@@ -56,30 +53,18 @@ def measure_latency(
     Raises:
         CaseFailed: Chromium is missing, or the page did not load.
     """
-    executable = shutil.which("chromium-headless-shell") or shutil.which("chromium")
-    if executable is None:
-        raise CaseFailed(f"the package chromium {NOT_AVAILABLE}")
-    try:
-        from playwright.sync_api import Error, TimeoutError, sync_playwright  # noqa: A004
-    except ImportError:
-        raise CaseFailed(f"Playwright, which `make setup` installs, {NOT_AVAILABLE}") from None
     # Playwright runs an event loop in this thread, so Django's queries need another.
-    try:
-        with sync_playwright() as playwright, ThreadPoolExecutor(1) as pool:
-            browser = playwright.chromium.launch(executable_path=executable, args=_ARGUMENTS)
-            page = browser.new_page(viewport={"width": 1440, "height": 900})
-            page.context.add_cookies([{"name": "sessionid", "value": session, "url": origin}])
-            page.goto(origin + shown.path)
-            page.wait_for_selector("html[data-feed=live] [data-transport=socket]", state="attached")
-            page.wait_for_selector(shown.value)
-            page.evaluate(_RECORD_PAINTS, [shown.container, shown.value])
-            changes, figures = pool.submit(_change_counter, seconds, is_idle=is_idle).result()
-            with suppress(TimeoutError):
-                has_painted = "(value) => paints.at(-1)?.[0] >= value"
-                page.wait_for_function(has_painted, arg=max(changes), timeout=LAST_PAINT_MS)
-            delays = paint_delays(changes, page.evaluate("paints"))
-    except Error as error:
-        raise CaseFailed(error.message.splitlines()[0]) from error
+    with logged_in_page(origin, session) as page, ThreadPoolExecutor(1) as pool:
+        from playwright.sync_api import TimeoutError  # noqa: A004
+
+        open_live(page, origin + shown.path)
+        page.wait_for_selector(shown.value)
+        page.evaluate(_RECORD_PAINTS, [shown.container, shown.value])
+        changes, figures = pool.submit(_change_counter, seconds, is_idle=is_idle).result()
+        with suppress(TimeoutError):
+            has_painted = "(value) => paints.at(-1)?.[0] >= value"
+            page.wait_for_function(has_painted, arg=max(changes), timeout=LAST_PAINT_MS)
+        delays = paint_delays(changes, page.evaluate("paints"))
     figures["unpainted"] = len(changes) - len(delays)
     if figures["unpainted"]:
         # Percentiles without the slowest changes would be too low.

@@ -36,12 +36,12 @@ def _read_number(query: str) -> float:
         return float(cursor.fetchone()[0])
 
 
-def wait_until(what: str, holds: Callable[[], bool]) -> None:
-    """Wait until `holds()` is true. Raises ServerError after `START_S`."""
-    deadline = time.monotonic() + START_S
+def wait_until(what: str, holds: Callable[[], bool], *, seconds: float = START_S) -> None:
+    """Wait until `holds()` is true. Raises ServerError after `seconds`."""
+    deadline = time.monotonic() + seconds
     while not holds():
         if time.monotonic() > deadline:
-            raise ServerError(f"waited {START_S} s for {what}")
+            raise ServerError(f"waited {seconds} s for {what}")
         time.sleep(0.1)
 
 
@@ -75,13 +75,13 @@ def running_web(servers: Servers, environment: Mapping[str, str]) -> Iterator[st
     ]
     servers.run("web", command, {**os.environ, **environment, "PORT": str(port)})
     try:
-        wait_until("the web server to start", lambda: _is_listening(port))
+        wait_until("the web server to start", lambda: is_listening(port))
         yield f"http://127.0.0.1:{port}"
     finally:
         servers.halt("web")
 
 
-def _is_listening(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 

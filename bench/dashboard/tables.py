@@ -49,4 +49,5 @@ class FigureTable:
         ]
 
     def as_text(self) -> str:
-        return format_table(self.title, self.columns, self.rows(), case_width=24, cell_width=11)
+        width = max([24, *map(len, self.cases)])
+        return format_table(self.title, self.columns, self.rows(), case_width=width, cell_width=11)

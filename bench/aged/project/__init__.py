@@ -1,0 +1,1 @@
+"""A shop with two databases, Django's tasks and the dashboard."""

@@ -1,0 +1,97 @@
+"""Builds a small and a large site, and compares what the same work costs on each."""
+
+import os
+import sys
+import time
+from collections.abc import Iterator
+
+from bench.aged.order_history import add_orders
+from bench.aged.pages import visiting
+from bench.aged.server import CLIENT, OWNER, Cost, MeteredServer
+from bench.aged.site import Site, step
+from bench.aged.task_history import add_tasks
+from bench.dashboard.tables import FigureTable
+from bench.harness.chunks import CaseFailed
+from bench.harness.machine_info import describe_machine
+from bench.harness.report import Report
+from bench.servers import bench_servers
+
+NOTES = """
+Two sites have a week of data on one PostgreSQL, with 1 GB of shared buffers and no parallel
+queries. For every 100 task results, a site has 20 scheduled tasks, 5 dead letters, and 20 orders,
+each with a lock name, a counter and a transaction on two databases. Most rows are copies made in
+SQL; finished tasks have no message history, and the charts are empty. small and large are the 8 kB
+buffers that the statements hit or read, and growth is their ratio. The other columns are those of
+the large site. Each page is opened once. Live pages are open in Chromium while an order arrives
+each second. The last case adds an empty queue for every 500 results.
+"""
+PACKAGES = ("Django", "django-tasks", "channels", "uvicorn", "psycopg")
+SMALL = 100_000
+LARGE = 1_000_000
+COLUMNS = {
+    "small": ("small", ",.0f"),
+    "buffers": ("large", ",.0f"),
+    "growth": ("growth", ".1f"),
+    "statements": ("statements", ",.0f"),
+    "ms": ("ms", ",.0f"),
+    "timeouts": ("timeouts", ".0f"),
+}
+_LAST_SCHEDULED = """
+SELECT message FROM concord_queue_message WHERE stage = 1 ORDER BY seq DESC LIMIT 1"""
+
+
+def measure(*, seconds: float, broker: str) -> Report:
+    """Measure both sites. An idle site is watched for `seconds`."""
+    failures: list[str] = []
+    costs: dict[int, dict[str, Cost]] = {SMALL: {}, LARGE: {}}
+    with bench_servers(broker) as servers:
+        load = os.getloadavg()[0]
+        surroundings = describe_machine(PACKAGES)
+        server = MeteredServer(servers)
+        for size, measured in costs.items():
+            sys.stderr.write(f"measuring a site with {size:,} task results\n")
+            try:
+                measured.update(_measure_site(server, size, seconds))
+            except CaseFailed as error:
+                failures.append(f"{size:,} task results: {error}")
+    return Report(
+        notes=" ".join(NOTES.split()),
+        surroundings=surroundings,
+        tables=(_compare(costs[SMALL], costs[LARGE]),),
+        failures=failures,
+        load=(load, os.getloadavg()[0]),
+    )
+
+
+def _measure_site(server: MeteredServer, size: int, seconds: float) -> Iterator[tuple[str, Cost]]:
+    site = Site(server, f"aged{size}")
+    add_tasks(site, results=size, scheduled=size // 5, dead=size // 20)
+    add_orders(site, size // 5)
+    with site.concord("run"):
+        time.sleep(seconds)
+        yield "idle concord run, a second", server.cost_per_second(OWNER, seconds)
+        task_id = site.value(_LAST_SCHEDULED)
+        with server.cost(CLIENT) as cost:
+            site.run(*step("cancel_task", task_id), role=CLIENT)
+        del cost["ms"]  # Most of it is the start of Python.
+        yield "cancel() of one task", cost
+        yield "concord run after that, a second", server.cost_per_second(OWNER, seconds)
+        with visiting(site) as operator:
+            yield from operator.open_each_page()
+            yield from operator.watch_live_pages(seconds / 3)
+        site.run(*step("add_empty_queues", size // 500))
+        time.sleep(seconds * 1.5)
+        yield "idle concord run with many queues, a second", server.cost_per_second(OWNER, seconds)
+    violated = site.sql("SELECT name, reason FROM concord_verdict WHERE state = 'VIOLATED'")
+    if violated:
+        raise CaseFailed(f"the copied data is inconsistent: {violated}")
+
+
+def _compare(small: dict[str, Cost], large: dict[str, Cost]) -> FigureTable:
+    table = FigureTable(title=f"{SMALL:,} and {LARGE:,} task results", columns=COLUMNS)
+    for case, cost in large.items():
+        if case in small:
+            before = small[case]["buffers"]
+            growth = cost["buffers"] / max(1, before)
+            table.cases[case] = {**cost, "small": before, "growth": growth}
+    return table

@@ -59,5 +59,11 @@ def redact_traceback(text: str) -> str:
     return "".join(map(redact_text, [*parts, text[position:]]))
 
 
+def redacted_message(text: str) -> str:
+    """Return what follows a traceback's last frame, masked as by `redact_traceback`."""
+    start = max((frame.end() for frame in _FRAME.finditer(text)), default=0)
+    return redact_text(text[start:])
+
+
 def _leading(parts: list[str], chars_max: int) -> list[str]:
     return [part for part in parts if (chars_max := chars_max - len(part)) >= 0]

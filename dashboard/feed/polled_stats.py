@@ -13,6 +13,7 @@ from ..locks import queries as lock_queries
 from ..overview import queries as overview_queries
 from ..queues import list_queries as queue_queries
 from ..task_results import live as live_tasks
+from ..task_results.schedules import read_schedules
 from ..transactions import queries as transaction_queries
 from ..wait_graph import queries as wait_graph_queries
 from ..workers import queries as worker_queries
@@ -28,6 +29,7 @@ COUNT_QUERIES: Final[dict[str, Callable[[int], dict[str, int]]]] = {
 }
 DOCUMENT_QUERIES: Final[dict[str, Callable[[int], dict[str, Any]]]] = {
     "waits": lambda _now_ms: wait_graph_queries.read_wait_graph().to_json(),
+    "schedule": lambda _now_ms: read_schedules(),
     "caches": cache_queries.list_json,
     "workers": lambda now_ms: worker_queries.read_workers(now_ms).to_json(),
 }

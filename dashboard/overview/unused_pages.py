@@ -10,7 +10,9 @@ from coordination.connections.backend_settings import cache_aliases
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.kernel.settings.values import DATABASE, RABBITMQ
 
-_OPTIONAL_PAGES: Final = frozenset({"caches", "rings", "task-results", "schedule", "waits", "lab"})
+_OPTIONAL_PAGES: Final = frozenset(
+    {"caches", "rings", "task-results", "task-summary", "schedule", "waits", "lab"}
+)
 
 # Locks and local participants need no setting, and another project may write to the same records.
 _TOTALS: Final = {"caches": "total_caches", "waits": "total_locks", "lab": "total_transactions"}
@@ -34,6 +36,7 @@ def _configured_pages() -> set[str]:
         "caches": cache_aliases(),
         "rings": membership_backends or cache_aliases("WriteMigrateCache"),
         "task-results": tasks.usable or tasks.errors,  # the page explains the errors
+        "task-summary": tasks.usable,
         "schedule": tasks.usable,
         "lab": settings.participants or settings.peers,
     }

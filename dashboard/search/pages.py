@@ -25,6 +25,7 @@ _PAGES: Final[tuple[tuple[str, Text, str, Text], ...]] = (
     ("counters", _("Counters"), "counter", ""),
     ("queues", _("Queues"), "queue", _("messages, dead letters, DLQ")),
     ("task-results", _("Task results"), "check", ""),
+    ("task-summary", _("Task summary"), "chart", _("failing tasks, slow tasks")),
     ("schedule", _("Schedule"), "clock", _("cron, periodic tasks")),
     ("caches", _("Caches"), "cache", ""),
     ("rings", _("Rings"), "ring", _("consistent hashing, membership")),

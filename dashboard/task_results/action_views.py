@@ -22,7 +22,7 @@ from ..package import reverse_page
 from ..web.actions import ActionPage, action_view, disabled_reason
 from ..web.permissions import ViewFunction
 from ..web.rendering import render_template
-from .queries import TaskQuery
+from .filter_terms import to_task_filter
 from .result_list import GRAMMAR, filtered_database
 
 
@@ -53,13 +53,13 @@ def _confirmation_view(action: OperatorAction, route: str) -> ViewFunction[...]:
     def view(request: HttpRequest, attempt: ActionAttempt) -> HttpResponse:
         try:
             with statement_deadlines(), query_timeout():
-                selection, notices = _select(attempt, change.states)
+                selection = _select(attempt, change.states)
         except (ActionInputError, FilterError, QueryTimeoutError) as error:
             return _notice(request, str(error))
         except DatabaseError:
             return _notice(request, _("The task results cannot be read"))
         if not selection.ids:
-            return _notice(request, str(change.rule))
+            return _notice(request, f"{change.rule} {selection.omissions}".strip())
         context = {
             "id": "tasks",
             "address": reverse_page(route),
@@ -67,7 +67,6 @@ def _confirmation_view(action: OperatorAction, route: str) -> ViewFunction[...]:
             "is_retry": action is actions.retry,
             "change": change,
             "selection": selection,
-            "notices": notices,
             "matching": attempt.form.get("matching"),
             "next": _return_url(attempt),
             "reason_min": REASON_LENGTH_MIN,
@@ -78,14 +77,12 @@ def _confirmation_view(action: OperatorAction, route: str) -> ViewFunction[...]:
     return view
 
 
-def _select(attempt: ActionAttempt, states: tuple[str, ...]) -> tuple[TaskSelection, list[str]]:
+def _select(attempt: ActionAttempt, states: tuple[str, ...]) -> TaskSelection:
     backends = task_backends()
     if "matching" not in attempt.form or not backends.usable:
-        return select_tasks(tasks_with_ids(actions.posted_task_ids(attempt)), states), []
+        return select_tasks(tasks_with_ids(actions.posted_task_ids(attempt)), states)
     row_filter = parse_filter(attempt.form["matching"], GRAMMAR)
-    query = TaskQuery(filtered_database(row_filter, backends))
-    selection = select_tasks([query.matching(row_filter)], states)
-    return selection, query.coverage.notices() if query.coverage else []
+    return to_task_filter(row_filter, filtered_database(row_filter, backends)).select(states)
 
 
 def _notice(request: HttpRequest, text: str) -> HttpResponse:

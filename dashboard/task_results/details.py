@@ -15,9 +15,10 @@ from coordination.security.redaction import redact
 from coordination.security.tracebacks import redact_traceback
 
 from ..event_log.failures import FailureRow
-from ..format.timestamps import epoch_ms, epoch_us
+from ..format.timestamps import epoch_ms
 from ..limits import BODY_CHARS
-from .rows import TaskResultRow, whole_ms
+from .queries import to_row
+from .rows import TaskResultRow
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,7 +41,6 @@ class TaskResultDetail:
     ending: str
     """Why the task ended, if the cause was not a failed attempt."""
     run_after_ms: int | None
-    last_attempted_ms: int | None
     pruned_ms: int | None
     workers: tuple[str, ...]
     args: FormattedValue
@@ -68,26 +68,20 @@ def _detail(stored: Any) -> TaskResultDetail:
     values = task_values(stored)
     run_after_ms = epoch_ms(due_at(call["run_after"]))
     ending = "".join(error["traceback"] for error in stored.errors[-1:] if _is_ending(error))
+    annotations = {
+        "attempts": len(stored.workers),
+        "run_after": call["run_after"],
+        "ended_at": stored.finished_at,
+        "duration": duration,
+    }
     return TaskResultDetail(
-        row=TaskResultRow(
-            id=stored.id,
-            state=stored.state,
-            task=stored.task,
-            queue=stored.queue_name,
-            attempts=len(stored.workers),
-            enqueued_us=epoch_us(stored.enqueued_at) or 0,
-            due_ms=run_after_ms if stored.state == "scheduled" else None,
-            started_ms=epoch_ms(stored.started_at),
-            finished_ms=epoch_ms(stored.finished_at),
-            duration_ms=whole_ms(duration),
-        ),
+        row=to_row(vars(stored) | annotations),
         backend=call["backend"],
         priority=call["priority"],
         run_after_ms=run_after_ms,
         message_id=stored.message_id,
         retries=stored.retries,
         ending=redact_traceback(ending),
-        last_attempted_ms=epoch_ms(stored.last_attempted_at),
         pruned_ms=epoch_ms(stored.forget_at),
         workers=tuple(stored.workers),
         args=_format_value(values.args),

@@ -12,10 +12,10 @@ from coordination.django_tasks.configured_backends import task_backends
 from coordination.runtime.clock import monotonic
 
 from ..database import QueryTimeoutError
-from ..limits import POLL_BACKOFF_FACTOR, SHARED_STATS_S, VIEWS
+from ..limits import POLL_BACKOFF_FACTOR, POLL_PAUSE_MAX_S, SHARED_STATS_S, VIEWS
 from ..lists.filters import RowFilter
 from . import queries
-from .result_list import filtered_database, newest_first
+from .result_list import filtered_database, newest_first, task_table
 from .rows import TaskResultRow
 
 FirstRows = tuple[tuple[TaskResultRow, ...], bool]
@@ -34,10 +34,10 @@ def first_rows(row_filter: RowFilter, *, now_ms: int, limit: int) -> FirstRows:
     started_at = monotonic()
     if started_at >= due_at:
         rows = _read(row_filter, now_ms, limit)
-        pause_s = max(SHARED_STATS_S, (monotonic() - started_at) * POLL_BACKOFF_FACTOR)
+        backoff_s = min((monotonic() - started_at) * POLL_BACKOFF_FACTOR, POLL_PAUSE_MAX_S)
         if len(_recent) >= VIEWS:
             _recent.clear()
-        _recent[key] = (started_at + pause_s, rows)
+        _recent[key] = (started_at + max(SHARED_STATS_S, backoff_s), rows)
     if rows is None:
         raise QueryTimeoutError(_("The task results cannot be read"))
     return rows
@@ -49,16 +49,13 @@ def discard_shared_rows() -> None:
 
 
 def count_by_state(_now_ms: int) -> dict[str, int]:
-    """Count the tasks in the first backend's database. Return nothing if it cannot be read."""
+    """Count the tasks in the first backend's database. Raises the error of a failed query."""
     backends = task_backends()
     if not backends.usable:
         return {}
     database = backends.usable[0].database
-    try:
-        with statement_deadline(database):
-            return queries.count_by_state(database)
-    except DatabaseError:
-        return {}
+    with statement_deadline(database):
+        return queries.count_by_state(database)
 
 
 def _read(row_filter: RowFilter, now_ms: int, limit: int) -> FirstRows | None:
@@ -66,7 +63,7 @@ def _read(row_filter: RowFilter, now_ms: int, limit: int) -> FirstRows | None:
     if not backends.usable:
         return (), False
     database = filtered_database(row_filter, backends)
-    newest = newest_first(queries.TaskQuery(database))
+    newest = newest_first(task_table(database))
     try:
         with statement_deadline(database):
             found, has_more = newest.first(row_filter, now_ms=now_ms, limit=limit)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
+from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 
 from coordination.django_tasks.configured_backends import TaskBackends
-from coordination.django_tasks.operator.search import SearchCoverage
 from coordination.django_tasks.operator.states import STATE_LABELS
 from coordination.django_tasks.tables import TaskRow
 
@@ -30,13 +30,15 @@ from ..lists.pagination import ListQueries
 from ..lists.quick_filters import Facet, Facets
 from ..lists.selection import SelectionError, posted_ids
 from ..lists.sorting import SortColumn, SortOrder
-from ..lists.tables import PositionedRow, RecordTable
+from ..lists.tables import PositionedRow
 from ..lists.views import ListPage
+from ..lists.windows import ListWindow
 from . import queries
 from .rows import TaskResultRow, badge
+from .table import TaskTable
 
 GRAMMAR: Final = FilterGrammar(
-    keys=("status", "task", "queue_name", "backend"),
+    keys=("status", "task", "queue_name", "backend", "window"),
     choices={"status": (*STATE_LABELS, "ready")},
     time=TimeSource(column="enqueued_at"),
 )
@@ -67,34 +69,41 @@ _FACETS: Final = Facets(
 )
 
 
-def list_page(database: str) -> ListPage[Any, Any]:
+def list_page(database: str, *, is_export: bool = False) -> ListPage[Any, Any]:
     """Return the `ListPage` for one request for the task results stored in `database`."""
-    query = queries.TaskQuery(database)
+    table = replace(task_table(database), is_export=is_export)
     return ListPage(
         name="task-results",
         title=_("Task results"),
         order=_("newest first"),
-        fast_keys="since:, status:",
+        fast_keys="since:, status:, task:",
         grammar=GRAMMAR,
-        queries=newest_first(query),
-        table=_table(query),
+        queries=newest_first(table),
+        table=table,
         facets=_FACETS,
-        summarize=lambda address: _search_summary(query.coverage, address),
+        summarize=lambda address: _search_summary(table, address),
     )
 
 
-def newest_first(query: queries.TaskQuery) -> ListQueries[PositionedRow[TaskResultRow], Any]:
+def newest_first(table: TaskTable) -> ListQueries[PositionedRow[TaskResultRow], Any]:
     """Return the queries of the list in its default order."""
-    newest = _table(query).sorted_queries(SortOrder(column=_ENQUEUED, descending=True))
-    return replace(newest, counts=lambda _now: queries.count_by_state(query.database))
+    newest = table.sorted_queries(SortOrder(column=_ENQUEUED, descending=True))
+    return replace(newest, counts=lambda _now: queries.count_by_state(table.database))
 
 
-def _table(query: queries.TaskQuery) -> RecordTable[TaskResultRow]:
-    return RecordTable(
-        records=lambda _using, row_filter, _now: query.matching(row_filter),
+def task_table(database: str) -> TaskTable:
+    """Return the table of the tasks in `database`, for one request."""
+
+    def records(*_unused: object) -> QuerySet[Any]:
+        return queries.all_tasks(database)
+
+    return TaskTable(
+        database=database,
+        records=records,
+        window=ListWindow(records=records, column="enqueued_at"),
         fields=queries.FIELDS,
         to_row=queries.to_row,
-        complete=query.with_arguments,
+        complete=lambda rows, _now: queries.with_texts(rows, using=database),
         sorts=_SORTS,
         exports={
             **{name: name for name in ("id", "status", "task", "queue", "attempts")},
@@ -108,16 +117,17 @@ def _table(query: queries.TaskQuery) -> RecordTable[TaskResultRow]:
     )
 
 
-def _search_summary(coverage: SearchCoverage | None, address: ListAddress) -> dict[str, Any]:
+def _search_summary(table: TaskTable, address: ListAddress) -> dict[str, Any]:
     """Return what a search left out, and the URL that continues it."""
-    if coverage is None:
+    search = table.task_filter(address.row_filter).search
+    if search is None:
         return {}
     older = ""
-    if coverage.cutoffs:
-        until = FilterTerm(key="until", values=(iso(epoch_ms(max(coverage.cutoffs)) or 0),))
+    if search.cutoff:
+        until = FilterTerm(key="until", values=(iso(epoch_ms(search.cutoff) or 0),))
         others = [term for term in address.row_filter.terms if term.key != "until" or term.negated]
         older = address.filtered(RowFilter(terms=(*others, until)))
-    return {"search_notices": coverage.notices(), "search_older": older}
+    return {"search_notices": search.notices(), "search_older": older}
 
 
 def listed_database(request: HttpRequest, backends: TaskBackends) -> str:

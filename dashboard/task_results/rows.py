@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from coordination.django_tasks.operator.states import FAILED_STATES, READY_STATES, STATE_LABELS
 
+from ..format.timestamps import now_ms
 from ..package import reverse_page
 
 _LOOKS: Final = {
@@ -30,7 +31,7 @@ def badge(state: str) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskResultRow:
-    """One task, without its return value and errors."""
+    """One task, without its return value and tracebacks."""
 
     id: str
     state: str
@@ -39,13 +40,17 @@ class TaskResultRow:
     attempts: int
     enqueued_us: int
     due_ms: int | None
-    """When a scheduled task may start."""
+    """When a scheduled or retrying task may start."""
     started_ms: int | None
+    attempted_ms: int | None
+    """When the last attempt started."""
     finished_ms: int | None
     duration_ms: int | None
     """The run time of the last attempt, once the task has finished."""
     arguments: str | None = field(default=None, compare=False)
     """The start of the masked arguments, unless they are encrypted or too long."""
+    error: str = field(default="", compare=False)
+    """The masked last error of a retrying or failed task."""
 
     @property
     def status(self) -> str:
@@ -59,8 +64,13 @@ class TaskResultRow:
         return self.enqueued_us // 1000
 
     @property
+    def running_ms(self) -> int:
+        """The age of a running task's attempt."""
+        return max(0, now_ms() - (self.attempted_ms or self.enqueued_ms))
+
+    @property
     def fingerprint(self) -> object:
-        return self
+        return self, self.error
 
     @property
     def sort_key(self) -> tuple[int, str]:

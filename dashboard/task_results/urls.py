@@ -11,6 +11,7 @@ urlpatterns = [
     path("task-results/confirm-cancel", action_views.confirm_cancel, name="tasks-confirm-cancel"),
     path("task-results/confirm-retry", action_views.confirm_retry, name="tasks-confirm-retry"),
     path("task-results/<path:result_id>/", views.task_result_detail, name="task-result"),
+    path("task-summary/", views.task_summary, name="task-summary"),
     path("schedule/", views.schedule, name="schedule"),
     path("schedule/run", action_views.run_schedule, name="schedule-run"),
     path("schedule/pause", action_views.pause_schedule, name="schedule-pause"),

@@ -1,8 +1,9 @@
-"""The list of task results, the page of one task, and the schedule."""
+"""The list of task results, their summary, the page of one task, and the schedule."""
 
 from __future__ import annotations
 
 from contextlib import nullcontext
+from typing import Any
 
 from django.db import DatabaseError
 from django.http import Http404, HttpRequest, HttpResponse
@@ -15,10 +16,11 @@ from coordination.django_tasks.configured_backends import TaskBackends, task_bac
 from coordination.django_tasks.operator.states import STATE_LABELS
 from coordination.exceptions import CoordinationError
 
-from ..database import records_alias
+from ..database import QueryTimeoutError, records_alias
 from ..format.links import message_url, queue_url
 from ..format.timestamps import now_ms
 from ..limits import BODY_CHARS
+from ..lists.filters import FilterError
 from ..package import reverse_page
 from ..queues.detail_queries import message_rows
 from ..web.actions import disabled_reason
@@ -30,6 +32,7 @@ from .live import discard_shared_rows
 from .result_list import list_page, listed_database
 from .rows import badge
 from .schedules import read_schedules
+from .summaries import summary_context
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -42,15 +45,11 @@ def task_result_list(request: HttpRequest) -> HttpResponse:
     try:
         database = listed_database(request, backends)
         elsewhere = [each.alias for each in backends.usable if each.database != database]
-        data = {
-            "badges": {state: badge(state) for state in STATE_LABELS},
-            "tasks_url": reverse_page("task-results"),
-            "live_counts": database == backends.usable[0].database,
-        }
+        data = _script_data() | {"live_counts": database == backends.usable[0].database}
         discard_shared_rows()
         # The list's own query timeout covers only the database of the observer's records.
         with nullcontext() if database == records_alias() else statement_deadline(database):
-            return list_page(database).render(
+            return list_page(database, is_export="format" in request.GET).render(
                 request,
                 backends=backends,
                 elsewhere=elsewhere,
@@ -92,29 +91,59 @@ def task_result_detail(request: HttpRequest, result_id: str) -> HttpResponse:
 
 @require_safe
 @viewer_required
+def task_summary(request: HttpRequest) -> HttpResponse:
+    """Render the runs, failures and durations of each task name."""
+    backends = task_backends()
+    if not backends.usable:
+        return _render_unavailable(request, backends)
+    try:
+        context = summary_context(request.GET, backends)
+    except FilterError as error:
+        context = {"error": str(error)}
+    except (DatabaseError, QueryTimeoutError):
+        return _render_unavailable(request, backends)
+    return render_page(
+        request,
+        "task-summary.html",
+        title=_("Task summary"),
+        current="task-summary",
+        data={"snapshot": True},
+        read_ms=now_ms(),
+        **context,
+    )
+
+
+@require_safe
+@viewer_required
 def schedule(request: HttpRequest) -> HttpResponse:
     """Render the periodic tasks with their last and next runs."""
     backends = task_backends()
     if not backends.usable:
         return _render_unavailable(request, backends)
     try:
-        rows = read_schedules()
+        document = read_schedules()
     except (CoordinationError, DatabaseError):
         return _render_unavailable(request, backends)
-    valid = [row.status for row in rows if not (row.status.error or row.status.is_paused)]
+    denied = {
+        "run": disabled_reason(request, Action.RUN_SCHEDULE),
+        "pause": disabled_reason(request, Action.PAUSE_SCHEDULE),
+    }
+    rows = [(row, row["last_state"] and badge(row["last_state"])) for row in document["schedules"]]
     return render_page(
         request,
         "schedule.html",
         title=_("Schedule"),
-        current="task-results",
-        crumbs=[(_("Task results"), reverse_page("task-results"))],
-        data={"snapshot": True},
+        current="schedule",
+        data=_script_data() | document | {"denied": denied},
         rows=rows,
-        read_ms=now_ms(),
-        needs_scheduler=any(status.is_overdue or not status.next_run_at for status in valid),
-        denied=disabled_reason(request, Action.RUN_SCHEDULE),
-        pause_denied=disabled_reason(request, Action.PAUSE_SCHEDULE),
     )
+
+
+def _script_data() -> dict[str, Any]:
+    return {
+        "badges": {state: badge(state) for state in STATE_LABELS},
+        "tasks_url": reverse_page("task-results"),
+    }
 
 
 def _queue_links(backends: TaskBackends, result: TaskResultDetail) -> dict[str, str]:

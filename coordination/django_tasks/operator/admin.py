@@ -11,7 +11,6 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils import translation
-from django.utils.text import smart_split
 from django.utils.translation import gettext_lazy as _
 
 from coordination.admin_base.columns import AdminColumns
@@ -19,11 +18,10 @@ from coordination.admin_base.model_admins import InterventionAdmin
 from coordination.admin_base.operator_actions import AdminAction, OperatorAction
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
-from coordination.django_tasks.operator.search import search_tasks
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids
-from coordination.django_tasks.operator.states import STATE_LABELS, in_states, listed_tasks
+from coordination.django_tasks.operator.states import STATE_LABELS, listed_tasks
 from coordination.django_tasks.tables import TaskRow
-from coordination.kernel.text_sanitizer import note_text, storable
+from coordination.kernel.text_sanitizer import note_text
 from coordination.translatable import Text
 
 
@@ -65,20 +63,29 @@ TASK = AdminColumns(
 )
 
 
-class StateFilter(admin.SimpleListFilter):
+class _ScopeFilter(admin.SimpleListFilter):
+    """Only offers its choices. `change_list.requested_filter` applies the chosen one."""
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        return queryset
+
+
+class StateFilter(_ScopeFilter):
     title = _("status")
     parameter_name = "state"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Text]]:
         return list(STATE_LABELS.items())
 
-    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        state = self.value()
-        if not state:
-            return queryset
-        if state not in STATE_LABELS:
-            return queryset.none()
-        return queryset.filter(in_states([state], using=queryset.db))
+
+class NameFilter(_ScopeFilter):
+    title = _("task")
+    parameter_name = "name"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
+        from coordination.django_tasks.operator.recent_runs import task_names
+
+        return [(name, name) for name in task_names(_listed_database(request.GET.get("database")))]
 
 
 class DatabaseFilter(admin.SimpleListFilter):
@@ -111,7 +118,8 @@ def _listed_database(chosen: str | None) -> str:
 @admin.register(TaskRow)
 class TaskAdmin(InterventionAdmin):
     list_display = TASK.pick("task", "state", "queue_name", "enqueued_at")
-    list_filter = (StateFilter, DatabaseFilter, TASK.filter("enqueued_at"))
+    list_filter = (StateFilter, DatabaseFilter, TASK.filter("enqueued_at"), NameFilter)
+    window_column = "enqueued_at"
     show_facets = admin.ShowFacets.NEVER
     search_fields = ("id",)
     search_help_text = _("Search by id, task name or argument.")
@@ -141,13 +149,12 @@ class TaskAdmin(InterventionAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
     ) -> tuple[QuerySet[Any], bool]:
-        words = [word.strip('"') for word in smart_split(storable(search_term))]
-        if not words:
-            return queryset, False
-        found, coverage = search_tasks(queryset, words)
-        if request.method == "GET":
-            self.message_user(request, " ".join(coverage.notices()), messages.WARNING)
-        return found, False
+        return queryset, False  # `TaskChangeList` searches
+
+    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> Any:
+        from coordination.django_tasks.operator.change_list import TaskChangeList
+
+        return TaskChangeList
 
     def confirm_or_run(
         self,
@@ -161,23 +168,28 @@ class TaskAdmin(InterventionAdmin):
         if "confirmed" in request.POST and self._check_reason(request, action):
             self._change_tasks(request, ids, action, entry)
             return HttpResponseRedirect(self._return_url(request, ids[0] if ids else ""))
-        if request.POST.get("select_across") == "1":
-            return self._confirm_tasks(request, [queryset], action, entry)
-        return self._confirm_tasks(request, tasks_with_ids(ids), action, entry)
+        return self._confirm_tasks(request, queryset, ids, action, entry)
 
     def _confirm_tasks(
         self,
         request: HttpRequest,
-        queries: list[QuerySet[Any]],
+        queryset: QuerySet[Any],
+        ids: list[str],
         action: OperatorAction,
         entry: AdminAction,
     ) -> HttpResponse | None:
         from coordination.django_tasks.operator.actions import CHANGES  # see `actions_module`
+        from coordination.django_tasks.operator.change_list import requested_filter
 
         change = CHANGES[action.audited_as]
-        selection = select_tasks(queries, change.states)
+        if request.POST.get("select_across") == "1":
+            selection = requested_filter(request, queryset).select(change.states)
+        else:
+            selection = select_tasks(tasks_with_ids(ids), change.states)
         if not selection.ids:
-            self.message_user(request, change.rule, messages.ERROR)
+            self.message_user(
+                request, f"{change.rule} {selection.omissions}".strip(), messages.ERROR
+            )
             return None
         title = change.title.format(count=len(selection.ids))
         return self._render_confirmation(

@@ -6,8 +6,8 @@ That needs PostgreSQL's indexes. Other databases get plain conditions.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -47,6 +47,28 @@ class TaskScope:
     until: datetime | None = None
     """Both times are aware and inclusive."""
 
+    @property
+    def is_by_time_alone(self) -> bool:
+        """Whether the scope has every state and name."""
+        return self.states == ALL_STATES and self.names is None
+
+    def within(self, states: Iterable[str]) -> TaskScope:
+        """Return the part of the scope that is in one of these states."""
+        return replace(self, states=self.states.intersection(states))
+
+    def named(self, names: Iterable[str]) -> TaskScope:
+        """Return the part of the scope that has one of these names."""
+        wanted = frozenset(names)
+        return replace(self, names=wanted if self.names is None else wanted & self.names)
+
+    def not_before(self, moment: datetime) -> TaskScope:
+        """Return the part of the scope that was enqueued at this time or later."""
+        return replace(self, since=max(moment, self.since or moment))
+
+    def not_after(self, moment: datetime) -> TaskScope:
+        """Return the part of the scope that was enqueued at this time or earlier."""
+        return replace(self, until=min(moment, self.until or moment))
+
     def everything(self) -> Q:
         """Return the condition for all tasks in the scope. It may read the whole table."""
         if not self.states:
@@ -64,8 +86,7 @@ class TaskScope:
         Args:
             beyond: Leaves out the tasks of earlier pages.
         """
-        is_by_time_alone = self.states == ALL_STATES and self.names is None
-        if is_by_time_alone or not self._can_scan:
+        if self.is_by_time_alone or not self._can_scan:
             return self.everything()
         scans = self._scans(oldest=oldest, beyond=beyond or Q())
         return found_by(union(self._start_of(scan, count, oldest=oldest) for scan in scans))

@@ -13,30 +13,25 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final
 
-from django.db.models import Q, QuerySet
+from django.db.models import QuerySet
 from django.utils.translation import gettext, ngettext
 
 from coordination.django_tasks.operator.arguments import CHARS_MAX, read_arguments
-from coordination.django_tasks.operator.states import with_status
 
-NAMES_MAX: Final = 200_000
-"""The number of tasks whose names are searched."""
-ARGUMENTS_MAX: Final = 10_000
-"""The number of tasks of each status whose arguments are searched.
-
-With one limit for all statuses, successful tasks would hide the few failed ones.
-"""
-_STATUS_CHARS_MAX: Final = 10_000_000
+ARGUMENTS_MAX: Final = 100_000
+"""The number of tasks that one search examines, however wide its window is."""
+_TOTAL_CHARS_MAX: Final = 40_000_000
 _BATCH: Final = 900
 
 
 @dataclass(slots=True)
-class SearchCoverage:
-    """The tasks that a search could not examine."""
+class SearchResult:
+    """The tasks that a search has found, and those that it could not examine."""
 
+    ids: list[str] = field(default_factory=list)
     unreadable: int = 0
-    cutoffs: list[datetime] = field(default_factory=list)
-    """For each status that had too many tasks, when the newest unsearched one was enqueued."""
+    cutoff: datetime | None = None
+    """If there were too many tasks, when the newest unsearched one was enqueued."""
 
     def notices(self) -> list[str]:
         """Return the sentences that tell the operator what was not searched."""
@@ -50,7 +45,7 @@ class SearchCoverage:
                 self.unreadable,
             )
             notices.append(message.format(count=f"{self.unreadable:,}"))
-        if self.cutoffs:
+        if self.cutoff:
             notices.append(
                 gettext("Only the newest tasks were searched. Narrow the filter to reach others.")
             )
@@ -59,51 +54,38 @@ class SearchCoverage:
 
 def search_tasks(
     tasks: QuerySet[Any], wanted: Sequence[str], unwanted: Sequence[str] = ()
-) -> tuple[QuerySet[Any], SearchCoverage]:
-    """Narrow a query of `listed_tasks()` to tasks with every wanted text and no unwanted one."""
-    arguments, coverage = _newest_arguments(tasks)
-    is_recent = Q()
-    if coverage.cutoffs:
-        times = tasks.order_by("-enqueued_at").values_list("enqueued_at", flat=True)
-        if oldest := times[NAMES_MAX:].first():
-            is_recent = Q(enqueued_at__gte=oldest)
-    for text in wanted:
-        in_arguments = Q(pk__in=[text, *_containing(text, arguments)])
-        tasks = tasks.filter(in_arguments | (is_recent & _in_name(text)))
-    if unwanted:
-        # A task beyond the limit may contain the text, so "cancel all" must not include it.
-        excluded = {task_id for text in unwanted for task_id in _containing(text, arguments)}
-        tasks = tasks.filter(*(~_in_name(text) for text in unwanted))
-        tasks = tasks.filter(pk__in=arguments.keys() - excluded)
-    return tasks, coverage
+) -> SearchResult:
+    """Search a query of `listed_tasks()` for tasks with every wanted text and no unwanted one."""
+    newest = tasks.order_by("-enqueued_at").values_list("pk", "task", "enqueued_at", named=True)
+    rows = list(newest[: ARGUMENTS_MAX + 1])
+    total = min(len(rows), ARGUMENTS_MAX)
+    required = [_SearchText(text) for text in wanted]
+    forbidden = [_SearchText(text) for text in unwanted]
+    result = SearchResult()
+    searched = 0
+    chars = 0
+    while searched < total and chars < _TOTAL_CHARS_MAX:
+        names = {row.pk: row.task for row in rows[searched : min(searched + _BATCH, total)]}
+        searched += len(names)
+        for task_id, line in read_arguments(list(names), using=tasks.db).items():
+            result.unreadable += line is None
+            chars += CHARS_MAX if line is None else len(line)
+            content = f"{names[task_id]}\n{line or ''}".casefold()
+            has_all = all(text.is_in(task_id, content) for text in required)
+            if has_all and not any(text.is_in(task_id, content) for text in forbidden):
+                result.ids.append(task_id)
+    if searched < len(rows):
+        result.cutoff = rows[searched].enqueued_at
+    return result
 
 
-def _in_name(text: str) -> Q:
-    return Q(task__icontains=text) | Q(id__startswith=text)
+class _SearchText:
+    def __init__(self, text: str) -> None:
+        self._typed = text
+        self._folded = text.casefold()
+        self._escaped = json.dumps(self._folded, ensure_ascii=False)[1:-1]
 
-
-def _containing(text: str, arguments: dict[str, str]) -> list[str]:
-    typed = text.casefold()
-    escaped = json.dumps(typed, ensure_ascii=False)[1:-1]
-    return [task_id for task_id, line in arguments.items() if typed in line or escaped in line]
-
-
-def _newest_arguments(tasks: QuerySet[Any]) -> tuple[dict[str, str], SearchCoverage]:
-    arguments = {}
-    coverage = SearchCoverage()
-    for status in ("FAILED", "READY", "RUNNING", "SUCCESSFUL"):
-        newest = tasks.filter(with_status(status)).order_by("-enqueued_at")
-        rows = list(newest.values_list("pk", "enqueued_at")[: ARGUMENTS_MAX + 1])
-        ids = [task_id for task_id, _enqueued_at in rows[:ARGUMENTS_MAX]]
-        searched = 0
-        chars = 0
-        while searched < len(ids) and chars < _STATUS_CHARS_MAX:
-            batch = ids[searched : searched + _BATCH]
-            searched += len(batch)
-            for task_id, line in read_arguments(batch, using=tasks.db).items():
-                arguments[task_id] = (line or "").casefold()
-                coverage.unreadable += line is None
-                chars += CHARS_MAX if line is None else len(line)
-        if searched < len(rows):
-            coverage.cutoffs.append(rows[searched][1])
-    return arguments, coverage
+    def is_in(self, task_id: str, content: str) -> bool:
+        return (
+            task_id.startswith(self._typed) or self._folded in content or self._escaped in content
+        )

@@ -11,7 +11,7 @@ from django.db.models import QuerySet
 from django.utils.translation import gettext
 
 from coordination.django_tasks.configured_backends import task_backends
-from coordination.django_tasks.operator.states import STATE_LABELS, in_states, listed_tasks
+from coordination.django_tasks.operator.states import STATE_LABELS, listed_tasks
 from coordination.kernel.text_sanitizer import storable
 from coordination.translatable import Text
 
@@ -26,6 +26,8 @@ class TaskSelection:
     groups: Sequence[tuple[str, Text, int]]
     """The task's name, the state's label and the count of each group, largest first."""
     has_more: bool
+    omissions: str = ""
+    """The sentences that say what a search for text has not examined."""
 
     @property
     def notice(self) -> str:
@@ -40,7 +42,7 @@ def select_tasks(queries: Iterable[QuerySet[Any]], states: Sequence[str]) -> Tas
     """Return the oldest tasks in `states` from queries of `listed_tasks()`."""
     found: list[tuple[str, str, str]] = []
     for tasks in queries:
-        eligible = tasks.filter(in_states(states, using=tasks.db)).order_by("enqueued_at")
+        eligible = tasks.filter(state__in=states).order_by("enqueued_at")
         found += eligible.values_list("pk", "task", "state")[: TASKS_MAX + 1]
     rows = found[:TASKS_MAX]
     counts = Counter((task, state) for _id, task, state in rows).most_common()

@@ -6,7 +6,17 @@ from collections.abc import Collection
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from django.db.models import BooleanField, Case, Func, Q, QuerySet, TextField, Value, When
+from django.db.models import (
+    BooleanField,
+    Case,
+    Func,
+    IntegerField,
+    Q,
+    QuerySet,
+    TextField,
+    Value,
+    When,
+)
 from django.db.models.functions import Lower, Replace
 from django.utils import timezone
 from django.utils.translation import pgettext_lazy
@@ -64,6 +74,11 @@ def listed_tasks(using: str) -> QuerySet[Any]:
     )
 
 
+def attempt_count() -> Func:
+    """Return the expression for the number of a task's attempts."""
+    return _JsonLength("workers")
+
+
 def in_states(states: Collection[str], *, using: str) -> Q:
     """Return the condition for tasks in any of `states`. Unlike `state`, it can use an index."""
     conditions = _conditions(using)
@@ -91,6 +106,17 @@ def _conditions(using: str) -> dict[str, Q]:
     conditions["scheduled"] &= is_deferred
     conditions["waiting"] &= ~is_deferred
     return conditions
+
+
+class _JsonLength(Func):
+    """SQL for the length of a JSON array."""
+
+    output_field = IntegerField()
+
+    def as_sql(self, compiler: Any, connection: Any, *args: Any, **context: Any) -> Any:
+        names = {"postgresql": "jsonb_array_length", "mysql": "JSON_LENGTH"}
+        context["function"] = names.get(connection.vendor, "json_array_length")
+        return super().as_sql(compiler, connection, *args, **context)
 
 
 class _IsFuture(Func):

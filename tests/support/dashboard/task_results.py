@@ -1,11 +1,13 @@
 """Results of Django's tasks in every status, for the dashboard's tests."""
 
+import secrets
 from datetime import timedelta
 
 from django.utils import timezone
 
 from coordination.django_tasks import results
 from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks.message_body import serialize_call
 from coordination.django_tasks.tables import TaskRow
 from tests.support.dashboard.users import make_user
 from tests.support.django_tasks import task_bodies
@@ -45,3 +47,31 @@ def scheduled(queue: str, *values: object) -> list[str]:
 def cancelled(backend: QueueBackend) -> set[str]:
     """Return the ids of the cancelled tasks."""
     return {row.pk for row in TaskRow.objects.using(backend.database).filter(is_cancelled=True)}
+
+
+def store_tasks(state: str, count: int, *, task="shop.send", ago_s=60, using="default", **columns):
+    """Insert rows as release 0.4 writes them, three for each enqueue time. Return their ids.
+
+    `state` may also be "overdue", for a waiting task with a `run_after`, or "lost".
+    """
+    now = timezone.now()
+    at = now - timedelta(seconds=ago_s)
+    started = {"receipt": "1.a", "workers": ["w"], "started_at": at, "last_attempted_at": at}
+    raised = {"errors": [{"exception_class_path": "builtins.OSError", "traceback": "OSError: no"}]}
+    ended = {"finished_at": at + timedelta(seconds=2)}
+    by_state = {
+        "running": started | {"status": "RUNNING", "heard_until": now + timedelta(hours=1)},
+        "lost": started | {"status": "RUNNING", "heard_until": at, "last_attempted_at": now},
+        "retrying": started | raised,
+        "failed": started | raised | ended | {"status": "FAILED"},
+        "cancelled": ended | {"status": "FAILED", "is_cancelled": True},
+        "successful": started | ended | {"status": "SUCCESSFUL"},
+    }
+    due = {"scheduled": now + timedelta(hours=1), "overdue": at}.get(state)
+    call = serialize_call(task_bodies.add, [], {})
+    call |= {"task": task, "run_after": due and due.isoformat()}
+    rows = [results.new_row(secrets.token_hex(10), call) for _ in range(count)]
+    for number, row in enumerate(rows):
+        row.enqueued_at = at - timedelta(milliseconds=number // 3)
+        vars(row).update(by_state.get(state, {}) | columns)
+    return [row.pk for row in TaskRow.objects.using(using).bulk_create(rows)]

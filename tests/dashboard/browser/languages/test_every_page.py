@@ -26,7 +26,7 @@ PAGES = {
     *("overview", "workers", "history", "incidents", "incident", "interventions", "verdict"),
     *("transactions", "transaction", "locks", "lock", "waits", "counters", "counter"),
     *("queues", "queue", "message", "caches", "cache", "rings", "ring", "lab", "find"),
-    *("task-results", "schedule"),
+    *("task-results", "task-summary", "schedule"),
 }
 LINKS = "(all) => all.map((link) => link.getAttribute('href'))"
 
@@ -55,7 +55,7 @@ def test_every_page(web, open_tab, language):
         overview = translation.gettext("Overview")
     assert overview.isascii() == (language == "en")
     addresses = deque(["/", "/verdicts/atomicity/", "/ring/", "/find?q=e", "/queues/redis/emails"])
-    addresses += ["/task-results/", "/schedule/"]  # in the menu only with a task backend
+    addresses += ["/task-results/", "/task-summary/", "/schedule/"]  # only with a task backend
     seen = set()
     check = looks.take if language == "en" else looks.check_width
     with open_tab(web, make_user("ada", is_superuser=True)) as page:

@@ -9,7 +9,7 @@ from dashboard.package import reverse_page
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.databases import ALIASES
 
-OPTIONAL = {"caches", "rings", "task-results", "schedule", "waits", "lab"}
+OPTIONAL = {"caches", "rings", "task-results", "task-summary", "schedule", "waits", "lab"}
 NO_RECORDS = {"total_caches": 0, "total_locks": 0, "total_transactions": 0}
 DATABASE_ONLY = {"STORES": {"database": {"BACKEND": "database"}}, "DEFAULT": "database"}
 TASK_BACKEND = {"BACKEND": "coordination.django_tasks.QueueBackend"}
@@ -25,7 +25,7 @@ def bare(settings):
 @pytest.mark.parametrize(
     ("setting", "value", "pages"),
     [
-        ("TASKS", {"default": TASK_BACKEND}, {"task-results", "schedule"}),
+        ("TASKS", {"default": TASK_BACKEND}, {"task-results", "task-summary", "schedule"}),
         ("TASKS", {"default": TASK_BACKEND | {"OPTIONS": {"USING": "typo"}}}, {"task-results"}),
         ("CACHES", {"default": {"BACKEND": "coordination.caches.WriteNotifyCache"}}, {"caches"}),
         (
@@ -51,7 +51,7 @@ def test_a_redis_store_adds_rings():
 
 def test_a_page_stays_if_it_has_records_or_may_have(bare):
     assert unused_pages(NO_RECORDS | {"total_locks": 1}) == OPTIONAL - {"waits"}
-    assert unused_pages({}) == {"rings", "task-results", "schedule"}
+    assert unused_pages({}) == {"rings", "task-results", "task-summary", "schedule"}
 
 
 @pytest.mark.slow

@@ -74,6 +74,7 @@ def test_run_after_may_have_any_offset_or_none(either, name, settings):
         for spelling in due, western, due.replace(microsecond=0), due.replace(tzinfo=None):
             tasks.update(call=tasks.get().call | {"run_after": spelling.isoformat()})
             assert tasks.get().state == state, spelling
+            assert queries.count_by_state(either.database)[state] == 1, spelling
 
 
 @pytest.mark.core(1)
@@ -112,15 +113,6 @@ def test_search_continues_with_older_tasks(client, database, name, monkeypatch):
     assert [item.row.id for item in client.get(older).context["rows"]] == [oldest]
     assert listed(client, "-order-7") == set(others)
     assert listed(client, oldest) == {oldest}
-
-
-def test_large_backlog_is_not_counted_by_state(client, database, name, monkeypatch):
-    monkeypatch.setattr(queries, "BACKLOG_MAX", 1)
-    cancel(scheduled(name, 1, 2, 3)[0])
-
-    facets = client.get("/task-results/").context["facets"]
-
-    assert [facet["count"] for facet in facets] == ["3", "", "", "", "", "0", "1", ""]
 
 
 def test_polling_page_sees_a_change_without_an_observer(client, database, name):

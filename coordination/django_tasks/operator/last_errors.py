@@ -1,0 +1,45 @@
+"""Reads the latest error of tasks as one line of text, with secrets masked."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from django.db.models import JSONField
+from django.db.models.expressions import RawSQL
+
+from coordination.connections.django_db.database import is_postgresql
+from coordination.django_tasks.operator.states import listed_tasks
+from coordination.security.encryption import key_id_of
+from coordination.security.tracebacks import redacted_message
+
+LINE_CHARS_MAX: Final = 200
+
+
+def read_last_errors(ids: Sequence[str], *, using: str) -> dict[str, str]:
+    """Return a text such as `KeyError: 'to'` for each of these tasks that has an error."""
+    if not ids:
+        return {}
+    if is_postgresql(using):
+        last_error = RawSQL("errors -> -1", (), output_field=JSONField())
+    else:
+        last_error = RawSQL("json_extract(errors, '$[#-1]')", (), output_field=JSONField())
+    rows = listed_tasks(using).filter(pk__in=ids).values_list("pk", "status", "state", last_error)
+    lines = {}
+    for task_id, status, state, error in rows:
+        if status == "RUNNING" and state != "running":
+            lines[task_id] = "WorkerVanished"  # only the next attempt saves this error
+        elif error:
+            lines[task_id] = _line(error)[:LINE_CHARS_MAX]
+    return lines
+
+
+def _line(error: Mapping[str, Any]) -> str:
+    """Return the error's class and message. Like arguments, it is not decrypted for a list."""
+    name: str = error["exception_class_path"].rpartition(".")[2]
+    if key_id_of(error["traceback"]):
+        return name
+    line = redacted_message(error["traceback"]).strip().partition("\n")[0]
+    path, _, rest = line.partition(": ")
+    message = rest if path.rpartition(".")[2] == name else line
+    return f"{name}: {message}" if message else name

@@ -1,0 +1,111 @@
+"""Builds the data of the summary by task name."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from django.http import QueryDict
+from django.utils.translation import gettext_lazy as _
+
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.django_tasks.configured_backends import TaskBackends
+from coordination.django_tasks.core.run_summaries import RunSummary, summarize
+from coordination.django_tasks.operator.last_errors import read_last_errors
+from coordination.django_tasks.operator.recent_runs import recent_runs
+
+from ..database import query_timeout
+from ..lists.controls import ListAddress, sort_header, sort_links
+from ..lists.filters import FilterError
+from ..lists.sorting import SortColumn, SortOrder, parse_sort
+from ..package import reverse_page
+from .links import list_query
+
+_DEFAULT_RANGE: Final = "24h"
+_RANGES: Final = {
+    "15m": (_("Last 15 minutes"), timedelta(minutes=15)),
+    "1h": (_("Last hour"), timedelta(hours=1)),
+    "24h": (_("Last 24 hours"), timedelta(days=1)),
+    "7d": (_("Last 7 days"), timedelta(days=7)),
+}
+_FIGURES: Final = {
+    "failure_rate": _("Failure rate"),
+    "failed_attempts": _("Failed attempts"),
+    "runs": _("Runs"),
+    "mean_ms": _("Mean duration"),
+    "longest_ms": _("Longest duration"),
+}
+_SORTS: Final = tuple(
+    SortColumn(key=name, label=label, by=name, descending=True, css="r")
+    for name, label in _FIGURES.items()
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SummaryItem:
+    """One line of the summary page."""
+
+    summary: RunSummary
+    error: str
+    list_url: str
+    """It ends with the filter, so that the template can add a term."""
+
+    @property
+    def percent(self) -> str:
+        """The failure rate as text. It is not rounded down to zero."""
+        rate = self.summary.failure_rate
+        if rate is None:
+            return ""
+        return "<1%" if self.summary.failed_attempts.value and rate < 1 / 100 else f"{rate:.0%}"
+
+
+def summary_context(query: QueryDict, backends: TaskBackends) -> dict[str, Any]:
+    """Return the page's template data for the URL's `range` and `sort`.
+
+    Raises FilterError, QueryTimeoutError or DatabaseError.
+    """
+    chosen = query.get("range") or _DEFAULT_RANGE
+    if chosen not in _RANGES:
+        message = _("“{value}” is not a valid {key}. Known: {known}.")
+        raise FilterError(message.format(value=chosen[:40], key="range", known=", ".join(_RANGES)))
+    order = parse_sort(query.get("sort", ""), _SORTS)
+    _label, length = _RANGES[chosen]
+    since = datetime.now(UTC) - length
+    links = sort_links(_address(chosen, order), _SORTS, None)
+    return {
+        "tables": [_table(using, backends, since, order) for using in backends.databases],
+        "order": order.description if order else _("worst first"),
+        "sorts": {link["column"].key: sort_header(link) for link in links},
+        "ranges": [
+            {"label": label, "address": _address(key, order).url(), "current": key == chosen}
+            for key, (label, _length) in _RANGES.items()
+        ],
+    }
+
+
+def _address(range_key: str, order: SortOrder | None) -> ListAddress:
+    return ListAddress(path=f"{reverse_page('task-summary')}?range={range_key}", sort=order)
+
+
+def _table(
+    using: str, backends: TaskBackends, since: datetime, order: SortOrder | None
+) -> dict[str, Any]:
+    with statement_deadline(using), query_timeout():
+        runs, group_max = recent_runs(since, using=using)
+        summaries = summarize(runs, group_max=group_max)
+        failure_ids = [summary.last_failure_id for summary in summaries if summary.last_failure_id]
+        errors = read_last_errors(failure_ids, using=using)
+    if order is not None:
+        figure = order.column.key
+        summaries.sort(key=lambda summary: getattr(summary, figure) or 0, reverse=order.descending)
+    items = [
+        SummaryItem(
+            summary=summary,
+            error=errors.get(summary.last_failure_id or "", ""),
+            list_url=reverse_page("task-results") + list_query(summary.task, using, backends),
+        )
+        for summary in summaries
+    ]
+    is_capped = any(summary.runs.is_capped for summary in summaries)
+    return {"database": using, "rows": items, "cap": group_max if is_capped else None}

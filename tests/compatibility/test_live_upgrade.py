@@ -1,0 +1,221 @@
+"""A site follows docs/operations/upgrading.md under traffic, to the working tree and back.
+
+Its processes use a role that owns no table, and that gets no grant after the release's `migrate`.
+"""
+
+import json
+import os
+import re
+import sys
+from contextlib import ExitStack
+from itertools import count
+
+import pytest
+
+from tests.released import ROOT, extract, is_in_history
+from tests.support.adoption.matrix import RELEASED_PYTHON
+from tests.support.connections.postgresql_pair import pair
+from tests.support.environment import missing
+from tests.support.supervisor.projects import in_background
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+ALIASES = ("default", "bank")
+PROJECT = ROOT / "tests/released/live_site"
+PASSWORD = "only-for-tests"
+SET_UP = """
+CREATE TABLE effect (kind text, name text);
+GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO web;
+GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO web"""
+VERDICTS = {"atomicity", "mutual_exclusion", "counter_history", "queue_balance"}
+PAUSE = """
+from coordination.django_tasks import pause_schedule
+pause_schedule("store.tasks.tick", actor="ada", reason="a test")"""
+PAUSED = "SELECT name FROM concord_schedule WHERE to_timestamp(next_run_us / 1e6) > now() + '1 day'"
+NEWER_INCIDENT = """
+INSERT INTO concord_incident (cause, subject, status, params, started_at, last_seen_at)
+VALUES ('module_skipped', 'planted', 'degraded', '{}', now(), now())"""
+
+
+class LiveSite:
+    def __init__(self, server, folder, stack):
+        self._server = server
+        self._folder = folder
+        self._stack = stack
+        self._numbers = count()
+        for role in ("deploy", "web"):
+            server.ask(f"CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}'")
+        for alias in ALIASES:
+            server.ask(f"CREATE DATABASE site_{alias} OWNER deploy")
+
+    def install(self, version):
+        """Set the site up with a release, and return that release."""
+        if not is_in_history(version):
+            missing(f"release {version} (in a full git clone)")
+        release = Deployment(self, RELEASED_PYTHON, extract(version, self._folder, "coordination"))
+        release.migrate()
+        for alias in ALIASES:
+            self.sql(SET_UP, alias)
+        return release
+
+    def start(self, command, tree, role):
+        login = {"HOST": "127.0.0.1", "PORT": self._server.port, "USER": role, "PASSWORD": PASSWORD}
+        login["ENGINE"] = "django.db.backends.postgresql"
+        databases = {alias: login | {"NAME": f"site_{alias}"} for alias in ALIASES}
+        environment = os.environ | {
+            "PYTHONPATH": f"{tree}{os.pathsep}{PROJECT}",
+            "DJANGO_SETTINGS_MODULE": "settings",
+            "SITE_DATABASES": json.dumps(databases),
+        }
+        environment.pop("CELERY_BROKER_URL", None)
+        folder = self._folder / f"process{next(self._numbers)}"
+        folder.mkdir()
+        return self._stack.enter_context(in_background(command, folder, environment))
+
+    def sql(self, sql, alias="default"):
+        return self._server.ask(sql, database=f"site_{alias}")
+
+    def effects(self, kind, alias="default"):
+        return self.sql(f"SELECT name FROM effect WHERE kind = '{kind}' ORDER BY name", alias)
+
+    def wait_for_audit(self):
+        """Wait until the transactions so far are audited, and each verdict has been green since."""
+        ((now,),) = self.sql("SELECT now()")
+        unaudited = (
+            f"SELECT 1 FROM concord_transaction WHERE audited_at IS NULL AND ended_at < '{now}'"
+        )
+        until(lambda: not self.sql(unaudited))
+        ((now,),) = self.sql("SELECT now()")
+        recent = f"SELECT name, state, reason FROM concord_verdict WHERE checked_at > '{now}'"
+        waiting = dict.fromkeys(VERDICTS, "not checked")
+
+        def all_were_green():
+            assert self.sql("SELECT verdict, sentence FROM concord_violation") == []
+            for name, state, reason in self.sql(recent):
+                if state == "HOLDS":
+                    waiting.pop(name, None)
+                elif name in waiting:
+                    waiting[name] = f"{state}: {reason}"
+            return not waiting
+
+        until(all_were_green, waiting)
+
+    def check_outcome(self, release):
+        """Stop the traffic, and check that every order is complete and no alarm was raised."""
+        assert release.traffic.stop() == 0, release.traffic.output
+        orders = self.effects("order")
+        until(lambda: len(self.effects("receipt")) >= len(orders))
+        self.wait_for_audit()
+        finish(release.manage("concord", "verify"))
+
+        assert self.effects("payment", "bank") == self.effects("shipment", "bank") == orders
+        assert self.effects("receipt") == orders
+        assert release.totals()[-1] == len(orders)
+        real = "subject <> 'planted' OR ended_at IS NULL"
+        assert self.sql(f"SELECT cause, subject, params FROM concord_incident WHERE {real}") == []
+
+
+class Deployment:
+    """The processes of one version."""
+
+    def __init__(self, site, python=sys.executable, tree=ROOT):
+        self._site = site
+        self._python = python
+        self._tree = tree
+
+    def manage(self, *arguments, role="web"):
+        return self._site.start([self._python, "-m", "django", *arguments], self._tree, role)
+
+    def migrate(self, *target):
+        options = [f"--database={alias}" for alias in ALIASES]
+        finish(*(self.manage("migrate", *target, option, role="deploy") for option in options))
+
+    def start_roles(self, *options):
+        self.roles = self.manage("concord", "run", *options)
+
+    def start_traffic(self):
+        self.traffic = self._site.start([self._python, "-m", "traffic"], self._tree, "web")
+        self.serve()
+
+    def totals(self):
+        return [int(total) for total in re.findall(r"placed (\d+)\n", self.traffic.output)]
+
+    def serve(self, orders=20):
+        goal = len(self.totals()) + orders
+        process = self.traffic.process
+        until(lambda: len(self.totals()) >= goal or process.poll() is not None, within_s=120)
+        assert process.poll() is None, self.traffic.output
+
+    def stop(self):
+        assert self.traffic.stop() == 0, self.traffic.output
+        assert self.roles.stop() == 0, self.roles.output
+        assert not re.search("Traceback|restarting it|denied", self.roles.output), self.roles.output
+
+
+def finish(*commands):
+    for command in commands:
+        assert command.process.wait(300) == 0, command.output
+
+
+@pytest.fixture
+def site(tmp_path):
+    with pair() as servers, ExitStack() as stack:
+        yield LiveSite(servers.primary, tmp_path, stack)
+
+
+def test_upgrade_from_0_4_and_the_way_back(site):
+    old = site.install("0.4.0")
+    new = Deployment(site)
+    old.start_roles()
+    new.start_roles()
+    new.roles.wait_for("waiting for Concord's migrations", count=3)
+    old.start_traffic()
+
+    new.migrate()
+    new.start_traffic()
+    site.wait_for_audit()
+    old.stop()
+    finish(new.manage("shell", "--no-imports", "-c", PAUSE))
+    new.serve()
+    site.wait_for_audit()
+
+    old.start_roles()
+    old.start_traffic()
+    new.stop()
+    site.sql(NEWER_INCIDENT)
+    old.serve()
+    assert site.sql(PAUSED)
+    new.migrate("coordination", "0062")
+    finish(old.manage("concord", "sweep", "--once"))  # A running sweeper takes two minutes.
+    old.serve(50)
+
+    assert site.sql(PAUSED) == []
+    site.check_outcome(old)
+    old.stop()
+
+
+@pytest.mark.soak
+def test_upgrade_from_0_3_and_the_way_back(site):
+    old = site.install("0.3.0")
+    new = Deployment(site)
+    old.start_roles()
+    old.start_traffic()
+
+    new.migrate()
+    new.start_roles("--except", "observe")
+    new.start_traffic()
+    old.stop()
+    observer = new.manage("concord", "observe")
+    packed = "SELECT 1 FROM concord_event_batch WHERE object = 'transaction'"
+    until(lambda: site.sql(packed), within_s=180)
+
+    old.start_roles("--except", "observe")
+    old.start_traffic()
+    new.stop()
+    assert observer.stop() == 0
+    new.migrate("coordination", "0048")
+    old.manage("concord", "observe")
+    old.serve(50)
+
+    site.check_outcome(old)

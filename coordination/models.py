@@ -6,7 +6,13 @@ from coordination.caches.observe.records import CacheBucket, CacheRecord
 from coordination.caches.stores.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
 from coordination.consensus.stores.tables import AcceptorCell, ConsensusSeat, RegisterRow
 from coordination.counters.observe.records import CounterRecord, CounterWatch
-from coordination.counters.stores.tables import CounterAnswer, CounterEvent, CounterHold, CounterRow
+from coordination.counters.stores.tables import (
+    CounterAnswer,
+    CounterEvent,
+    CounterHold,
+    CounterRow,
+    CounterTombstone,
+)
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import TaskRow
 from coordination.fencing.model import FencedModel
@@ -71,6 +77,7 @@ __all__ = [
     "CounterHold",
     "CounterRecord",
     "CounterRow",
+    "CounterTombstone",
     "CounterWatch",
     "Cursor",
     "Event",

@@ -39,7 +39,9 @@ QUEUES = frozenset(
     }
 )
 """The queue models. They exist wherever the lock models do, and in each SQLite store."""
-OF_STORES = frozenset({"optimisticvalue", "counterrow", "counteranswer", "storemark"})
+OF_STORES = frozenset(
+    {"optimisticvalue", "counterrow", "counteranswer", "countertombstone", "storemark"}
+)
 """The models that exist in every database that COORDINATION["STORES"] names.
 
 They also exist in the coordinator's database.

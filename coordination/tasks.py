@@ -1,6 +1,11 @@
 """Imports every primitive's Celery tasks, so that `autodiscover_tasks` finds them."""
 
-from coordination.counters.tasks import counter_add, counter_compare_and_set, counter_get
+from coordination.counters.tasks import (
+    counter_add,
+    counter_compare_and_set,
+    counter_delete,
+    counter_get,
+)
 from coordination.locks.tasks import (
     acquire,
     force_release,
@@ -27,6 +32,7 @@ __all__ = [
     "cancel",
     "counter_add",
     "counter_compare_and_set",
+    "counter_delete",
     "counter_get",
     "finish_branches",
     "force_release",

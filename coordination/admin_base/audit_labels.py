@@ -16,6 +16,7 @@ ACTION_LABELS: Final[dict[str, Text]] = {
     Action.MOVE_LOCKS: _("Move locks"),
     Action.ADJUST_COUNTER: _("Adjust counter"),
     Action.RESET_COUNTER: _("Reset counter"),
+    Action.DELETE_COUNTER: _("Delete counter"),
     Action.PAUSE_QUEUE: _("Pause queue"),
     Action.RESUME_QUEUE: _("Resume queue"),
     Action.PURGE_QUEUE: _("Purge messages"),

@@ -12,6 +12,7 @@ class Action(StrEnum):
 
     ADJUST_COUNTER = "adjust_counter"
     RESET_COUNTER = "reset_counter"
+    DELETE_COUNTER = "delete_counter"
 
     PAUSE_QUEUE = "pause_queue"
     RESUME_QUEUE = "resume_queue"

@@ -23,7 +23,7 @@ GROUPS: Final = {
         *("view_dashboard", "revoke_lock", "force_release_lock", "adjust_counter", "reset_counter"),
         *("pause_queue", "redrive_queue", "move_message", "purge_queue", "control_bulk_operation"),
         *("invalidate_cache", "flush_cache", "migrate_cache_key", "retry_transaction"),
-        *("cancel_task", "retry_task", "run_schedule", "pause_schedule"),
+        *("cancel_task", "retry_task", "run_schedule", "pause_schedule", "delete_counter"),
     ),
     "concord_resolver": (
         *("view_dashboard", "retry_transaction", "resolve_transaction", "acknowledge_violation"),

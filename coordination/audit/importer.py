@@ -21,6 +21,7 @@ _ACTIONS: Final = {
     "lock request_revoke": Action.REVOKE_LOCK,
     "counter adjusted": Action.ADJUST_COUNTER,
     "counter reset": Action.RESET_COUNTER,
+    "counter deleted": Action.DELETE_COUNTER,
     "queue pause": Action.PAUSE_QUEUE,
     "queue resume": Action.RESUME_QUEUE,
     "queue purge": Action.PURGE_QUEUE,

@@ -74,6 +74,12 @@ PERMISSIONS: Final = (
         actions=(Action.RESET_COUNTER,),
     ),
     NamedPermission(
+        "delete_counter",
+        "counterrecord",
+        "Can delete a counter from its store",
+        actions=(Action.DELETE_COUNTER,),
+    ),
+    NamedPermission(
         "pause_queue",
         "queuerecord",
         "Can pause and resume a queue",

@@ -91,3 +91,18 @@ def reset(attempt: ActionAttempt, before: int) -> ActionResult:
     text = _("Reset from {before}. The value is now {value}.")
     message = format_lazy(text, before=f"{before:,}", value=f"{value:,}")
     return ActionResult(message, value=value)
+
+
+@operator_action(
+    Action.DELETE_COUNTER,
+    _displayed_value,
+    AdminAction("delete_counter", _("Delete from the store"), _("Delete counter")),
+    preview=_value_and_op_id,
+    confirm=lambda _attempt, value: value,
+)
+def delete(attempt: ActionAttempt, before: int) -> ActionResult:
+    """Delete a counter, if it still has the value that the page displayed."""
+    counter = _counter(attempt, before)
+    operations.delete(counter, op_id=_op_id(attempt), **attempt.audit)
+    message = format_lazy(_("Deleted the counter. Its value was {value}."), value=f"{before:,}")
+    return ActionResult(message, value=counter.initial)

@@ -31,6 +31,7 @@ from coordination.counters.core.types import (
 from coordination.counters.stores.backends import counter_store
 from coordination.exceptions import (
     BoundExceeded,
+    ConflictError,
     CoordinationError,
     InvalidArgument,
     InvalidName,
@@ -129,6 +130,15 @@ class Counter:
         """Set the counter to its initial value and return that value."""
         return self._change(CounterOperation.RESET, self._rules.initial, op_id).value
 
+    def delete(self, *, op_id: Name | None = None) -> bool:
+        """Delete the counter, and return whether it existed.
+
+        It then reads as its initial value, and the next write creates it again. Raises
+        ConflictError while a prepared transaction may add to it.
+        """
+        result = self._change(CounterOperation.DELETE, self._rules.initial, op_id)
+        return result.status is ChangeStatus.DONE
+
     def adjust(self, amount: int, *, actor: str, reason: str, op_id: Name | None = None) -> int:
         """Add `amount` as a manual correction, and return the new value.
 
@@ -179,6 +189,32 @@ class Counter:
             record.after = {"value": result.value, "changed": was_reset}
             return was_reset
 
+    def delete_if(
+        self, expected: int | None, *, actor: str, reason: str, op_id: Name | None = None
+    ) -> bool:
+        """Delete the counter as an operator's action, if its value is `expected`.
+
+        Return whether the counter was deleted. `expected=None` matches any value. The audit log
+        records `actor` and `reason`. Raises ConflictError like `delete`.
+        """
+        with intervention(
+            Action.DELETE_COUNTER,
+            object="counter",
+            name=self.name,
+            actor=actor,
+            reason=reason,
+            before={"store": self.store, "value": expected, "op_id": op_id},
+        ) as record:
+            manual = _actor_and_reason(actor, reason)
+            if expected is not None:
+                validate_integer(expected, what="expected", name=self.name)
+            result = self._change(
+                CounterOperation.DELETE, self._rules.initial, op_id, expected, manual=manual
+            )
+            was_deleted = result.status is ChangeStatus.DONE
+            record.after = {"changed": was_deleted}
+            return was_deleted
+
     def history(self, limit: int = 100) -> Sequence[CounterHistoryEntry]:
         """Return the counter's latest changes that the store still has, newest first."""
         if type(limit) is not int or not 1 <= limit <= HISTORY_MAX:
@@ -221,6 +257,10 @@ class Counter:
         """Async version of `reset`."""
         return await in_thread(partial(self.reset, op_id=op_id), store=self._counter_store)
 
+    async def adelete(self, *, op_id: Name | None = None) -> bool:
+        """Async version of `delete`."""
+        return await in_thread(partial(self.delete, op_id=op_id), store=self._counter_store)
+
     def __repr__(self) -> str:
         return f"<Counter {self.name} at {self.store}>"
 
@@ -256,7 +296,7 @@ class Counter:
             reason=reason.strip(),
         )
         result = self._counter.change(change)
-        if has_op_id or result.status is ChangeStatus.EXCEEDED:
+        if has_op_id or result.status is not ChangeStatus.DONE:
             self._raise_if_rejected(change, result)
         return result
 
@@ -278,6 +318,13 @@ class Counter:
                 f"counter {self.name!r} ({result.signature}, not {change.signature}). "
                 "Nothing was written. "
                 "Use a new op_id for each change.",
+                name=self.name,
+                store=self.store,
+            )
+        if result.status is ChangeStatus.HELD:
+            raise ConflictError(
+                f"Counter {self.name!r} cannot be deleted while a prepared transaction may add to "
+                "it. Nothing was written. Try again when that transaction has ended.",
                 name=self.name,
                 store=self.store,
             )

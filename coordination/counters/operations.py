@@ -1,8 +1,8 @@
-"""Operator actions on counters: adjust and reset.
+"""Operator actions on counters: adjust, reset and delete.
 
 They use the public API, so they appear in the counter's history. The value that the operator sees
 on a page may be out of date. That is harmless for an adjustment, which only adds an amount. A reset
-is rejected if the value has changed since it was displayed, because the reset would silently
+or a deletion is rejected if the value has changed since it was displayed, because it would silently
 discard those changes.
 """
 
@@ -116,3 +116,30 @@ def reset(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) -
         record.after = {"value": displayed.initial}
         logger.info("counter %s reset from %s by %s", displayed.name, displayed.value, actor)
         return displayed.initial
+
+
+def delete(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) -> None:
+    """Delete the counter. Idempotent per `op_id`.
+
+    Raises ConflictError if the counter is already deleted, no longer has the displayed value, or is
+    used by a prepared transaction. Also raises the errors of `adjust`.
+    """
+    with intervention(
+        Action.DELETE_COUNTER,
+        object="counter",
+        name=displayed.name,
+        actor=actor,
+        reason=reason,
+        before={"store": displayed.store, "value": displayed.value, "op_id": op_id},
+    ) as record:
+        if not displayed.counter.delete_if(
+            displayed.value, actor=actor, reason=reason, op_id=op_id
+        ):
+            message = _("The counter is already deleted, or its value is no longer {value}.")
+            raise ConflictError(
+                f"{message.format(value=f'{displayed.value:,}')} {NOTHING_DONE}",
+                name=displayed.name,
+                store=displayed.store,
+            )
+        record.after = {"changed": True}
+        logger.info("counter %s deleted at %s by %s", displayed.name, displayed.value, actor)

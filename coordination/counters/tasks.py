@@ -76,6 +76,25 @@ def compare_and_set(  # noqa: PLR0913
     return {"written": target.compare_and_set(expected, new, op_id=_require_op_id(op_id))}
 
 
+def delete(
+    name: str,
+    *,
+    op_id: str,
+    initial: int = 0,
+    minimum: int | None = None,
+    maximum: int | None = None,
+    shards: int = 1,
+    using: str | None = None,
+    **unknown: object,
+) -> dict[str, Any]:
+    """Delete the counter and return `{"deleted": whether_it_existed}`. Idempotent per `op_id`."""
+    _reject_unknown_options(unknown, "op_id")
+    target = counter(
+        name, initial=initial, minimum=minimum, maximum=maximum, shards=shards, using=using
+    )
+    return {"deleted": target.delete(op_id=_require_op_id(op_id))}
+
+
 def _reject_unknown_options(unknown: Iterable[str], *task_options: str) -> None:
     for option in unknown:
         raise InvalidArgument(unknown_message("option", option, (*OPTIONS, *task_options)))
@@ -94,3 +113,4 @@ def _require_op_id(op_id: str | None) -> str:
 counter_add = json_task("coordination.counter.add", add)
 counter_get = json_task("coordination.counter.get", get)
 counter_compare_and_set = json_task("coordination.counter.compare_and_set", compare_and_set)
+counter_delete = json_task("coordination.counter.delete", delete)

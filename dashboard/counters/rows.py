@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from django.utils.translation import gettext as _
 
-from coordination.counters.core.events import counter_key
+from coordination.counters.core.events import change_kind, counter_key
 
 from ..format.timestamps import epoch_ms
 from ..limits import COUNTING_MS
@@ -277,7 +277,7 @@ class CounterChangeRow:
             version = int(data.get("v", row["version"]))
             return cls(
                 seq=int(row["seq"] or 0),
-                kind=row["kind"].removeprefix("counter."),
+                kind=change_kind(row["kind"], data).removeprefix("counter."),
                 version=version,
                 first=int(data.get("first", version)),
                 shard=int(data.get("shard", 0)),

@@ -12,4 +12,6 @@ urlpatterns = [
     path("counter-adjusted/<str:store>/", views.adjust, name="counter-adjust-odd"),
     path("counter-reset/<str:store>/<path:name>", views.reset, name="counter-reset"),
     path("counter-reset/<str:store>/", views.reset, name="counter-reset-odd"),
+    path("counter-deleted/<str:store>/<path:name>", views.delete, name="counter-delete"),
+    path("counter-deleted/<str:store>/", views.delete, name="counter-delete-odd"),
 ]

@@ -116,12 +116,14 @@ def counter_detail(request: HttpRequest, store: str, name: str = "") -> HttpResp
         disabled_reasons={
             "adjust": disabled_reason(request, Action.ADJUST_COUNTER),
             "reset": disabled_reason(request, Action.RESET_COUNTER),
+            "delete": disabled_reason(request, Action.DELETE_COUNTER),
         },
         may_adjust=may(request.user, Action.ADJUST_COUNTER),
         may_reset=may(request.user, Action.RESET_COUNTER),
+        may_delete=may(request.user, Action.DELETE_COUNTER),
         urls={
             action: counter_url(row.store, row.name, route=f"counter-{action}")
-            for action in ("adjust", "reset")
+            for action in ("adjust", "reset", "delete")
         },
     )
 
@@ -149,3 +151,4 @@ _ACTIONS: Final = ActionPage(
 )
 adjust = _ACTIONS.view(actions.adjust)
 reset = _ACTIONS.view(actions.reset)
+delete = _ACTIONS.view(actions.delete)

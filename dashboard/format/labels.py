@@ -96,7 +96,7 @@ LOCK_KIND_ICONS: Final[dict[str, str]] = {
 COUNTER_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
     "disputed": (_("Disputed"), "bad", "bad", False),
     "unknown": (_("Unknown"), "unknown", "unknown", False),
-    "deleted": (_("Deleted"), "trash", "idle", False),
+    "deleted": (_("Deleted"), "x", "idle", False),
     "at_bound": (_("At bound"), "bar", "wait", False),
     "counting": (_("Counting"), "counter", "busy", False),
     "still": (_("Idle"), "ended", "idle", False),
@@ -107,6 +107,7 @@ COUNTER_CHANGES: Final[dict[str, tuple[Text, str]]] = {
     "set": (_("Set"), "reg"),
     "compare_and_set": (_("Compare and set"), "check"),
     "reset": (_("Reset"), "undo"),
+    "deleted": (_("Deleted"), "x"),
 }
 CACHE_STATES: Final[dict[str, tuple[Text, str, str, bool]]] = {
     "disputed": (_("Bound exceeded"), "bad", "bad", False),

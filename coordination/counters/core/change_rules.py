@@ -37,3 +37,15 @@ def decide(
     if not allowed:
         return ChangeResult(ChangeStatus.EXCEEDED, value, version, change.signature)
     return ChangeResult(ChangeStatus.DONE, new, version + 1, change.signature)
+
+
+def decide_deletion(
+    current: CounterReading, change: CounterChange, *, is_deleted: bool, has_holds: bool
+) -> ChangeResult:
+    """Return the result of deleting the counter, without writing it."""
+    value, version = current
+    if has_holds:
+        return ChangeResult(ChangeStatus.HELD, value, version, change.signature)
+    if is_deleted or not version or change.expected not in (None, value):
+        return ChangeResult(ChangeStatus.MISMATCH, value, version, change.signature)
+    return ChangeResult(ChangeStatus.DONE, change.number, version + 1, change.signature)

@@ -4,7 +4,13 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.counters.core.types import CounterChange, CounterHistoryEntry, CounterRules
+from coordination.counters.core.types import (
+    DELETED,
+    CounterChange,
+    CounterHistoryEntry,
+    CounterOperation,
+    CounterRules,
+)
 from coordination.kernel.names import quote_name, split_quoted_name
 from coordination.kernel.timestamps import from_us
 
@@ -45,7 +51,19 @@ def event_note(rules: CounterRules, change: CounterChange | None = None) -> dict
         note["shards"] = rules.shards
     if change is not None and change.actor:
         note |= {"actor": change.actor, "reason": change.reason}
+    if change is not None and change.operation is CounterOperation.DELETE:
+        note["deleted"] = True
     return note
+
+
+def is_deletion(data: Mapping[str, Any]) -> bool:
+    """Return whether the event with this data leaves its counter deleted."""
+    return bool(data.get("deleted"))
+
+
+def change_kind(kind: str, data: Mapping[str, Any]) -> str:
+    """Return the kind to show for an event. A deletion is stored as a reset."""
+    return DELETED if is_deletion(data) else kind
 
 
 def json_prefix(note: Mapping[str, Any]) -> str:
@@ -72,7 +90,7 @@ def history_entry(
     """Convert a counter event's `data` and metadata to an entry of the counter's history."""
     return CounterHistoryEntry(
         version=version,
-        kind=kind,
+        kind=change_kind(kind, data),
         at=from_us(at_us),
         node=node,
         op_id=data["id"],

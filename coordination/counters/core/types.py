@@ -21,6 +21,7 @@ class CounterOperation(StrEnum):
     SET = "set"
     RESET = "reset"
     COMPARE_AND_SET = "compare_and_set"
+    DELETE = "delete"
 
 
 class CounterRules(NamedTuple):
@@ -56,7 +57,7 @@ class CounterChange(NamedTuple):
     number: int = 0
     """The amount to add if the operation is ADD. For other operations, the counter's new value."""
     expected: int | None = None
-    """The value that the counter must have, for COMPARE_AND_SET and for a manual RESET."""
+    """The value that the counter must have, for COMPARE_AND_SET and a manual RESET or DELETE."""
     op_id: bool = False
     """Whether `id` is an op id that the caller supplied, rather than a generated id.
 
@@ -79,8 +80,9 @@ class CounterChange(NamedTuple):
                 return f"+{self.number}"
             case CounterOperation.SET:
                 return f"={self.number}"
-            case CounterOperation.RESET:
-                return "reset" if self.expected is None else f"{self.expected}>reset"
+            case CounterOperation.RESET | CounterOperation.DELETE:
+                operation = self.operation.value
+                return operation if self.expected is None else f"{self.expected}>{operation}"
             case CounterOperation.COMPARE_AND_SET:
                 return f"{self.expected}>{self.number}"
 
@@ -93,9 +95,11 @@ class ChangeStatus(StrEnum):
 
     DONE = "done"
     MISMATCH = "mismatch"
-    """The counter did not have the expected value."""
+    """The counter did not have the expected value, or there was no counter to delete."""
     EXCEEDED = "exceeded"
     """The new value would cross a bound."""
+    HELD = "held"
+    """A prepared transaction prevents the deletion. This does not use up the caller's op id."""
 
 
 class ChangeResult(NamedTuple):
@@ -121,12 +125,20 @@ class CounterReading(NamedTuple):
     """The number of writes so far."""
 
 
+class TombstoneReading(CounterReading):
+    """The value and version that a counter's deletion has left in the store."""
+
+    __slots__ = ()
+
+
 class CounterHistoryEntry(NamedTuple):
     """One past change of a counter, as `Counter.history` returns it."""
 
     version: int
     kind: str
-    """``counter.added``, ``counter.set``, ``counter.reset`` or ``counter.compare_and_set``."""
+    """``counter.added``, ``counter.set``, ``counter.reset``, ``counter.compare_and_set`` or
+    ``counter.deleted``.
+    """
     at: datetime
     """When the change happened, by the store's clock."""
     node: str
@@ -149,7 +161,11 @@ EVENT_KINDS = {
     CounterOperation.SET: "counter.set",
     CounterOperation.RESET: "counter.reset",
     CounterOperation.COMPARE_AND_SET: "counter.compare_and_set",
+    # An observer of 0.4 would report an unknown kind as a skipped version. See `is_deletion`.
+    CounterOperation.DELETE: "counter.reset",
 }
+DELETED = "counter.deleted"
+"""The kind under which histories and records show a deletion."""
 
 
 class WindowSpec(NamedTuple):

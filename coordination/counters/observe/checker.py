@@ -16,7 +16,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from coordination.counters.core.types import CounterReading
+from coordination.counters.core.events import is_deletion
+from coordination.counters.core.types import CounterReading, TombstoneReading
 from coordination.counters.observe.projection import CHANGES, RESYNCED, version_range
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
@@ -83,13 +84,18 @@ class CounterAuditState:
     """The sum of all changes since the value was `base`, counting each op id once."""
     found: int = 0
     """The number of violations found so far."""
+    is_deleted: bool = False
+    """Whether the last write was a deletion, so that the store may drop the counter."""
     lost: dict[str, int] = field(default_factory=dict, compare=False)
 
     def as_json(self) -> dict[str, Any]:
         """Return the state as JSON values, without `key` and `version`."""
+        # An auditor of 0.4 rejects a new key. It takes this value for true, and keeps it while it
+        # checks later writes.
+        known = {"deleted_at": self.writes} if self.is_deleted else self.known
         return {
             "era": self.era,
-            "known": self.known,
+            "known": known,
             "value": self.value,
             "writes": self.writes,
             "base": self.base,
@@ -100,14 +106,23 @@ class CounterAuditState:
     @classmethod
     def from_json(cls, key: str, version: int, data: Mapping[str, Any]) -> CounterAuditState:
         """Rebuild the state from the result of `as_json`."""
-        return cls(key, version, **data)
+        state = cls(key, version, **data)
+        state.is_deleted = data.get("known") == {"deleted_at": state.writes}
+        state.known = bool(state.known)
+        return state
 
     def matches(self, stored: CounterReading) -> bool:
         """Return whether the store agrees. An unwritten counter may have any initial value."""
+        if self.is_deleted and stored.version == 0:
+            return True
+        if isinstance(stored, TombstoneReading) and not self.writes:
+            return True  # The pruner has deleted the state since the store was read.
         return stored.version == self.writes and (stored.value == self.value or not self.writes)
 
     def note_loss(self, stored_writes: int) -> None:
         """Record a loss if the store has fewer writes than were checked."""
+        if self.is_deleted and stored_writes == 0:
+            return
         if (missing := self.writes - max(0, stored_writes)) > 0:
             self.lost = {"counters": 1, "additions": self.lost.get("additions", 0) + missing}
 
@@ -115,6 +130,7 @@ class CounterAuditState:
         """Take this counter value and write count as the new baseline for checking later events."""
         self.known, self.value, self.writes = True, value, writes
         self.base, self.sum = value, 0
+        self.is_deleted = False
 
 
 def check_event(
@@ -143,7 +159,9 @@ def check_event(
     except (KeyError, TypeError, ValueError, OverflowError):
         counts.unreadable += 1
         state.known = False
+        state.is_deleted = False
         return []
+    state.is_deleted = is_deletion(event.data)
     return [_finding(state, event, *each) for each in violations]
 
 
@@ -219,6 +237,8 @@ def _check(
     first, last = version_range(event)
     before, after = int(data["before"]), int(data["after"])
     doubled = doubled or ("a moment before" if data.get("doubled") else "")
+    if state.is_deleted and first == 1:  # The tombstone was removed, and this is a new counter.
+        state.restart_at(before, 0)
     state.note_loss(first - 1)
     # A gap in a shared stream has not affected a counter whose versions are still consecutive.
     is_checkable = first > 1 if first == state.writes + 1 else state.known

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from coordination.counters.core.events import is_deletion
 from coordination.counters.stores.event_source import CounterChangeEvent, ImportedCounterEvent
 
 UNCOMPACTED_TAIL = 10
@@ -86,6 +87,7 @@ def _continues(one: ChangeRun, other: ChangeRun) -> bool:
     return (
         not (one.duplicate or other.duplicate or one.last.note.get("actor"))
         and not other.last.note.get("actor")
+        and not (is_deletion(one.last.note) or is_deletion(other.last.note))
         and one.generation == other.generation
         and one.last.kind == other.last.kind
         and one.last.version + 1 == other.first

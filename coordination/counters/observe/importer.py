@@ -14,7 +14,7 @@ from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.counters.core.events import counter_key
-from coordination.counters.core.types import CounterReading
+from coordination.counters.core.types import DELETED, CounterReading, TombstoneReading
 from coordination.counters.observe.event_compaction import ChangeRun, compact
 from coordination.counters.observe.merged_op_ids import MergedOpIds
 from coordination.counters.observe.projection import OBJECT, RESYNCED
@@ -34,7 +34,9 @@ from coordination.runtime import clock
 REMEMBERED_MAX = 200_000
 """The maximum number of op ids that the importer keeps in memory for each store."""
 
-RECORDED_NAMES = "SELECT name FROM concord_counter_record WHERE store = %s AND shard = 0"
+RECORDED_NAMES = """
+SELECT name, writes, last->>'kind' FROM concord_counter_record WHERE store = %s AND shard = 0
+"""
 
 
 class CounterImporter(EventImporter[CounterChangeEvent]):
@@ -94,6 +96,7 @@ class CounterResync(SnapshotResync[str, CounterReading]):
     def __init__(self, using: str, source: CounterEventSource) -> None:
         super().__init__(source.alias)
         self._using, self._source = using, source
+        self._deleted_versions: dict[str, int] = {}
 
     def shard_of(self, name: str) -> int:
         """Return the number of the store's event stream that holds this counter's events."""
@@ -102,6 +105,9 @@ class CounterResync(SnapshotResync[str, CounterReading]):
     def recorded_names(self) -> list[str]:
         """Return the names of this store's counters that have a `CounterRecord` row."""
         result = database.run(self._using, Statement(RECORDED_NAMES, (self.alias,)))[0]
+        self._deleted_versions = {
+            name: writes for name, writes, kind in result.rows if kind == DELETED
+        }
         return [row[0] for row in result.rows]
 
     def live_names(self) -> Iterable[str]:
@@ -133,9 +139,14 @@ class CounterResync(SnapshotResync[str, CounterReading]):
         events = [
             _resynced(batch, name, reading)
             for name, reading in snapshots.items()
-            if name not in changed
+            if name not in changed and not self._is_still_deleted(name, reading)
         ]
         return events, changed | snapshots.keys()
+
+    def _is_still_deleted(self, name: str, reading: CounterReading) -> bool:
+        """Return whether a snapshot would only keep a deleted counter for another HISTORY."""
+        version = self._deleted_versions.get(name)
+        return version is not None and reading.version in (0, version)
 
 
 def _convert(alias: str, run: ChangeRun) -> StoreEvent:
@@ -175,6 +186,7 @@ def _resynced(batch: ShardBatch[Any], name: str, reading: CounterReading) -> Sto
             "after": reading.value if reading.version else None,
             "v": reading.version,
             "position": batch.end.position,
+            **({"deleted": True} if isinstance(reading, TombstoneReading) else {}),
             **({"era": batch.end.generation} if batch.end.generation else {}),
         },
     )

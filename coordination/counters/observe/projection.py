@@ -12,8 +12,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from coordination.counters.core.events import counter_key, parse_counter_key
-from coordination.counters.core.types import EVENT_KINDS
+from coordination.counters.core.events import (
+    change_kind,
+    counter_key,
+    is_deletion,
+    parse_counter_key,
+)
+from coordination.counters.core.types import DELETED, EVENT_KINDS
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import iso_to_us, us_to_iso
 
@@ -215,6 +220,12 @@ def version_range(event: StoreEvent) -> tuple[int, int]:
 
 def _resynced(record: CounterRecordState, data: Mapping[str, Any]) -> None:
     record.value, record.writes, record.gap = _optional_int(data["after"]), int(data["v"]), False
+    was_deleted = record.last is not None and record.last.kind == DELETED
+    if is_deletion(data) and not was_deleted:
+        value = record.display_value
+        record.last = LastCounterChange(DELETED, op_id="", before=value, after=value, node="")
+    elif was_deleted and not is_deletion(data):
+        record.last = None
 
 
 def _changed(record: CounterRecordState, event: StoreEvent, *, skipped: bool) -> None:
@@ -230,7 +241,7 @@ def _changed(record: CounterRecordState, event: StoreEvent, *, skipped: bool) ->
     record.initial, record.shards = initial, shards
     record.minimum, record.maximum = minimum, maximum
     record.last = LastCounterChange(
-        event.kind, op_id, before, after, event.node, event.actor, reason, count
+        change_kind(event.kind, data), op_id, before, after, event.node, event.actor, reason, count
     )
     record.add_changes(event.at_us, count)
 

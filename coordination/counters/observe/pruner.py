@@ -2,6 +2,7 @@
 
 An event is deleted only once it is imported, audited and older than the retention period. The last
 old event of each counter shard is kept, because the counter's record can be rebuilt from it.
+A deleted counter keeps nothing.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from collections.abc import Sequence
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.counters.observe.auditor import AUDIT
+from coordination.counters.observe.deleted_counters import TombstonePruner, delete_imported_records
 from coordination.counters.observe.projection import OBJECT
+from coordination.counters.stores.backends import monitored_tombstones
 from coordination.counters.stores.event_source import CounterEventSource
 from coordination.counters.stores.sqlite.events import SHARD, SqliteCounterEvents
 from coordination.exceptions import CoordinationError
@@ -39,12 +42,22 @@ class CounterPruner:
         """Set up a pruner for the events that are older than COORDINATION["HISTORY"]."""
         self._using, self._days = using, conf.current().history_days
         self._files = [each for each in sources if isinstance(each, SqliteCounterEvents)]
-        history = HistoryCompactor(using, OBJECT, audit_cursor=AUDIT, summarize=_last_events)
-        self._jobs = JobSequence(history.prune, history.pack, self._prune_files)
+        history = HistoryCompactor(using, OBJECT, audit_cursor=AUDIT, summarize=self._snapshots)
+        imported = {source.alias for source in sources}
+        removals = [
+            TombstonePruner(using, store, is_imported=store.alias in imported).step
+            for store in monitored_tombstones()
+        ]
+        self._jobs = JobSequence(history.prune, history.pack, self._prune_files, *removals)
 
     def step(self) -> int:
         """Prune one batch of old counter events. Return 0 once the whole history is processed."""
         return self._jobs.step()
+
+    def _snapshots(self, events: Sequence[StoreEvent]) -> list[StoreEvent]:
+        last_events = {event.name: event for event in events}.values()
+        deleted = delete_imported_records(self._using, last_events)
+        return [event for event in last_events if event.name not in deleted]
 
     def _prune_files(self) -> int:
         return sum(map(self._prune_file, self._files))
@@ -60,7 +73,3 @@ class CounterPruner:
             return source.forget(before=position, older_us=before_us, limit=EVENTS_MAX)
         except CoordinationError:
             return 0  # The file is locked by a writer. The next round retries.
-
-
-def _last_events(events: Sequence[StoreEvent]) -> list[StoreEvent]:
-    return list({event.name: event for event in events}.values())

@@ -12,6 +12,8 @@ from typing import Any
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.query_plans import with_index_lookups
+from coordination.counters.core.events import change_kind
+from coordination.counters.core.types import DELETED
 from coordination.counters.observe import projection
 from coordination.counters.observe.projection import CounterRecordState
 from coordination.kernel.events import StoreEvent
@@ -19,6 +21,7 @@ from coordination.observing import interventions
 from coordination.observing.interventions import intervention
 from coordination.observing.projections import RecordKeys
 
+_ACTIONS: Mapping[str, str] = {"counter.reset": "reset", DELETED: "deleted"}
 _COLUMNS: Mapping[str, str] = {
     "key": "text",
     "counter": "text",
@@ -153,7 +156,7 @@ class CounterBatch:
         row = intervention(
             event,
             actor=event.actor,
-            action="reset" if event.kind == "counter.reset" else "adjusted",
+            action=_ACTIONS.get(change_kind(event.kind, event.data), "adjusted"),
             name=counter,
             reason=str(event.data.get("reason", "")),
         )

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from coordination import conf, registry
 from coordination.counters.stores.event_source import CounterEventSource, CounterStateReader
 from coordination.counters.stores.protocol import CounterHolds, CounterStore
+from coordination.counters.stores.tombstones import CounterTombstones
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
 
@@ -36,36 +37,45 @@ class CounterBackend:
     """
     make_holds: Callable[[], CounterHolds]
     """Creates the object that reserves amounts on counters for distributed transactions."""
+    make_tombstones: Callable[[], CounterTombstones]
 
 
 def _redis(settings: StoreSettings, node: str) -> CounterBackend:
     from coordination.counters.stores.redis.capacity_holds import RedisCounterHolds
     from coordination.counters.stores.redis.events import RedisCounterEvents
     from coordination.counters.stores.redis.store import RedisCounterStore
+    from coordination.counters.stores.redis.tombstones import RedisCounterTombstones
 
     store = RedisCounterStore(registry.redis_store(settings.alias), node=node)
     events = RedisCounterEvents(store.redis)
-    return CounterBackend(store, events, events, partial(RedisCounterHolds, store))
+    tombstones = partial(RedisCounterTombstones, store.redis)
+    return CounterBackend(store, events, events, partial(RedisCounterHolds, store), tombstones)
 
 
 def _postgresql(settings: StoreSettings, node: str) -> CounterBackend:
     from coordination.counters.stores.postgresql.capacity_holds import PostgresCounterHolds
     from coordination.counters.stores.postgresql.store import PostgresCounterStore
+    from coordination.counters.stores.postgresql.tombstones import PostgresCounterTombstones
     from coordination.counters.stores.postgresql.value_reader import PostgresCounterStateReader
 
     store = PostgresCounterStore(settings, node=node)
     states = PostgresCounterStateReader(store)
-    return CounterBackend(store, states, None, partial(PostgresCounterHolds, store))
+    tombstones = partial(PostgresCounterTombstones, store)
+    return CounterBackend(store, states, None, partial(PostgresCounterHolds, store), tombstones)
 
 
 def _sqlite(settings: StoreSettings, node: str) -> CounterBackend:
     from coordination.counters.stores.sqlite.capacity_holds import SqliteCounterHolds
     from coordination.counters.stores.sqlite.events import SqliteCounterEvents
     from coordination.counters.stores.sqlite.store import SqliteCounterStore
+    from coordination.counters.stores.sqlite.tombstones import SqliteCounterTombstones
 
     store = SqliteCounterStore(settings, node=node)
     events = SqliteCounterEvents(store)
-    return CounterBackend(store, events, events, partial(SqliteCounterHolds, store))
+    tombstones = partial(
+        SqliteCounterTombstones, store.file, alias=store.alias, deadline_ms=store.deadline_ms
+    )
+    return CounterBackend(store, events, events, partial(SqliteCounterHolds, store), tombstones)
 
 
 def _zookeeper(settings: StoreSettings, node: str) -> CounterBackend:
@@ -74,10 +84,12 @@ def _zookeeper(settings: StoreSettings, node: str) -> CounterBackend:
     from coordination.counters.stores.zookeeper.capacity_holds import ZooKeeperCounterHolds
     from coordination.counters.stores.zookeeper.events import ZooKeeperCounterEvents
     from coordination.counters.stores.zookeeper.store import ZooKeeperCounterStore
+    from coordination.counters.stores.zookeeper.tombstones import ZooKeeperCounterTombstones
 
     store = ZooKeeperCounterStore(connection, node=node)
     events = ZooKeeperCounterEvents(store)
-    return CounterBackend(store, events, events, partial(ZooKeeperCounterHolds, store))
+    tombstones = partial(ZooKeeperCounterTombstones, connection, store.top)
+    return CounterBackend(store, events, events, partial(ZooKeeperCounterHolds, store), tombstones)
 
 
 BACKENDS: Mapping[str, Callable[[StoreSettings, str], CounterBackend]] = {
@@ -144,6 +156,13 @@ def event_sources() -> list[CounterEventSource]:
 def state_readers() -> list[CounterStateReader]:
     """Return one object per configured store that reads the current values of its counters."""
     return [backend.states for backend in _configured()]
+
+
+def monitored_tombstones() -> list[CounterTombstones]:
+    """Return the tombstones of each store whose counters the observer records."""
+    unmonitored = unmonitored_stores()
+    monitored = [backend for backend in _configured() if backend.store.alias not in unmonitored]
+    return [backend.make_tombstones() for backend in monitored]
 
 
 def unmonitored_stores() -> list[str]:

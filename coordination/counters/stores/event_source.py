@@ -52,7 +52,10 @@ class CounterStateReader(Protocol):
     alias: str
 
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
-        """Return the stored value and version of each counter that has ever been written."""
+        """Return the stored value and version of each counter that is in the store.
+
+        A deleted counter has a `TombstoneReading`.
+        """
 
 
 class CounterEventSource(CounterStateReader, Protocol):
@@ -79,4 +82,4 @@ class CounterEventSource(CounterStateReader, Protocol):
         """
 
     def live(self) -> Iterable[str]:
-        """Return the names of all counters that have been written, and possibly some others."""
+        """Return the names of all counters that exist, and possibly some unwritten ones."""

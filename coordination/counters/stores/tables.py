@@ -23,6 +23,26 @@ class CounterRow(models.Model):
         return f"{self.name} = {self.value} v{self.version}"
 
 
+class CounterTombstone(models.Model):
+    """A counter's last deletion. The counter is deleted while it still has this `version`.
+
+    `value` and `version` are the sums over its shards just after the deletion.
+    """
+
+    name = models.TextField(primary_key=True)
+    value = models.BigIntegerField()
+    version = models.BigIntegerField()
+    at_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_counter_tombstone"
+        default_permissions = ()
+        indexes = [models.Index(fields=["at_us"], name="concord_counter_deleted_at")]
+
+    def __str__(self) -> str:
+        return f"{self.name} deleted at v{self.version}"
+
+
 class CounterAnswer(models.Model):
     """The stored result of a counter change, which a retry with the same op id receives.
 

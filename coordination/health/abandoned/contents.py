@@ -9,6 +9,7 @@ from typing import Final, Protocol
 
 from coordination import conf, registry
 from coordination.connections.django_db import database
+from coordination.counters.core.types import DELETED
 from coordination.counters.stores import backends as counter_backends
 from coordination.exceptions import StoreUnavailable
 from coordination.health.abandoned import statements
@@ -23,8 +24,12 @@ COUNT_MAX: Final = 1_000
 PAGE_ROWS: Final = 10_000
 
 _COUNTERS: Final = f"""
-SELECT name FROM concord_counter WHERE name > %s AND substr(name, 1, %s) = %s
+SELECT name FROM concord_counter c WHERE name > %s AND substr(name, 1, %s) = %s {{condition}}
 ORDER BY name LIMIT {PAGE_ROWS}"""
+_ANY_TOMBSTONE: Final = "SELECT 1 FROM concord_counter_tombstone LIMIT 1"
+_NOT_DELETED: Final = """
+AND NOT EXISTS (SELECT 1 FROM concord_counter_tombstone t WHERE t.name = c.name
+    AND t.version = (SELECT sum(version) FROM concord_counter WHERE name = c.name))"""
 _LOCKS: Final = """
 SELECT kind, name FROM concord_lock WHERE id IN (SELECT lock_id FROM concord_lock_claim
     WHERE token IS NOT NULL AND until_us > (extract(epoch FROM now()) * 1000000)::bigint)"""
@@ -35,7 +40,8 @@ _MESSAGES: Final = f"""
 SELECT count(*) FROM (SELECT 1 FROM concord_queue_message WHERE queue_id = %s LIMIT {COUNT_MAX}) m
 """
 _OBSERVED_COUNTERS: Final = f"""
-SELECT name, 1 FROM concord_counter_record WHERE store = %s AND shard = 0 LIMIT {COUNT_MAX}"""
+SELECT name, 1 FROM concord_counter_record WHERE store = %s AND shard = 0
+    AND coalesce(last->>'kind', '') <> '{DELETED}' LIMIT {COUNT_MAX}"""
 _OBSERVED_LOCKS: Final = f"""
 SELECT name, 1 FROM concord_lock_record WHERE store = %s AND until > CURRENT_TIMESTAMP
 LIMIT {COUNT_MAX}"""
@@ -53,7 +59,7 @@ class StoreContents(Protocol):
     """The objects in one store. The iterators raise CoordinationError."""
 
     def counters(self, wanted: Filter, /) -> Counts:
-        """Yield the counters that have been written."""
+        """Yield the counters that have been written, and not deleted."""
 
     def locks(self, wanted: Filter, /) -> Counts:
         """Yield the locks, semaphores, elections and barriers that have a holder."""
@@ -72,9 +78,12 @@ class DatabaseContents:
     """The server skips the counters whose names start with none of these."""
 
     def counters(self, wanted: Filter) -> Counts:
+        # A former store may lack the table of tombstones.
+        has_tombstones = statements.run(self.using, _ANY_TOMBSTONE)
+        sql = _COUNTERS.format(condition=_NOT_DELETED if has_tombstones else "")
         for prefix in self.counter_prefixes:
             last = ""
-            while rows := statements.run(self.using, _COUNTERS, last, len(prefix), prefix):
+            while rows := statements.run(self.using, sql, last, len(prefix), prefix):
                 yield from ((name, 1) for (name,) in rows if wanted("counter", name))
                 (last,) = rows[-1]
 
@@ -142,6 +151,8 @@ class ObservedContents:
     alias: str
 
     def counters(self, _wanted: Filter) -> Counts:
+        if not database.is_postgresql(conf.current().transactions.using):
+            return iter(())  # There is no observer, and an older SQLite rejects the query.
         return self._read(_OBSERVED_COUNTERS)
 
     def locks(self, _wanted: Filter) -> Counts:

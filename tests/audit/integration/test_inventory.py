@@ -53,7 +53,8 @@ def test_read_only_refuses_and_records_every_operation(transactional_db, setting
     settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
     stock = coordination.counter("stock")
     functions = [*operations(), coordination.lock.force_release, coordination.lock.request_revoke]
-    for count, function in enumerate([*functions, stock.adjust, stock.reset_from], start=1):
+    methods = [stock.adjust, stock.reset_from, stock.delete_if]
+    for count, function in enumerate([*functions, *methods], start=1):
         parameters = inspect.signature(function).parameters.values()
         required = [each.name for each in parameters if each.default is each.empty]
         required += ["actor"] if function == coordination.lock.request_revoke else []

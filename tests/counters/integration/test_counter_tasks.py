@@ -43,6 +43,14 @@ def test_the_task_id_is_the_op_id_so_that_a_redelivery_counts_once() -> None:
     }
 
 
+def test_a_redelivered_delete_spares_the_new_counter() -> None:
+    for op_id in ("first", "second"):
+        assert tasks.counter_add("a", op_id=op_id)["value"] == 1
+        response = tasks.counter_delete.apply(args=("a",), task_id="delete").get()
+        assert response == {"ok": True, "code": "ok", "deleted": True}
+    assert tasks.counter_get("a")["value"] == 1
+
+
 def test_redelivered_compare_and_set_gets_the_first_result() -> None:
     for _ in range(2):
         told = tasks.counter_compare_and_set.apply(args=("a", 0, 5), task_id="cas").get()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import secrets
 import threading
-from collections.abc import Iterator
 
 import pytest
 from django.db import connections, transaction
@@ -33,9 +32,12 @@ from coordination.observing.rebuild import rebuild
 from coordination.observing.records import Intervention, Violation
 from coordination.observing.tables import Event
 from tests.support.counters.counter_observing import (
+    RECORDS,
+    _nothing_observed_yet,
     an_importer,
     an_observer,
     audit,
+    clear,
     comparing,
     confirmed,
     events,
@@ -58,6 +60,7 @@ from tests.support.unusual_arguments import unusual_names
 
 __all__ = [
     "_django_db_helper",
+    "_nothing_observed_yet",
     "database_counters",
     "redis_counters",
     "sqlite_counters",
@@ -67,24 +70,6 @@ __all__ = [
 pytestmark = pytest.mark.django_db(transaction=True)
 
 STORES = ["redis", "database", "sqlite", "zookeeper"]
-RECORDS = (
-    *("concord_counter_record", "concord_counter_watch", "concord_verdict", "concord_loss"),
-    *("concord_violation", "concord_intervention", "concord_event WHERE object = 'counter'"),
-)
-CURSORS = ("concord_cursor",)
-
-
-def clear(*tables: str) -> None:
-    with connections["default"].cursor() as cursor:
-        for table in tables:
-            cursor.execute(f"DELETE FROM {table}")
-
-
-@pytest.fixture(autouse=True)
-def _nothing_observed_yet(transactional_db: None) -> Iterator[None]:
-    clear(*RECORDS, *CURSORS)
-    yield
-    clear(*RECORDS, *CURSORS)
 
 
 def begun(alias: str, settings: Settings) -> str:

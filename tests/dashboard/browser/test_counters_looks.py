@@ -12,7 +12,7 @@ from tests.support.dashboard.browser.counter_scenes import (
 )
 from tests.support.dashboard.browser.looks import examine, take, turned
 from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
-from tests.support.dashboard.counters import counter_operator, record
+from tests.support.dashboard.counters import counter_operator, observe, record
 from tests.support.dashboard.users import Web
 
 pytestmark = MARKS
@@ -52,6 +52,22 @@ def test_one_counter(web: Web, open_tab: OpenTab, moment: None) -> None:
         page.keyboard.press("Escape")
         page.locator("#reset-open").click()
         take(page, "counter-reset")
+
+
+def test_deleting_a_counter(web: Web, open_tab: OpenTab, transactional_db: None) -> None:
+    a_story()
+    with open_tab(web, counter_operator()) as page:
+        live(page, "/counters/database/stock:A-7")
+        page.locator("#delete-open").click()
+        page.fill("#delete-reason", "The article was discontinued, OPS-3391")
+        page.fill("#delete-confirm", page.locator("#delete [data-confirm]").first.inner_text())
+        take(page, "counter-delete")
+        page.locator("#delete-submit").click()
+        expect(page.locator("body")).to_contain_text("Deleted the counter.")
+        observe()
+        expect(page.locator("#sentence")).to_contain_text("The counter was deleted.")
+        expect(page.locator("#delete-open")).to_be_hidden()
+        take(page, "counter-deleted")
 
 
 @pytest.mark.soak

@@ -1,4 +1,4 @@
-"""Adjusting and resetting counters from the dashboard and the admin, on real stores."""
+"""Adjusting, resetting and deleting counters from the dashboard and the admin, on real stores."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from django.urls import reverse
 
 from coordination import counter
 from coordination.admin_base.error_messages import NOTHING_DONE, UNKNOWN
+from coordination.audit.tables import AuditEntry
 from dashboard.format.links import counter_url
 from tests.support.connections import frozen_redis
 from tests.support.dashboard.counters import STORE, count, counter_operator, record
@@ -46,7 +47,7 @@ def test_no_action_without_post_permission_or_csrf() -> None:
     someone = signed_in(make_user("vera", "view_transactionrecord", "resolve_transaction"))
     strict = Client(enforce_csrf_checks=True)
     strict.force_login(counter_operator())
-    for route in ("counter-adjust", "counter-reset"):
+    for route in ("counter-adjust", "counter-reset", "counter-delete"):
         address = counter_url(STORE, "a", route=route)
         form = {"amount": "1", "value": "5", "confirm": "5", "reason": REASON, "op_id": "x"}
         assert Client().post(address, form).status_code == HTTPStatus.FOUND
@@ -190,4 +191,31 @@ def test_the_admin_rejects_read_only_users_and_invalid_amounts() -> None:
         "at least 10 characters"
         in the_admin(client, "adjust", **fields | {"reason": "short"}).content.decode()
     )
+    assert now("a") == 5
+
+
+def test_deleting_needs_the_displayed_value_and_is_audited() -> None:
+    count("a", 5)
+    client = signed_in(counter_operator())
+    for shown, expected in (("4", 5), ("5", 0)):
+        form = {"value": shown, "confirm": shown, "reason": REASON, "op_id": f"page-{shown}"}
+        client.post(counter_url(STORE, "a", route="counter-delete"), form)
+        assert now("a") == expected
+
+    results = AuditEntry.objects.exclude(status="started").order_by("number")
+    assert [(entry.action, entry.actor, entry.status) for entry in results] == [
+        ("delete_counter", "cora", "refused"),
+        ("delete_counter", "cora", "done"),
+    ]
+
+
+@pytest.mark.slow
+def test_the_admin_deletes_once_if_the_form_is_sent_again() -> None:
+    count("a", 5)
+    client = signed_in(counter_operator())
+    confirmation = the_admin(client, "delete_counter").content.decode()
+    form = {"confirmed": "yes", "reason": REASON} | carried(confirmation)
+    the_admin(client, "delete_counter", **form)
+    assert counter("a", using=STORE).add(5) == 5
+    the_admin(client, "delete_counter", **form)
     assert now("a") == 5

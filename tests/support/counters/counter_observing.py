@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from django.conf import settings as django_settings
+from django.db import connections
 from pytest_django import Settings
 
 from coordination import counter
@@ -23,6 +25,25 @@ from coordination.observing.tables import Event
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.deadlines import GENEROUS_S
 from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share
+
+RECORDS = (
+    *("concord_counter_record", "concord_counter_watch", "concord_verdict", "concord_loss"),
+    *("concord_violation", "concord_intervention", "concord_event WHERE object = 'counter'"),
+)
+CURSORS = ("concord_cursor",)
+
+
+def clear(*tables: str) -> None:
+    with connections["default"].cursor() as cursor:
+        for table in tables:
+            cursor.execute(f"DELETE FROM {table}")
+
+
+@pytest.fixture(autouse=True)
+def _nothing_observed_yet(transactional_db: None) -> Iterator[None]:
+    clear(*RECORDS, *CURSORS)
+    yield
+    clear(*RECORDS, *CURSORS)
 
 
 @pytest.fixture

@@ -16,6 +16,8 @@ VERBS: dict[str, tuple[Callable[[Any], Any], Any, tuple[int, int]]] = {
     ),
     "set": (lambda c: c.set(7), 7, (7, 2)),
     "set with an op id": (lambda c: c.set(7, op_id="x"), 7, (7, 2)),
+    "delete": (lambda c: c.delete(), True, (0, 2)),
+    "delete with an op id": (lambda c: c.delete(op_id="x"), True, (0, 2)),
     "reset": (lambda c: c.reset(), 0, (0, 2)),
     "reset with an op id": (lambda c: c.reset(op_id="x"), 0, (0, 2)),
 }

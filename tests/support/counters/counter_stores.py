@@ -11,7 +11,7 @@ from pytest_django import DjangoDbBlocker, Settings
 from tests.support.connections import sqlite_files
 
 LITE = "lite_counters"
-TABLES = ("concord_counter", "concord_counter_answer")
+TABLES = ("concord_counter", "concord_counter_answer", "concord_counter_tombstone")
 
 
 @pytest.fixture

@@ -21,11 +21,11 @@ from tests.support.dashboard.users import make_user
 from tests.support.observing.observer_steps import observer_of
 
 STORE = "database"
-OPERATOR = ("resolve_transaction", "change_counterrecord", "delete_counterrecord")
+OPERATOR = ("delete_counter", "resolve_transaction", "change_counterrecord", "delete_counterrecord")
 
 
 def counter_operator(name: str = "cora") -> Any:
-    """Create a user who may adjust and reset counters."""
+    """Create a user who may adjust, reset and delete counters."""
     return make_user(name, "view_transactionrecord", *OPERATOR, "view_counterrecord", is_staff=True)
 
 

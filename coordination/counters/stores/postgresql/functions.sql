@@ -11,6 +11,8 @@
 -- the counter blocks the creation of rows, and then locks all of them in shard order. Shard 0
 -- includes the initial value, so readers add that value while they see no shard 0.
 --
+-- A deleted counter keeps its rows until concord_counter_remove, and has each caller's initial value.
+--
 -- The SET clauses force index scans. A connection caches a plan until the table is next analyzed,
 -- and a plan made for an empty table would read all of it. JIT is off because a disabled plan type
 -- has a cost that would trigger compilation.
@@ -55,6 +57,7 @@ DECLARE
     is_sharded boolean;
     has_holds boolean;
     lacks_initial boolean;
+    is_deleted boolean;
     is_repeat boolean := false;
     ignored text;  -- An assignment is cheaper than PERFORM, which runs a query.
 BEGIN
@@ -73,8 +76,17 @@ BEGIN
         FROM concord_counter_answer a
         WHERE a.name = p_name AND a.call = p_call AND a.until_us > concord_now_us();
     IF ending IS NULL THEN
+        SELECT p_shards = 1 AND EXISTS (
+                SELECT FROM concord_counter r WHERE r.name = p_name AND r.shard > 0),
+            EXISTS (SELECT FROM concord_counter_hold h WHERE h.name = p_name),
+            -- Most counters have no tombstone, and save the function call.
+            EXISTS (SELECT FROM concord_counter_tombstone t WHERE t.name = p_name)
+                AND concord_counter_is_deleted(p_name)
+        INTO is_sharded, has_holds, is_deleted;
         value := c.value;
-        IF p_shards > 1 THEN
+        IF is_deleted THEN
+            value := p_limits[1];
+        ELSIF p_shards > 1 THEN
             SELECT sum(r.value), min(r.shard) > 0 INTO value, lacks_initial
                 FROM concord_counter r WHERE r.name = p_name;
             IF lacks_initial THEN
@@ -83,10 +95,6 @@ BEGIN
             END IF;
         END IF;
         IF p_verb = 'add' THEN wanted := value + p_number; END IF;
-        SELECT p_shards = 1 AND EXISTS (
-                SELECT FROM concord_counter r WHERE r.name = p_name AND r.shard > 0),
-            EXISTS (SELECT FROM concord_counter_hold h WHERE h.name = p_name)
-        INTO is_sharded, has_holds;
         version := c.version;
         said := p_said;
         IF is_sharded THEN ending := 'sharded';
@@ -124,6 +132,9 @@ BEGIN
                 LOOP
                     PERFORM concord_counter_write(other, p_node, p_kind, p_call, 0, p_note);
                 END LOOP;
+            END IF;
+            IF is_deleted AND p_verb = 'add' THEN
+                p_number := p_number + concord_counter_restart(p_name, p_limits[1]);
             END IF;
             c := concord_counter_write(c, p_node, p_kind, p_call,
                 CASE WHEN p_verb = 'add' THEN c.value + p_number ELSE p_number END, p_note);
@@ -169,6 +180,190 @@ BEGIN
 END $$;
 
 
+-- Delete a counter: reset all its shards, and write its tombstone. The arguments are as in
+-- concord_counter_change. p_held_kept_ms replaces p_kept_ms for the ending 'held'.
+-- Called by StoredCounter.change().
+--
+-- Returns the ending 'done', 'held', or 'mismatch' if there is no counter with the expected value.
+CREATE OR REPLACE FUNCTION concord_counter_delete(
+    p_node text, p_name text, p_shards integer, p_limits bigint[], p_wait_ms bigint, p_kind text,
+    p_expected bigint, p_call text, p_said text, p_kept_ms bigint, p_held_kept_ms bigint,
+    p_note jsonb, OUT ending text, OUT value bigint, OUT version bigint, OUT said text
+) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET lock_timeout = 0 AS $$
+DECLARE
+    c concord_counter;
+    shards concord_counter[];
+    first_result concord_counter_answer;
+BEGIN
+    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    shards := concord_counter_open_all(p_name, p_shards, p_limits[1]);
+    SELECT coalesce(sum(s.value), 0), coalesce(sum(s.version), 0) INTO value, version
+        FROM unnest(shards) s;
+    said := p_said;
+    SELECT * INTO first_result FROM concord_counter_answer a
+        WHERE a.name = p_name AND a.call = p_call AND a.until_us > concord_now_us();
+    IF FOUND THEN
+        p_kept_ms := 0;
+    ELSIF shards IS NULL OR EXISTS (SELECT FROM concord_counter_hold h WHERE h.name = p_name) THEN
+        ending := 'held';
+        p_kept_ms := p_held_kept_ms;
+    ELSIF version = 0 OR p_expected <> value OR concord_counter_is_deleted(p_name) THEN
+        ending := 'mismatch';
+    ELSE
+        ending := 'done';
+        value := p_limits[1];
+        version := version + cardinality(shards);
+        -- The observer sums the shards only if the events say that there are several.
+        IF cardinality(shards) > 1 THEN
+            p_note := jsonb_build_object('shards', least(cardinality(shards), 64)) || p_note;
+        END IF;
+        FOREACH c IN ARRAY shards LOOP
+            PERFORM concord_counter_write(
+                c, p_node, p_kind, p_call, CASE WHEN c.shard = 0 THEN value ELSE 0 END, p_note);
+        END LOOP;
+    END IF;
+    -- Locking a counter that does not exist has created a row, which must not stay either.
+    IF ending = 'done' OR (version = 0 AND shards IS NOT NULL) THEN
+        INSERT INTO concord_counter_tombstone (name, value, version, at_us)
+        VALUES (p_name, value, version, concord_now_us())
+        ON CONFLICT (name) DO UPDATE SET (value, version, at_us) =
+            (excluded.value, excluded.version, excluded.at_us);
+    END IF;
+    IF p_kept_ms > 0 THEN
+        INSERT INTO concord_counter_answer (name, call, ending, value, version, said, until_us)
+        VALUES (p_name, p_call, ending, value, version, said, concord_now_us() + p_kept_ms * 1000)
+        ON CONFLICT (name, call) DO UPDATE SET (ending, value, version, said, until_us) =
+            (excluded.ending, excluded.value, excluded.version, excluded.said, excluded.until_us);
+    END IF;
+    IF first_result IS NOT NULL THEN
+        SELECT first_result.ending, first_result.value, first_result.version, first_result.said
+            INTO ending, value, version, said;
+    END IF;
+END $$;
+
+
+-- Lock and return all shards of a counter. Returns NULL if the wait times out while a transaction
+-- that has written counters is prepared. PostgreSQL does not show which rows that one has locked.
+-- Called by concord_counter_delete.
+CREATE OR REPLACE FUNCTION concord_counter_open_all(p_name text, p_shards integer, p_initial bigint)
+RETURNS concord_counter[] LANGUAGE plpgsql AS $$
+BEGIN
+    IF p_shards > 1 OR EXISTS (SELECT FROM concord_counter r WHERE r.name = p_name AND r.shard > 0)
+    THEN
+        PERFORM pg_advisory_xact_lock(concord_counter_lock_key(p_name, NULL));
+    END IF;
+    PERFORM concord_counter_open(p_name, 0, p_initial);
+    RETURN ARRAY(
+        SELECT r FROM concord_counter r WHERE r.name = p_name ORDER BY r.shard FOR NO KEY UPDATE);
+EXCEPTION WHEN lock_not_available THEN
+    PERFORM FROM pg_locks l JOIN pg_database d ON d.oid = l.database
+        WHERE d.datname = current_database() AND l.relation = to_regclass('concord_counter')
+            AND l.mode = 'RowExclusiveLock' AND l.pid IS NULL;
+    IF FOUND THEN RETURN NULL; END IF;
+    RAISE;
+END $$;
+
+
+-- Return whether the counter was deleted, and has not been written since.
+-- Called by the readers and writers of counters.
+CREATE OR REPLACE FUNCTION concord_counter_is_deleted(p_name text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM concord_counter_tombstone t WHERE t.name = p_name
+        AND t.version = (SELECT sum(r.version) FROM concord_counter r WHERE r.name = p_name));
+END $$;
+
+
+-- Return the amount that takes a deleted counter's rows to p_initial. Of concurrent additions to
+-- different shards, only the first gets it, and the others wait for that one unless it is 0.
+-- Called by concord_counter_change and concord_counter_apply_hold, with a shard locked.
+CREATE OR REPLACE FUNCTION concord_counter_restart(p_name text, p_initial bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    amount bigint;
+BEGIN
+    DELETE FROM concord_counter_tombstone t WHERE t.name = p_name AND t.value <> p_initial
+        RETURNING p_initial - t.value INTO amount;
+    RETURN coalesce(amount, 0);
+END $$;
+
+
+-- Remove a counter that is still deleted at p_version, and return whether it was removed. Skips a
+-- counter that is in use. A counter that was created again loses only its tombstone.
+-- Called by CounterTombstones.remove() and concord_counter_remove_unobserved.
+CREATE OR REPLACE FUNCTION concord_counter_remove(p_alias text, p_name text, p_version bigint)
+RETURNS boolean LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    locked bigint;
+    stored bigint;
+    stored_version bigint;
+    event_names text[];
+BEGIN
+    PERFORM FROM concord_counter_tombstone t WHERE t.name = p_name FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN RETURN false; END IF;
+    IF NOT concord_counter_is_deleted(p_name) THEN
+        DELETE FROM concord_counter_tombstone t WHERE t.name = p_name;
+        RETURN false;
+    END IF;
+    IF NOT pg_try_advisory_xact_lock(concord_counter_lock_key(p_name, NULL)) THEN
+        RETURN false;
+    END IF;
+    PERFORM FROM concord_counter r WHERE r.name = p_name FOR UPDATE SKIP LOCKED;
+    GET DIAGNOSTICS locked = ROW_COUNT;
+    SELECT count(*), sum(r.version) INTO stored, stored_version
+        FROM concord_counter r WHERE r.name = p_name;
+    IF locked < stored OR stored_version <> p_version OR NOT concord_counter_is_deleted(p_name) THEN
+        RETURN false;
+    END IF;
+    -- A later counter of this name starts at version 1, and its events must not collide with these.
+    event_names := concord_counter_event_names(p_alias, p_name);
+    DELETE FROM concord_event_row e
+        WHERE e.object = 'counter' AND e.name = ANY (event_names) AND p_version > 0;
+    DELETE FROM concord_counter_answer a WHERE a.ctid = ANY (ARRAY(
+        SELECT b.ctid FROM concord_counter_answer b
+        WHERE b.name = p_name AND b.until_us <= concord_now_us() FOR UPDATE SKIP LOCKED));
+    DELETE FROM concord_counter r WHERE r.name = p_name;
+    DELETE FROM concord_counter_tombstone t WHERE t.name = p_name;
+    RETURN true;
+END $$;
+
+
+-- Remove up to p_limit counters that were deleted at least p_age_ms ago, unless an observer has
+-- seen them. The observer removes those together with their records.
+-- Called by the store together with concord_counter_clean_up.
+CREATE OR REPLACE FUNCTION concord_counter_remove_unobserved(
+    p_alias text, p_age_ms bigint, p_limit integer
+) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    t concord_counter_tombstone;
+    event_names text[];
+    expired_us bigint := concord_now_us() - p_age_ms * 1000;
+BEGIN
+    FOR t IN SELECT * FROM concord_counter_tombstone WHERE at_us <= expired_us ORDER BY at_us LOOP
+        event_names := concord_counter_event_names(p_alias, t.name);
+        CONTINUE WHEN EXISTS (SELECT FROM concord_event_row e
+                WHERE e.object = 'counter' AND e.name = ANY (event_names) AND e.seq IS NOT NULL)
+            OR EXISTS (SELECT FROM concord_event_batch b WHERE b.names && event_names);
+        PERFORM concord_counter_remove(p_alias, t.name, t.version);
+        p_limit := p_limit - 1;
+        EXIT WHEN p_limit = 0;
+    END LOOP;
+END $$;
+
+
+-- Return the names under which concord_counter_write emits the events of a counter's shards.
+-- Called by the functions that remove counters.
+CREATE OR REPLACE FUNCTION concord_counter_event_names(p_alias text, p_name text) RETURNS text[]
+LANGUAGE sql STABLE AS $$
+    SELECT array_agg(concat_ws(' ', p_alias,
+        CASE WHEN strpos(r.name, ' ') > 0 THEN '{' || r.name || '}' ELSE r.name END,
+        nullif(r.shard, 0)))
+    FROM concord_counter r WHERE r.name = p_name
+$$;
+
+
 -- Reserve p_amount for the transaction branch p_branch. Requires READ COMMITTED. The other
 -- arguments and the endings are as in concord_counter_change.
 -- Called by CounterHolds.hold().
@@ -189,6 +384,7 @@ BEGIN
     END IF;
     SELECT sum(r.value), max(r.version), max(r.shard) INTO value, version, last_shard
         FROM concord_counter r WHERE r.name = p_name;
+    IF concord_counter_is_deleted(p_name) THEN value := p_limits[1]; END IF;
     IF EXISTS (SELECT FROM concord_counter_hold h WHERE h.name = p_name AND h.branch = p_branch)
     THEN ending := 'done';
     ELSIF p_shards = 1 AND last_shard > 0 THEN ending := 'sharded';
@@ -222,6 +418,9 @@ BEGIN
     IF NOT FOUND THEN RETURN 0; END IF;
     IF p_note ? 'shards' THEN c := concord_counter_open_free(p_name, 0, p_initial);
     ELSE c := concord_counter_open(p_name, 0, p_initial);
+    END IF;
+    IF concord_counter_is_deleted(p_name) THEN
+        reserved := reserved + concord_counter_restart(p_name, p_initial);
     END IF;
     PERFORM concord_counter_write(c, p_node, p_kind, p_branch, c.value + reserved, p_note);
     RETURN 1;
@@ -337,7 +536,7 @@ $$;
 
 
 -- Update a locked counter row, and emit its event.
--- Called by concord_counter_change and concord_counter_apply_hold.
+-- Called by concord_counter_change, concord_counter_delete and concord_counter_apply_hold.
 --
 -- The event's name is "<store alias> <name> [<shard>]". A name with a space goes in braces, as in
 -- `quote_name` (kernel/names.py), so that the counter "a 1" differs from shard 1 of the counter

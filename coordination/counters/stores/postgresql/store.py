@@ -38,6 +38,7 @@ from coordination.counters.core.types import (
     CounterReading,
     CounterRules,
 )
+from coordination.counters.stores.tombstones import PAGE_TOMBSTONES, unobserved_age_ms
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel.settings.values import StoreSettings
 from coordination.kernel.text_sanitizer import storable
@@ -58,7 +59,7 @@ One cleanup deletes twice as many results as the largest batch adds, so it keeps
 # Shard 0 includes the initial value, but another shard may be committed before it.
 READ = """
 SELECT coalesce(sum(value), 0)::bigint + CASE WHEN min(shard) = 0 THEN 0 ELSE %s::bigint END,
-    coalesce(max(version), 0)
+    coalesce(max(version), 0), concord_counter_is_deleted(%s)
 FROM concord_counter WHERE name = %s
 """
 # The keys are those of `counter_key`. A counter may have more rows than it declares shards.
@@ -74,7 +75,11 @@ SELECT * FROM concord_counter_change(
     %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s::jsonb)
 """
 CHANGE_MANY = "SELECT * FROM concord_counter_change_many(%s, %s, %s, %s, %s, %s::jsonb)"
+DELETE = (
+    "SELECT * FROM concord_counter_delete(%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s::jsonb)"
+)
 CLEAN_UP = "SELECT concord_counter_clean_up()"
+CLEAN_UP_WITH_TOMBSTONES = f"{CLEAN_UP}, concord_counter_remove_unobserved(%s, %s, %s)"
 
 Value = str | int | None
 Rows = Sequence[tuple[Any, ...]]
@@ -110,14 +115,15 @@ class PostgresCounterStore:
         )
 
     def tidy(self) -> None:
-        """Delete a batch of expired op id results and excess counter events.
+        """Delete a batch of expired op id results, old tombstones and excess counter events.
 
         An op id result is the result of a change, saved for retries. The cleanup runs on a separate
         connection, outside the caller's transaction.
         """
+        params = (self.alias, unobserved_age_ms(), PAGE_TOMBSTONES)
         # The caller's change has succeeded. If the cleanup fails, a later call repeats it.
         with suppress(CoordinationError):
-            self._pool.rows(CLEAN_UP, (), deadline_ms=self.deadline_ms)
+            self._pool.rows(CLEAN_UP_WITH_TOMBSTONES, params, deadline_ms=self.deadline_ms)
 
     @property
     def joined(self) -> bool:
@@ -134,12 +140,18 @@ class PostgresCounter:
         self._common = (store.node, rules.name, rules.shards, encode_limits(rules), store.wait_ms)
 
     def read(self) -> CounterReading:
-        ((value, version),) = self._store.run(READ, self._rules.initial, self._rules.name)
-        return CounterReading(value, version)
+        rules = self._rules
+        ((value, version, is_deleted),) = self._store.run(
+            READ, rules.initial, rules.name, rules.name
+        )
+        return CounterReading(rules.initial if is_deleted else value, version)
 
     def change(self, change: CounterChange) -> ChangeResult:
         joined = self._store.joined
-        (row,) = self._store.run(CHANGE, *self._common, *self._arguments(change, joined=joined))
+        if change.operation is CounterOperation.DELETE:
+            (row,) = self._delete(change, joined=joined)
+        else:
+            (row,) = self._store.run(CHANGE, *self._common, *self._arguments(change, joined=joined))
         self._maybe_clean_up(1)
         return self._parse_result(row)
 
@@ -168,10 +180,22 @@ class PostgresCounter:
             for kind, version, at_us, node, data in rows
         ]
 
-    def _arguments(self, change: CounterChange, *, joined: bool) -> tuple[Value, ...]:
-        result_ttl_ms = (
-            conf.current().op_id_ttl_ms if change.op_id else 0 if joined else RETRY_TTL_MS
+    def _delete(self, change: CounterChange, *, joined: bool) -> Rows:
+        result_ttl_ms = _result_ttl_ms(change, joined=joined)
+        return self._store.run(
+            DELETE,
+            *self._common,
+            EVENT_KINDS[change.operation],
+            change.expected,
+            change.id,
+            change.signature,
+            result_ttl_ms,
+            0 if change.op_id else result_ttl_ms,
+            json.dumps(_storable(event_note(self._rules, change))),
         )
+
+    def _arguments(self, change: CounterChange, *, joined: bool) -> tuple[Value, ...]:
+        result_ttl_ms = _result_ttl_ms(change, joined=joined)
         return (
             *(
                 self._preferred_shard(change),
@@ -221,6 +245,12 @@ def sharded_error(name: str, *, store: str) -> InvalidArgument:
         name=name,
         store=store,
     )
+
+
+def _result_ttl_ms(change: CounterChange, *, joined: bool) -> int:
+    if change.op_id:
+        return conf.current().op_id_ttl_ms
+    return 0 if joined else RETRY_TTL_MS
 
 
 def _storable(note: Mapping[str, object]) -> dict[str, object]:

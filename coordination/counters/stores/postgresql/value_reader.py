@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from coordination.counters.core.types import CounterReading
+from coordination.counters.core.types import CounterReading, TombstoneReading
 from coordination.counters.stores.event_source import CounterShardKey
 from coordination.counters.stores.postgresql.store import PostgresCounterStore
 
 READ = """
-SELECT name, shard, value, version FROM concord_counter
+SELECT name, shard, value, version, concord_counter_is_deleted(name) FROM concord_counter
 WHERE name = ANY (string_to_array(%s, E'\\n'))
 """
 
@@ -27,7 +27,8 @@ class PostgresCounterStateReader:
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
         """Return the value and version of every shard of the counters in `cells`, in one query."""
         names = "\n".join(sorted({cell.name for cell in cells}))
-        return {
-            CounterShardKey(name, shard): CounterReading(value, version)
-            for name, shard, value, version in self._counters.run(READ, names)
-        }
+        readings = {}
+        for name, shard, value, version, is_deleted in self._counters.run(READ, names):
+            reading_class = TombstoneReading if is_deleted else CounterReading
+            readings[CounterShardKey(name, shard)] = reading_class(value, version)
+        return readings

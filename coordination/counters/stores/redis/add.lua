@@ -1,6 +1,6 @@
 -- Add to a counter. This is the hot path, so the script does as little as possible.
 --
---     KEYS[1] value   string  "value version"
+--     KEYS[1] value   string  "value version", or a tombstone; see delete.lua
 --     KEYS[2] result  string  the result of this call, for retries; see op_id_results.lua
 --     KEYS[3] events  stream  one entry per event, with its timestamp as the id
 --     KEYS[4] held    string  the sums of the holds, "negative positive"; see hold_totals.lua
@@ -30,14 +30,15 @@ if current then
     before, version = string.sub(current, 1, space - 1), string.sub(current, space + 1)
 end
 
-local sum = before + AMOUNT
+local value = string.byte(version) == 43 and initial or before  -- 43 is a tombstone's '+'
+local sum = value + AMOUNT
 local least, most = sum, sum
 if held then
     local _, _, negative, positive = string.find(held, '^(%S+) (%S+)$')
     if string.byte(AMOUNT) == 45 then least = sum + negative else most = sum + positive end
 end
 if least < lowest or most > highest then
-    local result = 'exceeded ' .. before .. ' ' .. version .. ' ' .. SIGNATURE
+    local result = 'exceeded ' .. value .. ' ' .. version .. ' ' .. SIGNATURE
     if save_result then save_result(result, TTL) end
     return result
 end

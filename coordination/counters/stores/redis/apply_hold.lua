@@ -1,6 +1,6 @@
 -- Apply the hold of a committed transaction. Its capacity is reserved, so no bound is checked.
 --
---     ARGV[4] initial   the counter's value if it has never been written
+--     ARGV[4] initial   the counter's value if it has never been written, or is deleted
 --     ARGV[5] note      as in add.lua
 --     Returns 'applied', 'cancelled' or 'gone'
 --#include hold_totals.lua
@@ -14,7 +14,8 @@ if current then
     local _
     _, _, before, version = string.find(current, '^(%S+) (%S+)$')
 end
-local after = string.format('%.0f', before + amount)
+local value = string.sub(version, 1, 1) == '+' and ARGV[4] or before  -- see delete.lua
+local after = string.format('%.0f', value + amount)
 version = string.format('%.0f', version + 1)
 --#include emit_event.lua
 redis.call('SET', KEYS[1], after .. ' ' .. version)

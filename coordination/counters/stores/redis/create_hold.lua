@@ -14,7 +14,7 @@ if clock[1] * 1000000 + clock[2] > tonumber(ARGV[6]) then return 'late' end
 local _, _, value, low, high = string.find(ARGV[5], '^(%S+) (%S+) (%S+)$')
 local version, amount = '0', tonumber(ARGV[4])
 local current = redis.call('GET', KEYS[1])
-if current then
+if current and not string.find(current, '+', 1, true) then  -- see delete.lua
     _, _, value, version = string.find(current, '^(%S+) (%S+)$')
 end
 local least, most = value + amount, value + amount

@@ -9,14 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from coordination.connections.redis.store import RedisStore
-from coordination.counters.core.types import CounterReading
+from coordination.counters.core.types import CounterReading, TombstoneReading
 from coordination.counters.stores.event_source import (
     CounterChangeEvent,
     CounterShardKey,
     CounterStreamEntry,
     CounterStreamPage,
 )
-from coordination.counters.stores.redis.store import EVENTS_KEPT, SHARDS, shard_of, shard_prefix
+from coordination.counters.stores.redis.store import (
+    EVENTS_KEPT,
+    SHARDS,
+    TOMBSTONE_SIGN,
+    shard_of,
+    shard_prefix,
+)
 from coordination.kernel.events import parse_event_data
 from coordination.kernel.json_values import INTEGER_MAX
 from coordination.kernel.timestamps import checked_us
@@ -48,8 +54,11 @@ class RedisCounterEvents:
 
     def live(self) -> Iterator[str]:
         for page in self._store.keys("concord:{counter-*}:value:*"):
-            for key in page:
-                yield key.decode().partition("}:value:")[2]
+            cells = [CounterShardKey(key.decode().partition("}:value:")[2]) for key in page]
+            stored = self.states(cells) if cells else {}
+            for cell in cells:
+                if not isinstance(stored.get(cell), TombstoneReading):
+                    yield cell.name
 
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
         """Return the value and version of each requested counter that exists, in one round trip."""
@@ -66,6 +75,8 @@ class RedisCounterEvents:
 def _reading(stored: bytes) -> CounterReading:
     try:
         value, version = stored.split(b" ")
+        if version.startswith(TOMBSTONE_SIGN):
+            return TombstoneReading(int(value), int(version))
         return CounterReading(int(value), int(version))
     except ValueError:
         # Concord did not write this key. Return a version that no counter can have.

@@ -14,17 +14,18 @@ local KIND, EXPECTED, SIGNATURE, NOTE = ARGV[5], ARGV[7], ARGV[8], ARGV[10]
 local initial, low, high = string.match(ARGV[9], '^(%S+) (%S+) (%S+)$')
 local before, version = initial, '0'
 if current then before, version = string.match(current, '^(%S+) (%S+)$') end
+local value = string.sub(version, 1, 1) == '+' and initial or before  -- see delete.lua
 local negative, positive = 0, 0
 if held then negative, positive = string.match(held, '^(%S+) (%S+)$') end
 
 local after, rejection = ARGV[6], nil
-if EXPECTED ~= '' and EXPECTED ~= before then
+if EXPECTED ~= '' and EXPECTED ~= value then
     rejection = 'mismatch '
 elseif after + negative < tonumber(low) or after + positive > tonumber(high) then
     rejection = 'exceeded '
 end
 if rejection then
-    local result = rejection .. before .. ' ' .. version .. ' ' .. SIGNATURE
+    local result = rejection .. value .. ' ' .. version .. ' ' .. SIGNATURE
     if save_result then save_result(result, TTL) end
     return result
 end

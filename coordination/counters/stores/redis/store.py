@@ -25,6 +25,7 @@ from coordination.counters.core.types import (
     CounterReading,
     CounterRules,
 )
+from coordination.counters.stores.tombstones import unobserved_age_ms
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.json_values import INTEGER_MAX
 from coordination.kernel.names import quote_name
@@ -39,6 +40,8 @@ Must match the number in emit_event.lua.
 PAGE = 1_000
 RETRY_MARKER = f"-{RETRY_TTL_MS}"
 UNKNOWN = b"unknown"
+TOMBSTONE_SIGN = b"+"
+"""Precedes the stored version of a deleted counter. See delete.lua."""
 LUA = LuaFolder(Path(__file__).parent)
 
 T = TypeVar("T")
@@ -55,6 +58,7 @@ class RedisCounterStore:
         self.node = node
         self.add = store.script(LUA.source("add"))
         self.write = store.script(LUA.source("set"))
+        self.delete = store.script(LUA.source("delete"))
 
     def cell(self, rules: CounterRules) -> "RedisCounter":
         return RedisCounter(self, rules)
@@ -83,6 +87,8 @@ class RedisCounter:
         if stored is None:
             return CounterReading(self._rules.initial, 0)
         value, version = stored.split(b" ")
+        if version.startswith(TOMBSTONE_SIGN):
+            value = self._rules.initial
         return CounterReading(int(value), int(version))
 
     def change(self, change: CounterChange) -> ChangeResult:
@@ -139,12 +145,16 @@ class RedisCounter:
             end = b"(" + entries[-1][0]
 
     def _script(self, change: CounterChange) -> Script:
-        return self._store.add if change.operation is CounterOperation.ADD else self._store.write
+        if change.operation is CounterOperation.ADD:
+            return self._store.add
+        if change.operation is CounterOperation.DELETE:
+            return self._store.delete
+        return self._store.write
 
     def _script_arguments(
         self, change: CounterChange, *, is_retry: bool = False
     ) -> tuple[Command, Command]:
-        """Return the keys and arguments that add.lua and set.lua expect."""
+        """Return the keys and arguments that add.lua, set.lua and delete.lua expect."""
         result_ttl: int | str
         if change.op_id:
             result_ttl = self._op_id_ttl_ms
@@ -154,8 +164,8 @@ class RedisCounter:
             result_ttl = ""
         keys = (self._value, self._result_prefix + change.id, self._events, self._held)
         common = (self._rules.name, self._store.node, change.id, result_ttl)
-        note = json_prefix(event_note(self._rules, change)) if change.actor else self._note
         if change.operation is CounterOperation.ADD:
+            note = json_prefix(event_note(self._rules, change)) if change.actor else self._note
             return keys, (*common, change.number, self._add_rules_text, note)
         expected = "" if change.expected is None else change.expected
         own = (
@@ -164,8 +174,12 @@ class RedisCounter:
             expected,
             change.signature,
             self._rules_text,
-            note,
+            json_prefix(event_note(self._rules, change)),
         )
+        if change.operation is CounterOperation.DELETE:
+            shard = shard_of(self._rules.name)
+            holds = f"{shard_prefix(shard)}holds:{self._rules.name}"
+            return (*keys, holds, tombstones_key(shard)), (*common, *own, unobserved_age_ms())
         return keys, (*common, *own)
 
     def _retry(self, started_at: float, unknown: OutcomeUnknown, call: Callable[[int], T]) -> T:
@@ -212,3 +226,8 @@ def shard_of(name: str) -> int:
 def shard_prefix(number: int) -> str:
     """Return the Redis key prefix, with its Cluster hash tag, of the key group `number`."""
     return f"concord:{{counter-{number}}}:"
+
+
+def tombstones_key(number: int) -> str:
+    """Return the key that lists the deleted counters of the key group `number`."""
+    return f"{shard_prefix(number)}tombstones"

@@ -13,15 +13,15 @@ from coordination.counters.core.events import event_note
 from coordination.counters.core.types import (
     EVENT_KINDS,
     CounterOperation,
-    CounterReading,
     CounterRules,
 )
 from coordination.counters.stores.sqlite.store import (
     INSERT_EVENT,
-    READ,
     WRITE,
     SqliteCounterStore,
     read_hold_totals,
+    read_stored,
+    visible_reading,
 )
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
 from coordination.runtime import clock
@@ -46,8 +46,7 @@ class SqliteCounterHolds:
                 return HoldState.HELD
             if remaining_ms() <= 0:
                 return HoldState.LATE
-            row = raw.execute(READ, (rules.name,)).fetchone()
-            current = CounterReading(rules.initial, 0) if row is None else CounterReading(*row)
+            current = visible_reading(read_stored(raw, rules), rules)
             if not read_hold_totals(raw, rules.name).allows_adding(rules, current.value, amount):
                 raise bound_exceeded_error(rules, amount, current, store=self._counters.alias)
             raw.execute(INSERT_HOLD, (rules.name, branch, amount, _now_us()))
@@ -58,9 +57,9 @@ class SqliteCounterHolds:
             held = raw.execute(DELETE_HOLD, (rules.name, branch)).fetchall()
             if not held:
                 return HoldState.GONE
-            row = raw.execute(READ, (rules.name,)).fetchone()
-            before, version = (rules.initial, 0) if row is None else row
-            after = before + held[0][0]
+            stored = read_stored(raw, rules)
+            before, version = stored
+            after = visible_reading(stored, rules).value + held[0][0]
             raw.execute(WRITE, (rules.name, after, version + 1))
             origin = (version + 1, _now_us(), self._counters.node, branch)
             raw.execute(

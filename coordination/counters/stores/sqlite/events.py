@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 
-from coordination.counters.core.types import CounterReading
+from coordination.counters.core.types import CounterReading, CounterRules
 from coordination.counters.stores.event_source import (
     CounterChangeEvent,
     CounterShardKey,
     CounterStreamPage,
 )
-from coordination.counters.stores.sqlite.store import READ, SqliteCounterStore
+from coordination.counters.stores.sqlite.store import SqliteCounterStore, read_stored
 from coordination.kernel.timestamps import from_us
 from coordination.observing.event_import.streams import page_from_rows
 
@@ -27,7 +27,11 @@ DELETE FROM concord_counter_event WHERE position IN (
     SELECT position FROM concord_counter_event
     WHERE position < ? AND at_us < ? ORDER BY position LIMIT ?)
 """
-LIVE = "SELECT DISTINCT name FROM concord_counter"
+LIVE = """
+SELECT DISTINCT c.name
+FROM concord_counter c LEFT JOIN concord_counter_tombstone t USING (name, version)
+WHERE t.name IS NULL
+"""
 
 _Row = tuple[int, str, str, int, int, str, str, int, int, str]
 
@@ -63,9 +67,9 @@ class SqliteCounterEvents:
         readings: dict[CounterShardKey, CounterReading] = {}
         with self._counters.reading() as raw:
             for cell in cells:
-                row = raw.execute(READ, (cell.name,)).fetchone()
-                if row is not None:
-                    readings[cell] = CounterReading(*row)
+                stored = read_stored(raw, CounterRules(cell.name))
+                if stored.version:
+                    readings[cell] = stored
         return readings
 
     def forget(self, *, before: int, older_us: int, limit: int) -> int:

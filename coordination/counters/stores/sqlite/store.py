@@ -17,7 +17,7 @@ from coordination import conf
 from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.connections.sqlite.sidecar import DEADLINE_MS
 from coordination.counters.core.capacity_holds import HoldTotals
-from coordination.counters.core.change_rules import decide
+from coordination.counters.core.change_rules import decide, decide_deletion
 from coordination.counters.core.events import event_note, history_entry
 from coordination.counters.core.types import (
     EVENT_KINDS,
@@ -25,16 +25,19 @@ from coordination.counters.core.types import (
     ChangeStatus,
     CounterChange,
     CounterHistoryEntry,
+    CounterOperation,
     CounterReading,
     CounterRules,
+    TombstoneReading,
 )
+from coordination.counters.stores.sqlite.tombstones import remove_unobserved
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings.values import StoreSettings
 from coordination.runtime import clock
 
 EVENTS_KEPT = 100_000
 CLEANUP_SHARE = 0.01
-"""The fraction of counter changes that also delete old events and expired call results."""
+"""The fraction of counter changes that also delete old events, results and tombstones."""
 
 # As the first statement, this takes the write lock. A read before it could return stale data.
 TAKE_WRITE_LOCK = "UPDATE concord_counter SET value = value WHERE name = ?"
@@ -42,7 +45,12 @@ READ_RESULT = """
 SELECT ending, value, version, said FROM concord_counter_answer
 WHERE name = ? AND call = ? AND until_us > ?
 """
-READ = "SELECT value, version FROM concord_counter WHERE name = ? AND shard = 0"
+READ = """
+SELECT c.value, c.version, t.name IS NOT NULL
+FROM concord_counter c LEFT JOIN concord_counter_tombstone t USING (name, version)
+WHERE c.name = ? AND c.shard = 0
+"""
+ANY_HOLD = "SELECT 1 FROM concord_counter_hold WHERE name = ? LIMIT 1"
 HELD = """
 SELECT coalesce(sum(min(amount, 0)), 0), coalesce(sum(max(amount, 0)), 0)
 FROM concord_counter_hold WHERE name = ?
@@ -50,6 +58,9 @@ FROM concord_counter_hold WHERE name = ?
 WRITE = """
 INSERT INTO concord_counter (name, shard, value, version) VALUES (?, 0, ?, ?)
 ON CONFLICT (name, shard) DO UPDATE SET value = excluded.value, version = excluded.version
+"""
+WRITE_TOMBSTONE = """
+INSERT OR REPLACE INTO concord_counter_tombstone (name, value, version, at_us) VALUES (?, ?, ?, ?)
 """
 INSERT_EVENT = """
 INSERT INTO concord_counter_event (kind, name, version, at_us, node, call, before, after, note)
@@ -59,9 +70,14 @@ SAVE_RESULT = """
 INSERT OR REPLACE INTO concord_counter_answer
     (name, call, ending, value, version, said, until_us) VALUES (?, ?, ?, ?, ?, ?, ?)
 """
+# The events of a removed counter may remain, with the same versions as those of its successor.
 HISTORY = """
 SELECT kind, version, at_us, node, call, before, after, note FROM concord_counter_event
-WHERE name = ? ORDER BY version DESC, position DESC LIMIT ?
+WHERE position IN (
+    SELECT max(position) FROM concord_counter_event
+    WHERE name = :name AND version <= (SELECT version FROM concord_counter WHERE name = :name)
+    GROUP BY version ORDER BY version DESC LIMIT :limit)
+ORDER BY version DESC
 """
 DELETE_EXPIRED_RESULTS = """
 DELETE FROM concord_counter_answer WHERE rowid IN
@@ -106,7 +122,7 @@ class SqliteCounter:
     def read(self) -> CounterReading:
         """Return the value, and the number of writes so far as the version."""
         with self._store.reading() as raw:
-            return self._read(raw)
+            return visible_reading(read_stored(raw, self._rules), self._rules)
 
     def change(self, change: CounterChange) -> ChangeResult:
         (result,) = self._apply([change])
@@ -121,7 +137,7 @@ class SqliteCounter:
     def history(self, limit: int) -> list[CounterHistoryEntry]:
         """Return the latest changes whose events are retained, newest first."""
         with self._store.reading() as raw:
-            rows = raw.execute(HISTORY, (self._rules.name, limit)).fetchall()
+            rows = raw.execute(HISTORY, {"name": self._rules.name, "limit": limit}).fetchall()
         return [
             history_entry(
                 json.loads(note) | {"id": call, "before": before, "after": after},
@@ -140,6 +156,7 @@ class SqliteCounter:
             if random() < CLEANUP_SHARE * len(changes):  # noqa: S311
                 raw.execute(DELETE_EXPIRED_RESULTS, (_now_us(),))
                 raw.execute(PRUNE, (EVENTS_KEPT,))
+                remove_unobserved(raw)
         return results
 
     def _apply_one(self, raw: sqlite3.Connection, change: CounterChange) -> ChangeResult:
@@ -148,10 +165,12 @@ class SqliteCounter:
         if stored is not None:
             status, value, version, signature = stored
             return ChangeResult(ChangeStatus(status), value, version, signature)
-        current = self._read(raw)
-        result = decide(self._rules, current, change, read_hold_totals(raw, name))
+        current = read_stored(raw, self._rules)
+        result = self._decide(raw, current, change)
         if result.status is ChangeStatus.DONE:
             raw.execute(WRITE, (name, result.value, result.version))
+            if change.operation is CounterOperation.DELETE:
+                raw.execute(WRITE_TOMBSTONE, (name, result.value, result.version, now_us))
             event = (
                 EVENT_KINDS[change.operation],
                 name,
@@ -163,15 +182,41 @@ class SqliteCounter:
             note = json.dumps(event_note(self._rules, change))
             raw.execute(INSERT_EVENT, (*event, current.value, result.value, note))
         # A call without an op id is never retried, because its outcome is known when it returns.
-        if change.op_id:
+        if change.op_id and result.status is not ChangeStatus.HELD:
             until_us = now_us + conf.current().op_id_ttl_ms * 1_000
             status, *rest = result
             raw.execute(SAVE_RESULT, (name, change.id, status.value, *rest, until_us))
         return result
 
-    def _read(self, raw: sqlite3.Connection) -> CounterReading:
-        row = raw.execute(READ, (self._rules.name,)).fetchone()
-        return CounterReading(self._rules.initial, 0) if row is None else CounterReading(*row)
+    def _decide(
+        self, raw: sqlite3.Connection, stored: CounterReading, change: CounterChange
+    ) -> ChangeResult:
+        name = self._rules.name
+        current = visible_reading(stored, self._rules)
+        if change.operation is not CounterOperation.DELETE:
+            return decide(self._rules, current, change, read_hold_totals(raw, name))
+        return decide_deletion(
+            current,
+            change,
+            is_deleted=isinstance(stored, TombstoneReading),
+            has_holds=raw.execute(ANY_HOLD, (name,)).fetchone() is not None,
+        )
+
+
+def read_stored(raw: sqlite3.Connection, rules: CounterRules) -> CounterReading:
+    """Return the counter's row, or its initial value at version 0 if it has none."""
+    row = raw.execute(READ, (rules.name,)).fetchone()
+    if row is None:
+        return CounterReading(rules.initial, 0)
+    value, version, is_deleted = row
+    return TombstoneReading(value, version) if is_deleted else CounterReading(value, version)
+
+
+def visible_reading(stored: CounterReading, rules: CounterRules) -> CounterReading:
+    """Return the reading that a caller sees. A deleted counter has the caller's initial value."""
+    if isinstance(stored, TombstoneReading):
+        return CounterReading(rules.initial, stored.version)
+    return stored
 
 
 def read_hold_totals(raw: sqlite3.Connection, name: str) -> HoldTotals:

@@ -24,9 +24,9 @@ from coordination.counters.core.types import (
     CounterReading,
     CounterRules,
 )
+from coordination.counters.stores.zookeeper.node import CounterNode
 from coordination.counters.stores.zookeeper.store import (
     CounterCall,
-    CounterNode,
     CounterNodeSnapshot,
     ZooKeeperCounterStore,
 )

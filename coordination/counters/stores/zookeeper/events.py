@@ -15,13 +15,14 @@ from typing import Any, NamedTuple
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.paths import quote_node_name, unquote_node_name
 from coordination.connections.zookeeper.requests import GetChildren, GetData, Stat, Sync
-from coordination.counters.core.types import CounterReading
+from coordination.counters.core.types import CounterReading, TombstoneReading
 from coordination.counters.stores.event_source import (
     CounterChangeEvent,
     CounterShardKey,
     CounterStreamEntry,
     CounterStreamPage,
 )
+from coordination.counters.stores.zookeeper.node import CounterNode
 from coordination.counters.stores.zookeeper.store import BATCH, EVENTS_KEPT, ZooKeeperCounterStore
 from coordination.kernel.timestamps import from_us
 from coordination.observing.event_import.streams import entry_checksum
@@ -80,7 +81,8 @@ class ZooKeeperCounterEvents:
         return {SHARD: page}
 
     def live(self) -> list[str]:
-        return [cell.name for cell in self._list_counters()]
+        cells = self._list_counters()
+        return [cell.name for cell in cells if not isinstance(cell.reading, TombstoneReading)]
 
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
         # Sync first: a lagging server would return old values, which look like lost writes.
@@ -144,8 +146,9 @@ class ZooKeeperCounterEvents:
 
 def _reading(data: bytes) -> CounterReading:
     try:
-        value, version, *_ = json.loads(data)
-        return CounterReading(int(value), int(version))
+        node = CounterNode.parse(data, initial=0)
+        reading_class = TombstoneReading if node.marker else CounterReading
+        return reading_class(int(node.stored_value), int(node.version))
     except (ValueError, TypeError):
         # Concord did not write this node. Return a version that no counter can have.
         return CounterReading(0, -1)

@@ -3,6 +3,7 @@
     /concord/counters/<name>              the counter; see `CounterNode`
     /concord/counters/<name>/e/<version>  the event of a version; only the latest are retained
     /concord/counters/<name>/o/<n>/<id>   the result of a call with an op id
+    /concord/counters/<name>/d-<random>   exists while the counter is deleted; see `Deletion`
 
 One atomic ZooKeeper `multi` writes a change, its event and its result. It checks the version of the
 counter's node, so the server rejects it if the counter has changed since it was read. A delayed
@@ -11,16 +12,19 @@ the new version to find out whether its change was applied.
 """
 
 import json
+import secrets
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
+from random import random
 from typing import Any, NamedTuple
 
 from coordination import conf
 from coordination.connections.zookeeper.errors import ReplyLost, ZooKeeperRefused
 from coordination.connections.zookeeper.paths import quote_node_name
 from coordination.connections.zookeeper.requests import (
+    CheckVersion,
     Create,
     Delete,
     GetChildren,
@@ -33,8 +37,7 @@ from coordination.connections.zookeeper.requests import (
     with_ancestors,
 )
 from coordination.connections.zookeeper.store import ZooKeeperStore
-from coordination.counters.core.capacity_holds import HoldTotals, hold_totals
-from coordination.counters.core.change_rules import decide
+from coordination.counters.core.change_rules import decide, decide_deletion
 from coordination.counters.core.events import event_note, history_entry
 from coordination.counters.core.types import (
     EVENT_KINDS,
@@ -42,9 +45,12 @@ from coordination.counters.core.types import (
     ChangeStatus,
     CounterChange,
     CounterHistoryEntry,
+    CounterOperation,
     CounterReading,
     CounterRules,
 )
+from coordination.counters.stores.zookeeper.node import CounterNode, Deletion
+from coordination.counters.stores.zookeeper.tombstones import ZooKeeperCounterTombstones
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
@@ -57,42 +63,10 @@ CLEANUP_EVERY = 1_000
 
 One call may not manage to delete all of them within its deadline.
 """
+CLEANUP_SHARE = 0.05
+"""The fraction of deletions that also remove old tombstones."""
 BASE_MS, CAP_MS = 2, 100
 """The initial and the maximum delay before retrying a write that conflicted with another."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CounterNode:
-    """The data that is stored in a counter's znode, such as its value and version."""
-
-    value: int
-    version: int = 0
-    bucket: int = 0
-    """The number `n` of the znode `o/<n>` (a bucket) that receives the results of new calls.
-
-    A result is saved so that a retry with the same op id can return it. Retries search this bucket
-    and the previous one. Older buckets are deleted, which expires their results.
-    """
-    since_ms: int = 0
-    """When the znode that currently collects the results of calls with an op id was created.
-
-    The time is by the ZooKeeper leader's clock, and may be earlier than the actual creation.
-    """
-    held: Mapping[str, int | None] = field(default_factory=dict)
-    """The amounts that prepared transactions have reserved on the counter, by transaction branch.
-
-    An amount is replaced by None once it has been added to the counter.
-    """
-
-    def packed(self) -> bytes:
-        """Serialise the node's data."""
-        fields = [self.value, self.version, self.bucket, self.since_ms]
-        return json.dumps([*fields, self.held] if self.held else fields).encode()
-
-    @property
-    def hold_totals(self) -> HoldTotals:
-        """The totals that prepared transactions may still subtract from and add to the counter."""
-        return hold_totals(amount for amount in self.held.values() if amount is not None)
 
 
 class CounterNodeSnapshot(NamedTuple):
@@ -209,11 +183,7 @@ class CounterCall:
         if isinstance(reply, ZooKeeperRefused):
             return CounterNodeSnapshot(CounterNode(value=self._rules.initial), None, 0)
         data, stat = reply
-        value, version, calls, since_ms, *holds = json.loads(data)
-        held = holds[0] if holds else {}
-        state = CounterNode(
-            value=value, version=version, bucket=calls, since_ms=since_ms, held=held
-        )
+        state = CounterNode.parse(data, initial=self._rules.initial)
         return CounterNodeSnapshot(state, stat.version, stat.mtime_ms)
 
     def event(self, version: int) -> CounterHistoryEntry | None:
@@ -239,12 +209,9 @@ class CounterCall:
         if change.op_id and (stored := self._stored_result(change, snapshot)) is not None:
             return stored
         state = snapshot.state
-        result = decide(
-            self._rules, CounterReading(state.value, state.version), change, state.hold_totals
-        )
-        if result.status is not ChangeStatus.DONE and not change.op_id:
+        result, new = self._decide(change, snapshot)
+        if result.status is ChangeStatus.HELD or (new == state and not change.op_id):
             return result
-        new = replace(state, value=result.value, version=result.version)
         new_bucket = change.op_id and self._bucket_is_expired(snapshot)
         if new_bucket:
             new = replace(new, bucket=state.bucket + 1, since_ms=snapshot.written_ms)
@@ -266,7 +233,37 @@ class CounterCall:
             return None
         if new_bucket or result.version % CLEANUP_EVERY == 0:
             self._delete_old_buckets(new.bucket - 1)
+        if change.operation is CounterOperation.DELETE and random() < CLEANUP_SHARE:  # noqa: S311
+            self._remove_old_tombstones()
         return result
+
+    def _decide(
+        self, change: CounterChange, snapshot: CounterNodeSnapshot
+    ) -> tuple[ChangeResult, CounterNode]:
+        """Return the change's result, and the counter's znode after it."""
+        state = snapshot.state
+        current = CounterReading(state.value, state.version)
+        if change.operation is not CounterOperation.DELETE:
+            result = decide(self._rules, current, change, state.hold_totals)
+            return result, replace(state, value=result.value, version=result.version)
+        has_holds = any(amount is not None for amount in state.held.values())
+        result = decide_deletion(
+            current, change, is_deleted=bool(state.marker), has_holds=has_holds
+        )
+        # An unwritten counter has a znode for the results of its op ids, which must not stay.
+        has_only_results = not state.version and (change.op_id or snapshot.version is not None)
+        if result.status is not ChangeStatus.DONE and not has_only_results:
+            return result, state
+        deletion = Deletion(f"d-{secrets.token_hex(8)}", result.version, result.value)
+        return result, replace(state, version=result.version, deletion=deletion)
+
+    def _marker_steps(self, old: str, new: str) -> list[Step]:
+        if old and old == new:
+            return [CheckVersion(f"{self._path}/{old}", 0)]
+        steps: list[Step] = [Delete(f"{self._path}/{old}")] if old else []
+        if new:
+            steps.append(Create(path=f"{self._path}/{new}"))
+        return steps
 
     def _steps(
         self,
@@ -284,12 +281,13 @@ class CounterCall:
             steps = [SetData(path, new.packed(), snapshot.version)]
             if new.bucket != snapshot.state.bucket:
                 steps.append(Create(path=f"{path}/o/{new.bucket}"))
+        steps += self._marker_steps(snapshot.state.marker, new.marker)
         if result.status is ChangeStatus.DONE:
             event = event_note(self._rules, change) | {
                 "kind": EVENT_KINDS[change.operation],
                 "id": change.id,
                 "node": self._store.node,
-                "before": snapshot.state.value,
+                "before": snapshot.state.stored_value,
                 "after": result.value,
             }
             data = json.dumps(event).encode()
@@ -357,6 +355,12 @@ class CounterCall:
                     deletes = [Delete(f"{path}/{name}") for name in names[at : at + BATCH]]
                     self._execute(Multi(deletes))
                 self._execute(Multi((Delete(path),)))
+
+    def _remove_old_tombstones(self) -> None:
+        store = self._store
+        tombstones = ZooKeeperCounterTombstones(store.zookeeper, store.top, until=self._until)
+        with suppress(CoordinationError):
+            tombstones.remove_unobserved()
 
     def _children(self, path: str) -> list[str]:
         """Return the names of a znode's children, or [] if another process deleted the znode."""

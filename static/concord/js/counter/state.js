@@ -4,6 +4,7 @@ import { t } from "../i18n.js";
 export function stateAt(row, now, { counting_ms }) {
   if (row.disputed) return "disputed";
   if (row.gap) return "unknown";
+  if (row.last?.kind === "counter.deleted") return "deleted";
   if (row.value === row.minimum || row.value === row.maximum) return "at_bound";
   return row.last !== null && now - row.changed < counting_ms ? "counting" : "still";
 }

@@ -26,6 +26,7 @@ export function summarize(row, state, now) {
   switch (state) {
     case "disputed": return ["bad", "bad", t("The value is {value}, but it is disputed.", values), t("Check the value against the data that it counts. The violation stays open until an operator acknowledges it.")];
     case "unknown": return ["unknown", "unknown", t("The current state is unknown."), t("Events were lost. The next change or a resync from the store will restore the value.")];
+    case "deleted": return ["x", "idle", t("The counter was deleted."), t("The next write creates it again. Otherwise, this page is removed when its history expires.")];
     case "at_bound": return ["bar", "wait", row.value === row.minimum ? t("The value is {value}. This is the minimum, so changes beyond it are rejected.", values)
       : t("The value is {value}. This is the maximum, so changes beyond it are rejected.", values), lately(row, now)];
     case "counting": return ["counter", "busy", describeValue(row), lately(row, now)];

@@ -104,6 +104,7 @@ onResize(chart, (size) => { width.value = size; });
 setUpCounterDialogs(() => latest.value);
 setUpCopyLink(document.getElementById("copy-link"));
 
+effect(() => { document.getElementById("delete-open").hidden = state.value === "deleted"; });
 effect(() => { document.title = `${number(latest.value.value)} · ${row.value.name} · Concord`; });
 
 function applyUpdate(rows, agg) {

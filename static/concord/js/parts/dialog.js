@@ -46,8 +46,8 @@ function amountOf(form) {
 }
 
 // Set up a counter's dialogs. `shown()` returns the current row. The adjust dialog previews the
-// result. The reset dialog submits the value that it was opened with, so that the server can reject
-// the reset if the value has changed.
+// result. The others submit the value that they were opened with, so that the server can reject
+// the action if the value has changed.
 export function setUpCounterDialogs(shown) {
   setUp("adjust", {
     figures(form) {
@@ -57,14 +57,14 @@ export function setUpCounterDialogs(shown) {
     },
     ready: (form) => amountOf(form) !== 0,
   });
-  setUp("reset", {
-    opened(form) {
-      const { value } = shown();
-      form.elements.value.value = value;
-      setText(form, "value", number(value));
-      setText(form, "confirm", String(value).slice(-6));
-    },
-  });
+  function opened(form) {
+    const { value } = shown();
+    form.elements.value.value = value;
+    setText(form, "value", number(value));
+    setText(form, "confirm", String(value).slice(-6));
+  }
+  setUp("reset", { opened });
+  setUp("delete", { opened });
 }
 
 export function setUpResolveDialog() {

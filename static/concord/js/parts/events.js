@@ -29,11 +29,14 @@ const counted = (icon, describe) => (data) => {
   return ["user", "wait", because(t("{change} (operator {actor})", { change, actor: data.actor }), data.reason)];
 };
 
+const counterReset = counted("undo", (values) => t("reset to {value}, a change of {amount}", values));
+const counterDeleted = counted("x", () => t("counter deleted"));
+
 const COUNTERS = {
   "counter.added": counted("plus", (values) => t("changed by {amount} to {value}", values)),
   "counter.set": counted("reg", (values) => t("set to {value}, a change of {amount}", values)),
   "counter.compare_and_set": counted("check", (values) => t("compared and set to {value}, a change of {amount}", values)),
-  "counter.reset": counted("undo", (values) => t("reset to {value}, a change of {amount}", values)),
+  "counter.reset": (data) => (data.deleted ? counterDeleted(data) : counterReset(data)),
   "counter.resynced": () => ["counter", "", t("resynchronized from the store")],
 };
 

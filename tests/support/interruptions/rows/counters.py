@@ -58,6 +58,8 @@ ROWS = [
     *rows(Counter, "compare_and_set acompare_and_set", 5, 9, after=9, returns=True),
     *rows(Counter, "set aset", 9, after=9),
     *rows(Counter, "reset areset", after=0),
+    *rows(Counter, "delete adelete", after=0, returns=True),
+    *rows(Counter, "delete_if", 5, kwargs=ACTOR, after=0, returns=True),
     *rows(Counter, "adjust", 2, kwargs=ACTOR, after=7, returns=7),
     *rows(Counter, "reset_from", 5, kwargs=ACTOR, after=0, returns=True),
     *rows(Counter, "get aget", returns=5),

@@ -8,6 +8,7 @@ from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._functions import SOURCES, ReplaceFunctions
+from coordination.migrations._lock_attempts import lock_tables
 from coordination.migrations._online import OnlineMigration
 from coordination.migrations._postgresql import CopyGrants, exists
 from coordination.migrations._schema_code import RunSchemaCode
@@ -31,8 +32,7 @@ ALTER TABLE concord_packed_record
 UNPACK_RECORDS = """
 INSERT INTO {table} SELECT r.* FROM concord_packed_record b, unnest(b.{table}) packed,
     jsonb_populate_record(NULL::{table}, to_jsonb(packed)) r
-ON CONFLICT DO NOTHING;
-DROP TYPE {table}_packed CASCADE"""
+ON CONFLICT DO NOTHING"""
 UNPACK_EVENTS = """
 INSERT INTO concord_event_row (id, seq, kind, object, name, version, at, node, actor, data)
 SELECT id, seq, kind, object, name, version, at, node, actor, data FROM concord_batched_event
@@ -45,6 +45,7 @@ HIDDEN = {"default_permissions": (), "base_manager_name": "objects"}
 
 def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     if exists(schema_editor, "concord_event_batch"):
+        lock_tables(schema_editor, ["concord_batched_event"])
         schema_editor.execute((SOURCES / "0057_event_actors.sql").read_text(), params=None)
     if exists(schema_editor, "concord_packed_record", *PACKED_TABLES):
         for table in PACKED_TABLES:
@@ -57,11 +58,14 @@ def unpack(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         for table in PACKED_TABLES:
             schema_editor.execute(UNPACK_RECORDS.format(table=table), params=None)
         schema_editor.execute(UNPACK_EVENTS, params=None)
+        # Only now, because a new lock name reads these tables, and unpacking can take minutes.
+        lock_tables(schema_editor, ["concord_name_record", "concord_packed_record"])
+        for table in PACKED_TABLES:
+            schema_editor.execute(f"DROP TYPE {table}_packed CASCADE")
 
 
 class Migration(OnlineMigration):
     dependencies = [("coordination", "0056_hosted_acceptors")]
-    locked_tables = ["concord_batched_event"]
     operations = [
         migrations.CreateModel(
             name="RecordBatchTable",

@@ -57,7 +57,7 @@ def run_with_short_locks(
         try:
             with own_transaction(schema_editor) as editor:
                 with timeouts(editor, lock_ms=ATTEMPT_MS):
-                    _lock(editor, tables)
+                    lock_tables(editor, tables)
                     result = change(editor)
                     while editor.deferred_sql:
                         editor.execute(editor.deferred_sql.pop(0), params=None)
@@ -127,7 +127,8 @@ def describe_sessions(connection: BaseDatabaseWrapper, pids: list[int]) -> str:
         return ", ".join(name for (name,) in cursor.fetchall()) or "another transaction"
 
 
-def _lock(schema_editor: BaseDatabaseSchemaEditor, tables: Sequence[str]) -> None:
+def lock_tables(schema_editor: BaseDatabaseSchemaEditor, tables: Sequence[str]) -> None:
+    """Lock those of the tables that exist. Call this within `run_with_short_locks`."""
     names = ", ".join(table for table in tables if exists(schema_editor, table))
     if not names:
         return

@@ -122,6 +122,8 @@ def sorted_parts(
     """
     queryset = queryset.annotate(**{SORT_VALUE: order.column.expression(now_ms)})
     sign, beyond = ("-", "lt") if order.descending != backwards else ("", "gt")
+    # Packed records skip the batches beyond the limit only if the order names their field.
+    column = order.column.by if isinstance(order.column.by, str) else SORT_VALUE
     for is_null in (backwards, not backwards):
         part = queryset.filter(**{f"{SORT_VALUE}__isnull": is_null})
         if cursor is not None:
@@ -132,7 +134,7 @@ def sorted_parts(
             except (ValidationError, ValueError, OverflowError):
                 return  # the cursor belongs to another column, or was edited
             cursor = None
-        yield part.order_by(f"{sign}{SORT_VALUE}", f"{sign}pk")
+        yield part.order_by(f"{sign}{column}", f"{sign}pk")
 
 
 def _beyond(queryset: QuerySet[Any], cursor: ValueCursor, lookup: str) -> Q:

@@ -56,9 +56,9 @@ class WindowedChangeList(ChangeList):
         return self.get_query_string({WINDOW_KEY: str(self.coverage.window.wider)})
 
     @property
-    def calendar(self) -> ChangeList:
+    def calendar(self) -> Any:
         """This list for the tag `date_hierarchy`, which must offer dates beyond the window."""
-        calendar = copy.copy(self)
+        calendar: Any = copy.copy(self)
         calendar.queryset = _IndexedDates(self._in_dates)
         return calendar
 

@@ -19,6 +19,7 @@ from ..format.timestamps import epoch_ms
 from ..limits import COUNTING_MS
 from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
 from ..lists.globs import matches_any_glob
+from coordination.counters.core.types import DELETED
 
 RATE_MS = 60_000
 """The time window, in milliseconds, over which a counter's changes per second are computed."""
@@ -201,7 +202,7 @@ class CounterDisplayRow:
             return CounterState.DISPUTED
         if self.gap:
             return CounterState.UNKNOWN
-        if self.last is not None and self.last.kind == "counter.deleted":
+        if self.last is not None and self.last.kind == DELETED:
             return CounterState.DELETED
         if self.value in (self.minimum, self.maximum):
             return CounterState.AT_BOUND

@@ -306,6 +306,7 @@ class LockDisplayRow:
             "waiting": self.waiting,
             "next": self.waiters[0].owner if self.waiters else "",
             "last_end": self.last_end,
+            "changed": self.changed_us / 1000,  # fractional, to sort as the server does
             "p95": self.hold_ms_p95,
             "disputed": self.disputed,
             "gap": self.gap,
@@ -316,7 +317,6 @@ class LockDisplayRow:
         return self.to_json() | {
             "holders": [each.to_json() for each in self.holders],
             "waiters": [each.to_json() for each in self.waiters],
-            "changed": self.changed_us / 1000,  # fractional, to sort as the server does
         }
 
 

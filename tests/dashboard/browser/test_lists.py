@@ -79,6 +79,15 @@ def row(shown: ListScenario) -> str:
     return f'tr[data-id="{shown.last}"]'
 
 
+def test_free_locks_are_listed_by_their_last_use(web: Web, open_tab: OpenTab) -> None:
+    teller = Teller()
+    teller.tell(record("a"), record("c"))
+    with open_tab(web, viewer()) as page:
+        live(page, "/locks/")
+        teller.tell(record("b"))
+        expect(page.locator("#rows .pm")).to_have_text(["b", "c", "a"])
+
+
 def test_rows_are_not_reordered_while_hovered(
     web: Web, open_tab: OpenTab, shown: ListScenario
 ) -> None:

@@ -111,7 +111,7 @@ def test_five_thousand_locks_change_and_the_page_stays_quick(web: Web, open_tab:
     with open_tab(web, lock_operator()) as page:
         page.goto("/locks/")
         live(page)
-        expect(page.locator('#facets a[data-key=""] .n')).to_have_text("5,001")
+        expect(page.locator('#facets a[data-key=""] .n')).to_have_text("1,000+")
         page.evaluate(WATCH_FRAMES)
         with much_going_on(teller) as done:
             for turn in range(5):

@@ -159,7 +159,7 @@ def test_the_list_sorts_by_violation_waiters_and_name_across_pages() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cursor", ["x", "1.1", "1.99999999999.redis lock a", "0.1.\x00 a b"])
+@pytest.mark.parametrize("cursor", ["x", "1.1", f"2.{10**17}.redis lock a", "0.1.\x00 a b"])
 def test_a_broken_cursor_shows_the_first_page(cursor: str) -> None:
     save(record("a"))
     response = signed_in(viewer()).get("/locks/", {"older": cursor})

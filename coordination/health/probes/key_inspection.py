@@ -31,6 +31,9 @@ FIRST_ROUND_BATCHES, ROUND_BATCHES = 100, 10
 ROUND_EVERY_S: Final = 60.0
 KEYLESS_FIRST_AFTER_S: Final = 10.0
 """A project without keys gets a single round, because it may have had some."""
+KEYLESS_PROMPT_BATCHES: Final = 2
+KEYLESS_PAUSE_S: Final = 15.0
+"""After the prompt batches of each location, that round reads one batch per pause."""
 RUN_S, REQUESTED_RUN_S, BATCH_S = 0.25, 3.0, 2.0
 
 
@@ -62,6 +65,7 @@ class KeyInspection(Inspection):
     def __init__(self) -> None:
         has_keys = bool(conf.current().encryption.keys)
         super().__init__(first_after_s=0.0 if has_keys else KEYLESS_FIRST_AFTER_S)
+        self._has_keys = has_keys
         self._round_every_s = ROUND_EVERY_S if has_keys else math.inf
         self._scans: list[_Scan] = []
         self._pending: deque[_Scan] = deque()
@@ -75,7 +79,9 @@ class KeyInspection(Inspection):
     def _find(self) -> Iterator[RawProblem]:
         if not self._pending:
             self._begin_round()
-        until, self._run_s = clock.monotonic() + self._run_s, RUN_S
+        is_requested = self._run_s > RUN_S
+        until = clock.monotonic() + self._run_s
+        self._run_s = RUN_S
         while self._pending and clock.monotonic() < until:
             scan = self._pending.popleft()
             try:
@@ -85,6 +91,8 @@ class KeyInspection(Inspection):
             else:
                 if scan.batches_left:
                     self._pending.append(scan)
+            if self._is_unhurried() and not is_requested:
+                break
         connections.close_all()
         for key in sorted({key for scan in self._scans for key in scan.missing}):
             places = [scan.location.name for scan in self._scans if key in scan.missing]
@@ -97,9 +105,16 @@ class KeyInspection(Inspection):
             scan.batches_left = batches
         self._pending.extend(self._scans)
 
+    def _is_unhurried(self) -> bool:
+        """Return whether nothing so far suggests that the project has ever had a key."""
+        if self._has_keys or any(scan.missing for scan in self._scans):
+            return False
+        left_max = FIRST_ROUND_BATCHES - KEYLESS_PROMPT_BATCHES
+        return all(scan.batches_left <= left_max for scan in self._pending)
+
     def _pause_s(self) -> float:
         if self._pending:
-            return self.every_s
+            return KEYLESS_PAUSE_S if self._is_unhurried() else self.every_s
         return ROUND_EVERY_S / 4 if self.findings else self._round_every_s
 
 

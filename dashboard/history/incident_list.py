@@ -18,6 +18,7 @@ from ..lists.filters import FilterGrammar, FilterTerm, RowFilter, TimeSource
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
 from ..lists.views import ListPage
+from ..lists.windows import ListWindow
 from .incidents import IncidentRow, open_since
 
 _NEVER: Final = datetime(9000, 1, 1, tzinfo=UTC)
@@ -27,7 +28,7 @@ _NEVER: Final = datetime(9000, 1, 1, tzinfo=UTC)
 def _records(using: str, row_filter: RowFilter, _now_ms: int) -> QuerySet[Incident]:
     """Return the matching incidents. A time range selects those that were open during it."""
     incidents = Incident.objects.using(using)
-    for term in row_filter.terms:
+    for term in row_filter.conditions:
         if term.time and term.above:
             was_open = open_since(term.bound_ms())
             incidents = incidents.filter(~was_open if term.negated else was_open)
@@ -57,7 +58,7 @@ INCIDENT_LIST: Final[ListPage[IncidentRow, Any]] = ListPage(
     order=_("open ones first, then the most recent"),
     fast_keys=_("time or cause"),
     grammar=FilterGrammar(
-        keys=("state", "severity", "cause"),
+        keys=("state", "severity", "cause", "window"),
         choices={
             "state": ("open", "ended"),
             "severity": (HealthStatus.DEGRADED.value, HealthStatus.DOWN.value),
@@ -67,6 +68,9 @@ INCIDENT_LIST: Final[ListPage[IncidentRow, Any]] = ListPage(
     ),
     table=RecordTable(
         records=_records,
+        window=ListWindow(
+            records=_records, column="started_at", also=lambda _using, _filter: Q(ended_at=None)
+        ),
         to_row=lambda columns: IncidentRow.of(Incident(**columns)),
         sorts=(
             SortColumn(key="severity", label=_("Severity"), by="status", descending=True),

@@ -6,7 +6,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.state import ProjectState
 
 from coordination.migrations._index_builds import build_index
-from coordination.migrations._postgresql import exists
+from coordination.migrations._postgresql import exists, has_table
 from coordination.migrations._schema_code import RunSchemaCode
 
 
@@ -44,17 +44,19 @@ class AddPostgreSQLIndex(RunSchemaCode):
         self.name = name
         self.table = table
         self._definition = definition
-        self._required = [table, requires] if requires else [table]
+        self._requires = requires
 
     def describe(self) -> str:
         """Return the heading that `sqlmigrate` prints."""
         return f"Create index {self.name} on {self.table}"
 
     def _create(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-        if exists(schema_editor, *self._required):
+        if self._requires and not exists(schema_editor, self._requires):
+            return
+        if has_table(schema_editor, self.table):
             sql = f"CREATE INDEX {self.name} ON {self.table} {self._definition}"
             build_index(schema_editor, sql, name=self.name, table=self.table)
 
     def _drop(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-        if exists(schema_editor, self.table):
+        if has_table(schema_editor, self.table):
             schema_editor.execute(f"DROP INDEX IF EXISTS {self.name}")

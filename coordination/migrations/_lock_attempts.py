@@ -15,7 +15,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.connections.database_errors import ErrorKind, classify
-from coordination.migrations._postgresql import exists
+from coordination.migrations._postgresql import has_table
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -129,7 +129,7 @@ def describe_sessions(connection: BaseDatabaseWrapper, pids: list[int]) -> str:
 
 def lock_tables(schema_editor: BaseDatabaseSchemaEditor, tables: Sequence[str]) -> None:
     """Lock those of the tables that exist. Call this within `run_with_short_locks`."""
-    names = ", ".join(table for table in tables if exists(schema_editor, table))
+    names = ", ".join(table for table in tables if has_table(schema_editor, table))
     if not names:
         return
     # This mode blocks no reads or writes, so it can wait until an autovacuum has given way.

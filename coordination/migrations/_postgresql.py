@@ -41,6 +41,14 @@ def exists(schema_editor: BaseDatabaseSchemaEditor, *names: str) -> bool:
     return True
 
 
+def has_table(schema_editor: BaseDatabaseSchemaEditor, name: str) -> bool:
+    """Like `exists`, but ignore a function of that name, such as `concord_queue_record`."""
+    if not exists(schema_editor, name):
+        return False
+    introspection = schema_editor.connection.introspection
+    return schema_editor.collect_sql or name in introspection.table_names(include_views=True)
+
+
 class RunPostgreSQL(RunSchemaCode):
     """Runs idempotent SQL in each PostgreSQL database that has the table or function `requires`."""
 

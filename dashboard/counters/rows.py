@@ -14,12 +14,12 @@ from typing import Any, Final
 from django.utils.translation import gettext as _
 
 from coordination.counters.core.events import change_kind, counter_key
+from coordination.counters.core.types import DELETED
 
 from ..format.timestamps import epoch_ms
 from ..limits import COUNTING_MS
 from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
 from ..lists.globs import matches_any_glob
-from coordination.counters.core.types import DELETED
 
 RATE_MS = 60_000
 """The time window, in milliseconds, over which a counter's changes per second are computed."""

@@ -5,6 +5,7 @@ from typing import Final
 from django.db.models import Case, F, Q, TextField, Value, When
 from django.db.models.fields.json import KT
 from django.db.models.lookups import Exact
+
 from coordination.counters.core.types import DELETED
 
 STORED_STATE: Final = Case(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from functools import cache
 
 from django.db import connections
 
@@ -25,10 +26,11 @@ def run(stop: threading.Event, *, round_pause_s: float = ROUND_PAUSE_S) -> None:
     Unreachable databases are left for the next pass.
     """
     unfinished: JobSequence | None = None
+    witness_pruner = cache(StaleWitnessPruner)  # Each keeps its pause from round to round.
 
     def step() -> int:
         nonlocal unfinished
-        unfinished = unfinished or JobSequence(*_steps())
+        unfinished = unfinished or JobSequence(*_steps(witness_pruner))
         if not (done := unfinished.step()):
             unfinished = None
         return done
@@ -47,7 +49,7 @@ def run_once() -> None:
 
     Raises the errors of the coordinator's database.
     """
-    for step in _steps():
+    for step in _steps(StaleWitnessPruner):
         while step():
             pass
 
@@ -65,10 +67,10 @@ def databases() -> list[str]:
     return sorted(used & set(connections.databases))
 
 
-def _steps() -> list[Callable[[], int]]:
+def _steps(witness_pruner: Callable[[str], StaleWitnessPruner]) -> list[Callable[[], int]]:
     return [
         skip_audits,
         TransactionPruner().step,
-        *(StaleWitnessPruner(using).step for using in databases()),
+        *(witness_pruner(using).step for using in databases()),
         prune_registers,
     ]

@@ -24,13 +24,17 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.kernel.transaction_ids import node_of, parse_branch_gid
+from coordination.runtime import clock
 from coordination.transactions.branches import result_rows
 from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, STARTED, TRY
 from coordination.transactions.branches.precommit import OP as PRECOMMIT
+from coordination.transactions.recovery.branch_scan import BranchScan
 from coordination.transactions.recovery.pruner import RETAIN_REASON
 from coordination.transactions.stores.tables import Barrier, Witness
 
 PAGE = 1_000
+KEPT_ROWS_PER_S = 100
+"""After a pass, the pruner pauses a second for this many rows that it has read and kept."""
 # Byte order, which the LIKE index uses. "." is the character after "-".
 NODES_HERE = """
 SELECT n FROM unnest(%s::text[]) AS n WHERE EXISTS (
@@ -54,7 +58,10 @@ class StaleWitnessPruner:
 
     def __init__(self, using: str) -> None:
         self.using = using
-        self._witness, self._barrier = "", ""
+        self._witness = BranchScan()
+        self._barrier = BranchScan()
+        self._kept = 0
+        self._paused_until = clock.monotonic()
 
     def step(self) -> int:
         """Scan the next page of both bookkeeping tables, and delete the rows of pruned
@@ -65,8 +72,23 @@ class StaleWitnessPruner:
         complete. Raises the errors of Django or `database.run`, for this database or the
         coordinator's.
         """
+        if clock.monotonic() < self._paused_until:
+            return 0
         horizon = self._now() - timedelta(milliseconds=conf.current().transactions.retention_ms)
-        return self._witnesses(horizon) + self._barriers(horizon)
+        read = 0
+        if not self._witness.is_done:
+            read += self._witnesses(horizon)
+        if not self._barrier.is_done:
+            read += self._barriers(horizon)
+        if not read:
+            self._end_pass()
+        return read
+
+    def _end_pass(self) -> None:
+        self._paused_until = clock.monotonic() + self._kept // KEPT_ROWS_PER_S
+        self._witness = BranchScan()
+        self._barrier = BranchScan()
+        self._kept = 0
 
     def _now(self) -> datetime:
         """Return the database server's time on PostgreSQL, and otherwise this process's time."""
@@ -80,10 +102,10 @@ class StaleWitnessPruner:
 
     def _witnesses(self, horizon: datetime) -> int:
         table = Witness.objects.using(self.using)
-        page = table.filter(branch_gid__gt=self._witness).order_by("branch_gid")
+        page = table.filter(self._witness.remaining).order_by("branch_gid")
         with translate_connection_errors(self.using):
             rows = list(page.values_list("branch_gid", "at", "seen_at")[:PAGE])
-        self._witness = rows[-1][0] if rows else ""
+        self._witness.advance(rows[-1][0] if len(rows) == PAGE else None, horizon)
         old = {gid: seen_at for gid, at, seen_at in rows if at < horizon}
         pruned, foreign = _classify(old)
         first_seen = [gid for gid in foreign if old[gid] is None]
@@ -93,16 +115,17 @@ class StaleWitnessPruner:
                 table.filter(branch_gid__in=first_seen, seen_at=None).update(seen_at=Now())
             if deletable := [*pruned, *expired]:
                 table.filter(branch_gid__in=deletable, at__lt=horizon).delete()
+        self._kept += len(rows) - len(deletable)
         return len(rows)
 
     def _barriers(self, horizon: datetime) -> int:
         table = Barrier.objects.using(self.using)
-        page = table.filter(branch_gid__gt=self._barrier).order_by("branch_gid")
+        page = table.filter(self._barrier.remaining).order_by("branch_gid")
         with translate_connection_errors(self.using):
             gids = list(page.values_list("branch_gid", flat=True).distinct()[:PAGE])
             rows = table.filter(branch_gid__in=gids)
             barriers = list(rows.values_list("branch_gid", "op", "reason", "at"))
-        self._barrier = gids[-1] if gids else ""
+        self._barrier.advance(gids[-1] if len(gids) == PAGE else None, horizon)
         ops: dict[str, dict[str, str]] = {}
         for gid, op, reason, _ in barriers:
             ops.setdefault(gid, {})[op] = reason
@@ -112,6 +135,7 @@ class StaleWitnessPruner:
         if deletable := [*pruned, *foreign]:
             with translate_connection_errors(self.using):
                 table.filter(branch_gid__in=deletable, at__lt=horizon).delete()
+        self._kept += len(gids) - len(deletable)
         return len(gids)
 
 

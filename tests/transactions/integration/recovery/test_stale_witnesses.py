@@ -8,6 +8,9 @@ from django.test import override_settings
 from django.utils import timezone
 
 from coordination import distributed_transaction
+from coordination.kernel.transaction_ids import keyed_gid, make_gid
+from coordination.observing.polling_loop import drain
+from coordination.transactions.recovery import stale_witnesses
 from coordination.transactions.recovery.pruner import RetainReason, TransactionPruner
 from coordination.transactions.stores.tables import Barrier, Transaction, Witness
 from tests.support.databases import ALIASES
@@ -40,6 +43,23 @@ def test_reserved_branch_is_never_pruned() -> None:
     forget()
 
     assert left("bank_b") == 1
+
+
+def test_scan_skips_young_rows_and_pauses_for_those_that_it_read(monkeypatch) -> None:
+    monkeypatch.setattr(stale_witnesses, "PAGE", 2)
+    monkeypatch.setattr(stale_witnesses, "KEPT_ROWS_PER_S", 0.001)
+    now = timezone.now()
+    young = [make_gid("bank", int(now.timestamp()) - n, bytes(8)) for n in range(10, 60)]
+    old = [make_gid("bank", 1, bytes(8)), keyed_gid("bank", "move", "1")]
+    Witness.objects.using("bank_b").bulk_create(
+        Witness(branch_gid=f"cc:{gid}:1", kind="W", at=at)
+        for gids, at in ((young, now), (old, now - timedelta(days=400)))
+        for gid in gids
+    )
+    pruner = stale_witnesses.StaleWitnessPruner("bank_b")
+
+    assert [drain(pruner.step), drain(pruner.step)] == [3, 0]
+    assert left("bank_b") == len(young)
 
 
 def test_scan_prunes_a_witness_without_rows() -> None:

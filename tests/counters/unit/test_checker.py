@@ -179,3 +179,12 @@ def test_record_matches_its_events_despite_repeats_and_reloads(amounts: list[int
         assert CounterRecordState.from_row(row) == record
     assert (record.value, record.writes, record.gap) == (sum(amounts), len(amounts), False)
     assert sum(record.rates.values()) == record.changes == len(amounts)
+
+
+def test_a_saved_deletion_ends_with_a_write_that_an_older_auditor_checks() -> None:
+    saved = CounterAuditState("redis a", known=True, writes=2, is_deleted=True).as_json()
+    assert saved.keys() == {"era", "known", "value", "writes", "base", "sum", "found"}
+
+    absent = CounterReading(0, 0)
+    assert CounterAuditState.from_json("redis a", 2, saved).matches(absent)
+    assert not CounterAuditState.from_json("redis a", 3, saved | {"writes": 3}).matches(absent)

@@ -8,7 +8,7 @@ from typing import NamedTuple, Self
 from coordination.counters.core.capacity_holds import HoldTotals, hold_totals
 
 
-class Deletion(NamedTuple):
+class NodeDeletion(NamedTuple):
     """The deletion that made a counter's znode a tombstone."""
 
     marker: str
@@ -42,14 +42,14 @@ class CounterNode:
 
     An amount is replaced by None once it has been added to the counter.
     """
-    deletion: Deletion | None = None
+    deletion: NodeDeletion | None = None
     """The last deletion. It ends with the next version, and when a process of 0.4 writes."""
 
     @classmethod
     def parse(cls, data: bytes, *, initial: int) -> Self:
         """Parse the result of `packed`. A deleted counter gets the value `initial`."""
         value, version, bucket, since_ms, *optional = json.loads(data)
-        deletion = Deletion(optional[1], version, value) if len(optional) > 1 else None
+        deletion = NodeDeletion(optional[1], version, value) if len(optional) > 1 else None
         return cls(
             value=initial if deletion else value,
             version=version,
@@ -68,7 +68,7 @@ class CounterNode:
 
     @property
     def marker(self) -> str:
-        """The `Deletion.marker` of a deleted counter, and otherwise an empty string."""
+        """The `NodeDeletion.marker` of a deleted counter, and otherwise an empty string."""
         if self.deletion and self.deletion.version == self.version:
             return self.deletion.marker
         return ""

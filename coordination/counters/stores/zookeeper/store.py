@@ -3,7 +3,7 @@
     /concord/counters/<name>              the counter; see `CounterNode`
     /concord/counters/<name>/e/<version>  the event of a version; only the latest are retained
     /concord/counters/<name>/o/<n>/<id>   the result of a call with an op id
-    /concord/counters/<name>/d-<random>   exists while the counter is deleted; see `Deletion`
+    /concord/counters/<name>/d-<random>   exists while the counter is deleted; see `NodeDeletion`
 
 One atomic ZooKeeper `multi` writes a change, its event and its result. It checks the version of the
 counter's node, so the server rejects it if the counter has changed since it was read. A delayed
@@ -49,7 +49,7 @@ from coordination.counters.core.types import (
     CounterReading,
     CounterRules,
 )
-from coordination.counters.stores.zookeeper.node import CounterNode, Deletion
+from coordination.counters.stores.zookeeper.node import CounterNode, NodeDeletion
 from coordination.counters.stores.zookeeper.tombstones import ZooKeeperCounterTombstones
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock
@@ -254,7 +254,7 @@ class CounterCall:
         has_only_results = not state.version and (change.op_id or snapshot.version is not None)
         if result.status is not ChangeStatus.DONE and not has_only_results:
             return result, state
-        deletion = Deletion(f"d-{secrets.token_hex(8)}", result.version, result.value)
+        deletion = NodeDeletion(f"d-{secrets.token_hex(8)}", result.version, result.value)
         return result, replace(state, version=result.version, deletion=deletion)
 
     def _marker_steps(self, old: str, new: str) -> list[Step]:

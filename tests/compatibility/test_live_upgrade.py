@@ -168,9 +168,9 @@ def test_upgrade_from_0_4_and_the_way_back(site):
     old = site.install("0.4.0")
     new = Deployment(site)
     old.start_roles()
+    old.start_traffic()
     new.start_roles()
     new.roles.wait_for("waiting for Concord's migrations", count=3)
-    old.start_traffic()
 
     new.migrate()
     new.start_traffic()

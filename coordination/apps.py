@@ -59,8 +59,8 @@ class CoordinationConfig(AppConfig):
 
         telemetry.install()
         patches.import_first_in_shell(self.name)
-        post_migrate.connect(sequence_repair.advance_after_migrate, sender=self)
         dump_and_flush_hooks.install(self)
+        post_migrate.connect(sequence_repair.advance_after_migrate, sender=self)
         post_migrate.connect(groups.create_permissions_and_groups, sender=self)
         post_migrate.connect(abandoned_data_warning.warn_after_migrate, sender=self)
         testmode.remember_development_databases()

@@ -38,5 +38,5 @@ def advance_after_migrate(*, using: str, verbosity: int = 1, **kwargs: Any) -> N
                     f"{error}. Run migrate as the role that owns Concord's tables."
                 ) from error
             if verbosity:
-                output = kwargs.get("stdout", sys.stdout)
+                output = kwargs.get("stdout") or sys.stdout
                 output.write(f"  Advanced the sequence {name} past {highest}.\n")

@@ -31,6 +31,7 @@ DEFAULT_PAGES = (
     "queues/",
     "dead-letters/database/tasks.default",
     "workers/",
+    "task-summary/",
     "schedule/",
     "verdicts/atomicity/",
     "interventions/",

@@ -65,8 +65,9 @@ def with_outage_page(
             # A web server waits for its requests before it stops, so no query may wait for ever.
             with statement_deadlines():
                 response = BaseHandler().make_view_atomic(route.callback)(request, *args, **kwargs)
-                is_lazy = isinstance(response, SimpleTemplateResponse)
-                return response.render() if is_lazy else response
+                if isinstance(response, SimpleTemplateResponse):
+                    return response.render()
+                return response
         except Exception as error:
             if (title := _diagnose(error)) is None:
                 raise

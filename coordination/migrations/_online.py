@@ -42,7 +42,7 @@ class OnlineMigration(migrations.Migration):
         cls.atomic = not any(_adds_index(operation) for operation in cls.operations)
         for operation in cls.operations:
             if isinstance(operation, RunSchemaCode):
-                operation.reduces_to_sql = True
+                operation.reduces_to_sql = True  # type: ignore[misc]
 
     def apply(
         self,

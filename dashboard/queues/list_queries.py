@@ -139,7 +139,8 @@ def _records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[QueueRe
     )
     if any(term.key == "state" for term in row_filter.terms):
         queryset = queryset.annotate(shown=_state_expression(now_ms))
-    return queryset.filter(filter_to_q(row_filter, _condition))
+    matching: QuerySet[QueueRecord] = queryset.filter(filter_to_q(row_filter, _condition))
+    return matching
 
 
 def _condition(term: FilterTerm) -> Q:

@@ -88,6 +88,6 @@ def _expression(text: str, field: Field[Any, Any], params: tuple[Any, ...] = ())
 
 
 def _with_key(tasks: QuerySet[Any], key_sql: str, value: object) -> QuerySet[Any]:
-    keyed = tasks.alias(key=_expression(key_sql, BigIntegerField()))
+    keyed: QuerySet[Any] = tasks.alias(key=_expression(key_sql, BigIntegerField()))
     # With `=`, the index on `enqueued_at` alone would have this order too.
     return keyed.filter(key__gte=value, key__lte=value).order_by("-key", "-enqueued_at")

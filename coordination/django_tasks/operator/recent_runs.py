@@ -98,5 +98,7 @@ def _newest_by_key(key: str, time: str, condition: str) -> Sql:
 
 
 def _ranked(tasks: QuerySet[Any]) -> QuerySet[Any]:
-    group = ["task", "status", Least("attempts", 2)]
-    return tasks.alias(rank=Window(RowNumber(), partition_by=group, order_by="-changed_at"))
+    group = ("task", "status", Least("attempts", 2))
+    rank = Window(RowNumber(), partition_by=group, order_by="-changed_at")
+    ranked: QuerySet[Any] = tasks.alias(rank=rank)
+    return ranked

@@ -1,8 +1,0 @@
-"""Reserves this migration's number."""
-
-from django.db import migrations
-
-
-class Migration(migrations.Migration):
-    dependencies = [("coordination", "0069_rare_comparisons")]
-    operations = []

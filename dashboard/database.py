@@ -89,7 +89,9 @@ def _execute_with_timeout(
         if params and connection.features.uses_server_side_binding:
             sql, params = connection.ops.compose_sql(sql, params), None
         timeout = f"SET LOCAL statement_timeout = {int(seconds * 1000)}"
-        cursor.execute(f"{timeout}; {sql}", params, prepare=False)
+        # On a large table, PostgreSQL may compile a query for longer than it would run.
+        cursor.execute(f"{timeout}; SET LOCAL jit = off; {sql}", params, prepare=False)
+        cursor.nextset()
         cursor.nextset()
     return cursor
 

@@ -16,7 +16,7 @@ from coordination.django_tasks.operator import scopes
 from coordination.django_tasks.operator.arguments import read_arguments
 from coordination.django_tasks.operator.details import due_at
 from coordination.django_tasks.operator.last_errors import read_last_errors
-from coordination.django_tasks.operator.states import attempt_count, listed_tasks
+from coordination.django_tasks.operator.states import attempt_count, in_states, listed_tasks
 from coordination.django_tasks.tables import call_text
 
 from ..database import query_timeout
@@ -36,7 +36,7 @@ Arguments and tracebacks are left out, because they can be large.
 
 def all_tasks(using: str) -> QuerySet[Any]:
     """Return a database's tasks, annotated with the columns of the list."""
-    is_lost = Q(status="RUNNING") & Q(state="failed")
+    is_lost = Q(status="RUNNING") & in_states(["failed"], using=using)
     tasks: QuerySet[Any] = listed_tasks(using).annotate(
         attempts=attempt_count(),
         run_after=call_text("run_after"),

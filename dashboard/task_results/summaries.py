@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import TaskBackends
-from coordination.django_tasks.core.run_summaries import RunSummary, summarize
+from coordination.django_tasks.core.run_summaries import TaskSummary, summarize
 from coordination.django_tasks.operator.last_errors import read_last_errors
 from coordination.django_tasks.operator.recent_runs import recent_runs
 
@@ -46,7 +46,7 @@ _SORTS: Final = tuple(
 class SummaryItem:
     """One line of the summary page."""
 
-    summary: RunSummary
+    summary: TaskSummary
     error: str
     list_url: str
     """It ends with the filter, so that the template can add a term."""

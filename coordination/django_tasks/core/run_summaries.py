@@ -50,7 +50,7 @@ class RunCount(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RunSummary:
+class TaskSummary:
     """The recent runs of one task name."""
 
     task: str
@@ -71,7 +71,7 @@ class RunSummary:
         return (self.failure_rate or 0) >= MOSTLY_FAILING
 
 
-def summarize(runs: Iterable[TaskRun], *, group_max: int) -> list[RunSummary]:
+def summarize(runs: Iterable[TaskRun], *, group_max: int) -> list[TaskSummary]:
     """Return a summary for each name: mostly failing ones first, then by failures and duration.
 
     `runs` has the newest of each name's groups, and more than `group_max` if the group has more.
@@ -83,11 +83,11 @@ def summarize(runs: Iterable[TaskRun], *, group_max: int) -> list[RunSummary]:
     return sorted(summaries, key=_severity, reverse=True)
 
 
-def _severity(summary: RunSummary) -> tuple[bool, int, int]:
+def _severity(summary: TaskSummary) -> tuple[bool, int, int]:
     return summary.is_mostly_failing, summary.failed_attempts.value, summary.mean_ms or 0
 
 
-def _summary(newest_first: Sequence[TaskRun], group_max: int) -> RunSummary:
+def _summary(newest_first: Sequence[TaskRun], group_max: int) -> TaskSummary:
     counted, beyond = _split_at_limit(newest_first, group_max)
     by_state = Counter(run.state for run in counted)
     capped_states = {run.state for run in beyond}
@@ -96,7 +96,7 @@ def _summary(newest_first: Sequence[TaskRun], group_max: int) -> RunSummary:
     # Comparing a day's failures with the last minute's successes would overstate the rate.
     comparable = [run for run in counted if not beyond or run.changed_at >= beyond[0].changed_at]
     failures = sum(run.failures for run in counted)
-    return RunSummary(
+    return TaskSummary(
         task=counted[0].task,
         runs=RunCount(len(counted), bool(beyond)),
         running=RunCount(by_state["running"], "running" in capped_states),

@@ -14,7 +14,7 @@ from django.db.models import BigIntegerField, BooleanField, Field, Func, Q, Quer
 from django.db.models.expressions import RawSQL
 
 from coordination.django_tasks.operator import indexes
-from coordination.django_tasks.operator.indexes import Stage
+from coordination.django_tasks.operator.indexes import TaskStage
 
 
 class Sql(NamedTuple):
@@ -28,14 +28,14 @@ class Sql(NamedTuple):
         return Sql(template.format(self.text), (*self.params, *later_params))
 
 
-def by_stage(tasks: QuerySet[Any], stage: Stage) -> QuerySet[Any]:
+def by_stage(tasks: QuerySet[Any], stage: TaskStage) -> QuerySet[Any]:
     """Return the tasks of one stage, newest first."""
     return _with_key(tasks, indexes.STAGE, int(stage))
 
 
-def by_name(tasks: QuerySet[Any], name: str, stage: Stage) -> QuerySet[Any]:
+def by_name(tasks: QuerySet[Any], name: str, stage: TaskStage) -> QuerySet[Any]:
     """Return the tasks of one name and stage, newest first."""
-    if stage is Stage.RUNNING:
+    if stage is TaskStage.RUNNING:
         return by_stage(tasks.filter(task=name), stage)
     key = Func(Value(name), int(stage), function="hashtextextended", output_field=BigIntegerField())
     return _with_key(tasks.filter(condition(indexes.IS_NOT_RUNNING)), indexes.NAME_KEY, key)

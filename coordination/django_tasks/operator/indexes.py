@@ -14,7 +14,7 @@ from enum import IntEnum
 from typing import Final
 
 
-class Stage(IntEnum):
+class TaskStage(IntEnum):
     """As much of a task's state as does not depend on the current time."""
 
     IMMEDIATE = 1

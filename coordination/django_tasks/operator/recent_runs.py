@@ -84,7 +84,7 @@ def _indexed_runs(since: datetime, using: str) -> tuple[Sql, int]:
     share = RUNS_MAX // max(len(queued) + len(finished), 1)
     group_max = min(max(share, GROUP_MIN), COUNT_MAX)
     # The workers' slots bound the running tasks.
-    running = limited(by_stage(listed_tasks(using), indexes.Stage.RUNNING), RUNS_MAX)
+    running = limited(by_stage(listed_tasks(using), indexes.TaskStage.RUNNING), RUNS_MAX)
     queries = [
         Sql(_RUNS_OF_GROUPS, (queued, "-infinity", group_max + 1)),
         Sql(_RUNS_OF_GROUPS, (finished, since, group_max + 1)),

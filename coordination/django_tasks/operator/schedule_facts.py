@@ -9,7 +9,7 @@ from django.db import connections
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.message_body import ENCODED
-from coordination.django_tasks.operator.indexes import IS_NOT_RUNNING, NAME_KEY, Stage
+from coordination.django_tasks.operator.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStage
 from coordination.django_tasks.schedule import repository
 from coordination.django_tasks.schedule.declarations import periodic_tasks
 from coordination.django_tasks.schedule.status import OVERDUE_US
@@ -27,7 +27,7 @@ SEARCHED_TASKS_MAX: Final = 500
 
 _LATEST_RUNS: Final = f"""
 SELECT run.id FROM unnest(%s::text[]) AS name,
-    unnest(ARRAY[{Stage.RETRYING}, {Stage.FAILED}, {Stage.SUCCESSFUL}]) AS stage, LATERAL (
+    unnest(ARRAY[{TaskStage.RETRYING}, {TaskStage.FAILED}, {TaskStage.SUCCESSFUL}]) AS stage, LATERAL (
     SELECT id FROM concord_task
     WHERE {NAME_KEY} = hashtextextended(name, stage) AND {IS_NOT_RUNNING}
     ORDER BY enqueued_at DESC LIMIT {FAILING_RUNS}) AS run

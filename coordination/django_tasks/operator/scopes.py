@@ -18,19 +18,19 @@ from coordination.admin_base.windows import COUNT_MAX, Coverage, Window, up_to_c
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks.operator import index_scans
 from coordination.django_tasks.operator.index_scans import Sql, found_by, limited, union, values_of
-from coordination.django_tasks.operator.indexes import Stage, due_ranges
+from coordination.django_tasks.operator.indexes import TaskStage, due_ranges
 from coordination.django_tasks.operator.states import STATE_LABELS, in_states, listed_tasks
 from coordination.runtime.datetimes import for_database
 
 ALL_STATES: Final = frozenset(STATE_LABELS)
 _STATES_BY_STAGE: Final = {
-    Stage.IMMEDIATE: {"waiting"},
-    Stage.DEFERRED: {"waiting", "scheduled"},
-    Stage.RETRYING: {"retrying"},
-    Stage.RUNNING: {"running", "retrying", "failed"},
-    Stage.FAILED: {"failed"},
-    Stage.CANCELLED: {"cancelled"},
-    Stage.SUCCESSFUL: {"successful"},
+    TaskStage.IMMEDIATE: {"waiting"},
+    TaskStage.DEFERRED: {"waiting", "scheduled"},
+    TaskStage.RETRYING: {"retrying"},
+    TaskStage.RUNNING: {"running", "retrying", "failed"},
+    TaskStage.FAILED: {"failed"},
+    TaskStage.CANCELLED: {"cancelled"},
+    TaskStage.SUCCESSFUL: {"successful"},
 }
 _COUNT: Final = "SELECT count(*) FROM ({}) scan"
 
@@ -126,12 +126,12 @@ class TaskScope:
             wanted = states & self.states
             if wanted == states:
                 yield from self._stage_scans(tasks, stage)
-            elif wanted and stage is Stage.DEFERRED:
+            elif wanted and stage is TaskStage.DEFERRED:
                 yield from self._deferred_scans(tasks, is_due="waiting" in wanted)
             elif wanted:
                 yield from self._stage_scans(tasks.filter(state__in=wanted), stage)
 
-    def _stage_scans(self, tasks: QuerySet[Any], stage: Stage) -> list[QuerySet[Any]]:
+    def _stage_scans(self, tasks: QuerySet[Any], stage: TaskStage) -> list[QuerySet[Any]]:
         if self.names is None:
             return [index_scans.by_stage(tasks, stage)]
         return [index_scans.by_name(tasks, name, stage) for name in self.names]
@@ -143,7 +143,7 @@ class TaskScope:
             (count,) = values_of([limited(by_due, COUNT_MAX).inside(_COUNT)], self.using)
             if count == COUNT_MAX:
                 in_range = tasks.filter(index_scans.condition(due_range))
-                yield from self._stage_scans(in_range, Stage.DEFERRED)
+                yield from self._stage_scans(in_range, TaskStage.DEFERRED)
                 continue
             has_name = Q() if self.names is None else Q(task__in=self.names)
             few = tasks.filter(found_by(limited(by_due, sys.maxsize)), has_name)
@@ -179,7 +179,7 @@ def _unordered_scans(tasks: QuerySet[Any], state: str) -> Iterator[QuerySet[Any]
     for stage, states in _STATES_BY_STAGE.items():
         if states == {state}:
             yield index_scans.by_stage(tasks, stage)
-        elif state in states and stage is Stage.DEFERRED:
+        elif state in states and stage is TaskStage.DEFERRED:
             for due_range in _due_ranges(is_due=state == "waiting"):
                 yield index_scans.by_due(tasks, due_range)
         elif state in states:

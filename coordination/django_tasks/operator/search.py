@@ -25,7 +25,7 @@ _BATCH: Final = 900
 
 
 @dataclass(slots=True)
-class SearchResult:
+class TaskSearchResult:
     """The tasks that a search has found, and those that it could not examine."""
 
     ids: list[str] = field(default_factory=list)
@@ -54,14 +54,14 @@ class SearchResult:
 
 def search_tasks(
     tasks: QuerySet[Any], wanted: Sequence[str], unwanted: Sequence[str] = ()
-) -> SearchResult:
+) -> TaskSearchResult:
     """Search a query of `listed_tasks()` for tasks with every wanted text and no unwanted one."""
     newest = tasks.order_by("-enqueued_at").values_list("pk", "task", "enqueued_at", named=True)
     rows = list(newest[: ARGUMENTS_MAX + 1])
     total = min(len(rows), ARGUMENTS_MAX)
     required = [_SearchText(text) for text in wanted]
     forbidden = [_SearchText(text) for text in unwanted]
-    result = SearchResult()
+    result = TaskSearchResult()
     searched = 0
     chars = 0
     while searched < total and chars < _TOTAL_CHARS_MAX:

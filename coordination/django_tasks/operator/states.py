@@ -65,7 +65,7 @@ FAILED_STATES: Final = _allowing(TaskEvent.RETRY)
 
 def listed_tasks(using: str) -> QuerySet[Any]:
     """Return a database's tasks, annotated with `state`, `task`, `queue_name` and `backend`."""
-    cases = [When(condition, then=Value(state)) for state, condition in _conditions(using).items()]
+    cases = [When(_condition(state, using), then=Value(state)) for state in STATE_LABELS]
     return TaskRow.objects.using(using).annotate(
         state=Case(*cases, default=Lower("status"), output_field=TextField()),
         task=Replace(call_text("task"), Value("#encoded"), output_field=TextField()),
@@ -81,8 +81,7 @@ def attempt_count() -> Func:
 
 def in_states(states: Collection[str], *, using: str) -> Q:
     """Return the condition for tasks in any of `states`. Unlike `state`, it can use an index."""
-    conditions = _conditions(using)
-    return Q(*(conditions[state] for state in states), _connector=Q.OR)
+    return Q(*(_condition(state, using) for state in states), _connector=Q.OR)
 
 
 def with_status(status: str) -> Q:
@@ -92,20 +91,16 @@ def with_status(status: str) -> Q:
     return Q(status=status)
 
 
-def _conditions(using: str) -> dict[str, Q]:
-    """Return each state's condition. As in `get_result()`, an attempt fails with its heartbeat."""
-    conditions = {}
-    for name, shown in _SHOWN_STATES.items():
-        alternatives = dict.fromkeys(
-            with_status(facts.status) & row_states.in_any({state}, using=using)
-            for state, facts in DEFINITIONS.items()
-            if reported(state) in shown
-        )
-        conditions[name] = Q(*alternatives, _connector=Q.OR)
+def _condition(name: str, using: str) -> Q:
+    """Return a state's condition. As in `get_result()`, an attempt fails with its heartbeat."""
+    alternatives = dict.fromkeys(
+        with_status(facts.status) & row_states.in_any({state}, using=using)
+        for state, facts in DEFINITIONS.items()
+        if reported(state) in _SHOWN_STATES[name]
+    )
+    condition = Q(*alternatives, _connector=Q.OR)
     is_deferred = Q(_IsFuture(call_text("run_after")))
-    conditions["scheduled"] &= is_deferred
-    conditions["waiting"] &= ~is_deferred
-    return conditions
+    return condition & {"scheduled": is_deferred, "waiting": ~is_deferred}.get(name, Q())
 
 
 class _JsonLength(Func):

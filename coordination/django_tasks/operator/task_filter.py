@@ -13,7 +13,7 @@ from django.utils.translation import gettext
 from coordination.admin_base.windows import Coverage, Window
 from coordination.django_tasks.operator import selection
 from coordination.django_tasks.operator.scopes import TaskScope
-from coordination.django_tasks.operator.search import SearchResult, search_tasks
+from coordination.django_tasks.operator.search import TaskSearchResult, search_tasks
 from coordination.django_tasks.operator.states import listed_tasks
 
 
@@ -36,7 +36,7 @@ class TaskFilter:
         return self.scope.cover(self.window)
 
     @cached_property
-    def search(self) -> SearchResult | None:
+    def search(self) -> TaskSearchResult | None:
         """The result of the search for text, if the filter has any."""
         if not (self.wanted or self.unwanted):
             return None

@@ -27,7 +27,8 @@ SEARCHED_TASKS_MAX: Final = 500
 
 _LATEST_RUNS: Final = f"""
 SELECT run.id FROM unnest(%s::text[]) AS name,
-    unnest(ARRAY[{TaskStage.RETRYING}, {TaskStage.FAILED}, {TaskStage.SUCCESSFUL}]) AS stage, LATERAL (
+    unnest(ARRAY[{TaskStage.RETRYING}, {TaskStage.FAILED}, {TaskStage.SUCCESSFUL}]) AS stage,
+LATERAL (
     SELECT id FROM concord_task
     WHERE {NAME_KEY} = hashtextextended(name, stage) AND {IS_NOT_RUNNING}
     ORDER BY enqueued_at DESC LIMIT {FAILING_RUNS}) AS run

@@ -13,7 +13,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils import timezone
 
-from coordination.admin_base.windows import WINDOW_KEY, Coverage, Window
+from coordination.admin_base.windows import WINDOW_KEY, Coverage, RowWindow
 
 _PERIOD_DAYS_MAX: Final = {"year": 366, "month": 31, "day": 1}
 
@@ -88,7 +88,7 @@ class WindowedChangeList(ChangeList):
 
     def _cover(self, request: HttpRequest, exclude_parameters: Any = None) -> Coverage:
         try:
-            window = Window.parse(request.GET.get(WINDOW_KEY, str(Window())))
+            window = RowWindow.parse(request.GET.get(WINDOW_KEY, str(RowWindow())))
         except ValueError as error:
             messages.error(request, str(error))
             raise IncorrectLookupParameters(error) from error

@@ -34,13 +34,13 @@ def up_to_cap(rows: QuerySet[Any]) -> QuerySet[Any, Any]:
 
 
 @dataclass(frozen=True, slots=True)
-class Window:
+class RowWindow:
     """How many of the newest rows a search or sort covers. None stands for all rows."""
 
     rows: int | None = field(default_factory=lambda: WINDOW_ROWS)
 
     @classmethod
-    def parse(cls, text: str) -> Window:
+    def parse(cls, text: str) -> RowWindow:
         """Parse a number of rows or `all`. Raise ValueError for any other text."""
         if text == _ALL:
             return cls(None)
@@ -53,9 +53,9 @@ class Window:
         return _ALL if self.rows is None else str(self.rows)
 
     @property
-    def wider(self) -> Window:
+    def wider(self) -> RowWindow:
         """The window that a page offers next."""
-        return self if self.rows is None else Window(self.rows * WIDENING_FACTOR)
+        return self if self.rows is None else RowWindow(self.rows * WIDENING_FACTOR)
 
     def cover(self, scope: QuerySet[Any], column: str, *, also: Q | None = None) -> Coverage:
         """Find the newest rows of `scope` by an indexed column, with one query.
@@ -77,7 +77,7 @@ class Window:
 class Coverage:
     """The rows that a window covers. By default, these are all rows."""
 
-    window: Window = field(default_factory=lambda: Window(None))
+    window: RowWindow = field(default_factory=lambda: RowWindow(None))
     start: Any = None
     """The oldest value of the window's column that is covered, or None if all are."""
     condition: Q = field(default_factory=Q)

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.windows import WINDOW_KEY, Window
+from coordination.admin_base.windows import WINDOW_KEY, RowWindow
 
 from ..format import timestamps
 from ..limits import FILTER_CHARS, FILTER_TERMS
@@ -153,14 +153,14 @@ class RowFilter:
         return [term.values[0] for term in self.terms if term.key == "text" and not term.negated]
 
     @property
-    def window(self) -> Window:
+    def window(self) -> RowWindow:
         """The window that the last `window:` term asks for, or else the default one."""
         sizes = [term.values[0] for term in self.terms if term.key == WINDOW_KEY]
-        return Window.parse(sizes[-1]) if sizes else Window()
+        return RowWindow.parse(sizes[-1]) if sizes else RowWindow()
 
-    def with_window(self, window: Window) -> RowFilter:
+    def with_window(self, window: RowWindow) -> RowFilter:
         """Return a copy that asks for another window. The default one needs no term."""
-        if window == Window():
+        if window == RowWindow():
             return RowFilter(terms=self.conditions)
         term = FilterTerm(key=WINDOW_KEY, values=(str(window),))
         return RowFilter(terms=(*self.conditions, term))
@@ -337,7 +337,7 @@ def _check_range(terms: list[FilterTerm]) -> None:
 
 def _window_term(value: str) -> FilterTerm:
     try:
-        return FilterTerm(key=WINDOW_KEY, values=(str(Window.parse(value)),))
+        return FilterTerm(key=WINDOW_KEY, values=(str(RowWindow.parse(value)),))
     except ValueError as error:
         raise FilterError(str(error)) from None
 

@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, TypeVar
 from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 
-from coordination.admin_base.windows import Coverage, Window
+from coordination.admin_base.windows import Coverage, RowWindow
 
 from ..database import query_timeout
 from .export import ExportValue
@@ -105,7 +105,9 @@ class RecordTable(Generic[Row]):
             records = self.records(using, RowFilter(), now_ms).order_by()
             if self.window is not None:
                 also = self.window.also(using, RowFilter())
-                records = Window().cover(records, self.window.column, also=also).restrict(records)
+                records = (
+                    RowWindow().cover(records, self.window.column, also=also).restrict(records)
+                )
             if isinstance(source, str):
                 matching = records.filter(**{f"{source}__icontains": text})
                 values = set(matching.values_list(source, flat=True)[:_SCANNED_VALUES])

@@ -21,7 +21,7 @@ from django.http import (
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods
 
-from coordination.admin_base.windows import Coverage, Window
+from coordination.admin_base.windows import Coverage, RowWindow
 from coordination.runtime.clock import monotonic
 from coordination.translatable import Text
 
@@ -283,7 +283,7 @@ class ListPage(Generic[Row, Cursor]):
         columns = table.exports
         row_filter = address.row_filter
         if table.window is not None:
-            row_filter = row_filter.with_window(Window(None))
+            row_filter = row_filter.with_window(RowWindow(None))
         now, queries, deadline = _data_ms(), self._queries(address.sort), monotonic() + _EXPORT_S
         # A row that moves between two batches is read twice, so the rows are kept by id.
         values: dict[object, list[object]] = {}

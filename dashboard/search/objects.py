@@ -15,7 +15,7 @@ from django.db.models import Q, QuerySet
 from django.db.models.functions import Length
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.windows import Window
+from coordination.admin_base.windows import RowWindow
 from coordination.caches.observe.records import CacheRecord
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError
@@ -59,7 +59,7 @@ class ObjectSearch:
     """One search: its text and window, its results, and what it left out."""
 
     text: str
-    window: Window
+    window: RowWindow
     results: list[SearchResult] = field(default_factory=list)
     is_complete: bool = True
     """Whether every kind of object could be searched."""
@@ -75,9 +75,9 @@ class ObjectSearch:
         return coverage.restrict(source.records(using, RowFilter(), now_ms()).order_by(*order))
 
 
-def find_objects(text: str, limit: int, window: Window | None = None) -> ObjectSearch:
+def find_objects(text: str, limit: int, window: RowWindow | None = None) -> ObjectSearch:
     """Search for up to `limit` locks, transactions and objects of each other kind."""
-    search = ObjectSearch(text=text, window=window or Window())
+    search = ObjectSearch(text=text, window=window or RowWindow())
     finders = [partial(find, search) for find in _WINDOWED_FINDERS]
     finders += [partial(find, text) for find in _FINDERS]
     for find in finders if text else ():

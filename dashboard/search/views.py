@@ -12,7 +12,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect, JsonRes
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.windows import WINDOW_KEY, Window
+from coordination.admin_base.windows import WINDOW_KEY, RowWindow
 
 from ..counters import views as counter_views
 from ..database import QueryTimeoutError
@@ -81,19 +81,19 @@ def search(request: HttpRequest) -> HttpResponse:
 @viewer_required
 def palette(request: HttpRequest) -> HttpResponse:
     """Return the best search results as JSON, for the command palette."""
-    found = _find(_query(request), _PALETTE_RESULTS, Window())
+    found = _find(_query(request), _PALETTE_RESULTS, RowWindow())
     results = [each.to_json() for each in found.results]
     return JsonResponse(
         {"results": results, "complete": found.is_complete, "window": _window_notice(found)}
     )
 
 
-def _window(request: HttpRequest) -> tuple[Window, str]:
+def _window(request: HttpRequest) -> tuple[RowWindow, str]:
     """Return the requested window, or else the default one and an error message."""
     try:
-        return Window.parse(request.GET.get(WINDOW_KEY, str(Window()))), ""
+        return RowWindow.parse(request.GET.get(WINDOW_KEY, str(RowWindow()))), ""
     except ValueError as error:
-        return Window(), str(error)
+        return RowWindow(), str(error)
 
 
 def _window_notice(found: ObjectSearch) -> str:
@@ -111,7 +111,7 @@ def _query(request: HttpRequest) -> str:
     return "".join(filter(str.isprintable, text))
 
 
-def _find(query: str, limit: int, window: Window) -> ObjectSearch:
+def _find(query: str, limit: int, window: RowWindow) -> ObjectSearch:
     # An id that is copied from a log or from JSON often comes with its quotation marks.
     text = query[1:-1] if query[:1] + query[1:][-1:] in _QUOTES else query
     found = find_objects(text, limit, window)
@@ -131,13 +131,13 @@ def _find_used_pages(text: str) -> list[SearchResult]:
     return [page for page in pages if page.url not in unused_urls]
 
 
-def _matching_lists(query: str, zone: tzinfo, window: Window) -> Iterator[SearchResult]:
+def _matching_lists(query: str, zone: tzinfo, window: RowWindow) -> Iterator[SearchResult]:
     """Yield a link to each list in which the query, read as a filter (`state:held`), finds rows."""
     for page in _LISTS:
         detail = _("all rows that match")
         try:
             row_filter = parse_filter(query, page.grammar, zone)
-            if WINDOW_KEY in page.grammar.keys and window != Window():
+            if WINDOW_KEY in page.grammar.keys and window != RowWindow():
                 row_filter = row_filter.with_window(window)
             if not page.has_match(row_filter):
                 continue

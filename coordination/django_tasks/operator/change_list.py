@@ -13,7 +13,7 @@ from django.http import HttpRequest
 from django.utils.text import smart_split
 
 from coordination.admin_base.change_list import WindowedChangeList
-from coordination.admin_base.windows import WINDOW_KEY, Coverage, Window
+from coordination.admin_base.windows import WINDOW_KEY, Coverage, RowWindow
 from coordination.django_tasks.operator.scopes import TaskScope
 from coordination.django_tasks.operator.task_filter import TaskFilter
 from coordination.kernel.text_sanitizer import storable
@@ -47,7 +47,7 @@ def requested_filter(request: HttpRequest, tasks: QuerySet[Any]) -> TaskFilter:
     )
     return TaskFilter(
         scope=scope.within([query["state"]]) if query.get("state") else scope,
-        window=Window.parse(query.get(WINDOW_KEY, str(Window()))),
+        window=RowWindow.parse(query.get(WINDOW_KEY, str(RowWindow()))),
         unindexed=Q(pk__in=tasks.values("pk")) if tasks.query.has_filters() else Q(),
         wanted=[word.strip('"') for word in smart_split(storable(query.get("q", "")))],
     )

@@ -14,7 +14,7 @@ from typing import Any, Final
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from coordination.admin_base.windows import COUNT_MAX, Coverage, Window, up_to_cap
+from coordination.admin_base.windows import COUNT_MAX, Coverage, RowWindow, up_to_cap
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks.operator import index_scans
 from coordination.django_tasks.operator.index_scans import Sql, found_by, limited, union, values_of
@@ -91,7 +91,7 @@ class TaskScope:
         scans = self._scans(oldest=oldest, beyond=beyond or Q())
         return found_by(union(self._start_of(scan, count, oldest=oldest) for scan in scans))
 
-    def cover(self, window: Window) -> Coverage:
+    def cover(self, window: RowWindow) -> Coverage:
         """Return a window of the newest tasks. Its condition includes that of the scope.
 
         Each stage has a window of its own, or successful tasks would hide the few failed ones.

@@ -10,7 +10,7 @@ from typing import Any
 from django.db.models import Q, QuerySet
 from django.utils.translation import gettext
 
-from coordination.admin_base.windows import Coverage, Window
+from coordination.admin_base.windows import Coverage, RowWindow
 from coordination.django_tasks.operator import selection
 from coordination.django_tasks.operator.scopes import TaskScope
 from coordination.django_tasks.operator.search import TaskSearchResult, search_tasks
@@ -22,7 +22,7 @@ class TaskFilter:
     """The filter of one request. It finds its window and runs its search only once."""
 
     scope: TaskScope
-    window: Window
+    window: RowWindow
     unindexed: Q = field(default_factory=Q)
     wanted: Sequence[str] = ()
     unwanted: Sequence[str] = ()

@@ -5,7 +5,6 @@ import json
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.dashboard.browser.looks import take
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.counters import record
 from tests.support.dashboard.locked_tables import locked
@@ -25,7 +24,6 @@ def test_a_page_is_stale_while_its_list_cannot_be_read(web, open_tab, label):
         with locked("concord_counter_record"):
             expect(page.locator("#live b")).to_contain_text("Stale")
             expect(page.locator("#stale-notice")).to_contain_text("cannot read its data")
-            take(page, "counters-unreadable")
         expect(page.locator("#live b")).to_have_text(label)
         expect(page.locator("#stale-notice")).to_be_hidden()
 

@@ -26,8 +26,10 @@ from tests.support.dashboard.users import signed_in, viewer
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
-# Task results emit no events, so an open task list reads them even while nothing changes.
-RECORDED_LISTS = [name for name in snapshots.GRAMMARS if name != "task-results"]
+# Task results and schedules emit no events, so their pages read them even while nothing changes.
+RECORDED_LISTS = sorted(
+    {*snapshots.GRAMMARS, *snapshots.DOCUMENT_QUERIES} - {"task-results", "schedule"}
+)
 
 
 @pytest.fixture(autouse=True)
@@ -53,7 +55,7 @@ def test_an_idle_poll_of_any_topic_only_checks_access_and_changes():
     queues.record("mails", dead=1)
     caches.record("rates")
     client = signed_in(viewer())
-    lists = ["overview", *RECORDED_LISTS, *snapshots.DOCUMENT_QUERIES]
+    lists = ["overview", *RECORDED_LISTS]
     details = [f"transaction:{story.gid}", "lock:redis lock a", "counter:redis a", "cache:rates"]
     for topics in (lists, [*details, "queue:redis mails", "history:5m all"]):
         for _ in range(3):

@@ -57,6 +57,8 @@ def _is_outdated(using: str, *, if_unknown: bool = False) -> bool:
     names = (module.name for module in pkgutil.iter_modules(migrations.__path__))
     last = max(name for name in names if not name.startswith("_"))
     connection = connections[using]
+    if connection.settings_dict["ENGINE"] == "django.db.backends.dummy":
+        return False
     if connection.in_atomic_block:  # A failed query would break the transaction of a test.
         return False
     try:

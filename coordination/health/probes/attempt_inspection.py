@@ -36,7 +36,7 @@ class AttemptInspection(Inspection):
             by_queue[history.queue].append(history.shifted(now_ms))
         for key, of_queue in by_queue.items():
             failure = find_failure(of_queue, now_ms=now_ms, is_ongoing=key in ongoing)
-            if failure is not None and not _are_messages_gone(key, failure):
+            if failure and (failure.is_dead_lettering or not _are_messages_gone(key, failure)):
                 yield failing_queue(key, failure)
 
 

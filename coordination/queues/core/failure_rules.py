@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
 
-from coordination.queues.core.attempt_history import AttemptHistory, AttemptPeriod
+from coordination.queues.core.attempt_history import AttemptHistory, AttemptPeriod, FailedAttempt
 
 WINDOW_MS: Final = 60_000
 CONFIRM_MS = 30_000
@@ -25,6 +25,8 @@ FAILURES_MIN: Final = 5
 SHARE: Final = 0.6
 SHARE_TO_CLEAR: Final = 0.5
 STOPPED_STREAK: Final = 10
+GOOD_RUN: Final = 10
+"""This many successes end the problem even though one or two messages still fail."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +40,8 @@ class QueueFailure:
     """Whether many messages have failed since the last success."""
     is_final: bool
     """Whether the last failure left a dead letter."""
+    is_dead_lettering: bool
+    """Whether it did so just now. The queue may look empty, if its dead letters have a consumer."""
     task: str
     exception: str
 
@@ -54,6 +58,8 @@ def find_failure(
     periods = [period for history in histories for period in history.periods]
     periods.sort(key=lambda period: -period.last_ms)
     if _has_recovered(periods, failed_ms=last_failure.at_ms, now_ms=now_ms):
+        return None
+    if _has_mostly_recovered(periods, failures, now_ms):
         return None
 
     window = _last_minute_of_work(periods)
@@ -83,6 +89,7 @@ def find_failure(
         since_ms=since_ms,
         is_stopped=streak >= STOPPED_STREAK,
         is_final=last_failure.is_final,
+        is_dead_lettering=last_failure.is_final and now_ms - last_failure.at_ms < CONFIRM_MS,
         task=task,
         exception=exception,
     )
@@ -91,6 +98,21 @@ def find_failure(
 def _has_recovered(periods: Sequence[AttemptPeriod], *, failed_ms: int, now_ms: int) -> bool:
     successes = sum(period.success_streak for period in periods if period.last_ms >= failed_ms)
     return successes >= MESSAGES_MIN and now_ms - failed_ms >= RECOVERY_MS
+
+
+def _has_mostly_recovered(
+    periods: Sequence[AttemptPeriod], failures: Sequence[FailedAttempt], now_ms: int
+) -> bool:
+    """Return whether a good run has followed the failures of all but one or two messages."""
+    oldest_first = sorted(failures, key=lambda failure: failure.at_ms)
+    last_failed_ms = {failure.message: failure.at_ms for failure in oldest_first}
+    failed_ms = min(sorted(last_failed_ms.values())[-MESSAGES_MIN:])
+    successes = sum(
+        period.succeeded if period.first_ms > failed_ms else period.success_streak
+        for period in periods
+        if period.last_ms >= failed_ms
+    )
+    return successes >= GOOD_RUN and now_ms - failed_ms >= RECOVERY_MS
 
 
 def _last_minute_of_work(newest_first: Sequence[AttemptPeriod]) -> list[AttemptPeriod]:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from coordination.health.probes import attempt_inspection
 from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
 from coordination.queues.core.failure_rules import find_failure
 
@@ -37,6 +38,7 @@ def retries(count):
     return [(s, "refail", count) for s in range(60, 900, 60)]
 
 
+RECOVERED = [(0, "fail", 200), (20, "refail", 200), (60, "refail", 200), (100, "ack", 199)]
 CASES = {
     "a short outage": ([(0, "fail", 200)], 20, "ok"),
     "a long backoff": ([(0, "fail", 200)], 800, "stopped"),
@@ -50,6 +52,8 @@ CASES = {
     ),
     "one stray success": ([(0, "fail", 200), (100, "ack", 1)], 200, "failing"),
     "recovery": ([(0, "fail", 200), (100, "ack", 3)], 101, "ok"),
+    "one bad message after a recovery": ([*RECOVERED, (200, "refail", 1)], 300, "ok"),
+    "a relapse": ([*RECOVERED, (200, "fail", 20)], 300, "stopped"),
     "no retry came": ([(0, "fail", 200)], 1300, "ok"),
     "one bad message": ([(0, "fail", 1), *retries(1)], 900, "ok"),
     "a few bad messages": ([(0, "fail", 6), (1, "ack", 200), *retries(6)], 900, "ok"),
@@ -68,6 +72,22 @@ def test_workers_are_judged_together():
     assert judge(60, workers[0]) == "ok"
     assert judge(60, *workers) == "failing"
     assert judge(60, *workers, history((50, "ack", 3))) == "ok"
+
+
+@pytest.mark.parametrize(("now_s", "causes"), [(60, ["queue_failing"]), (120, [])])
+def test_dead_letters_that_are_taken_away_hide_no_ongoing_failure(monkeypatch, now_s, causes):
+    rejected = AttemptHistory(queue="database mail", due_ms=0)
+    for second in range(60):
+        failure = FailedAttempt(message=str(second), at_ms=second * 1000, is_final=True)
+        rejected.add_failure(failure, is_retry=False, delay_ms=0)
+    reports = [rejected.shifted(-now_s * 1000)]
+    monkeypatch.setattr(attempt_inspection, "read_histories", lambda **_: reports)
+    monkeypatch.setattr(attempt_inspection, "_are_messages_gone", lambda *_: True)
+
+    inspection = attempt_inspection.AttemptInspection()
+    inspection.run_if_due()
+
+    assert [problem.cause for problem in inspection.findings] == causes
 
 
 def test_only_the_class_of_an_error_is_reported():

@@ -28,13 +28,14 @@ from tests.support.waiting import until
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "tell-no-one-7"
 # The health probe, audit log, queue store and traceback writer keep their idle connections.
-# So may threads that an earlier test has used.
+# So may the check for spare connections, and threads that an earlier test has used.
 OTHERS = f"""
 SELECT array_agg(query) FROM pg_stat_activity WHERE datname = current_database()
 AND backend_type = 'client backend' AND pid <> pg_backend_pid()
 AND NOT starts_with(query, '{MARKER}')
 AND NOT (state = 'idle' AND state_change < %s)
-AND NOT (state = 'idle' AND query ~ 'concord_audit_head|concord_queue\\M|concord_failure')"""
+AND NOT (state = 'idle' AND query ~ 'concord_audit_head|concord_queue\\M|concord_failure')
+AND NOT (state = 'idle' AND query ~ 'max_connections')"""
 
 
 @dataclass

@@ -19,7 +19,8 @@ from django.utils.translation import gettext_lazy as _
 from coordination import conf
 from coordination.admin_base.windows import up_to_cap
 from coordination.connections.database_errors import ErrorKind, classify
-from coordination.connections.django_db.database import is_postgresql
+from coordination.connections.django_db.database import in_transaction, is_postgresql
+from coordination.connections.django_db.own_atomic import OwnAtomic
 
 from .limits import QUERY_S
 
@@ -94,6 +95,22 @@ def _execute_with_timeout(
         cursor.nextset()
         cursor.nextset()
     return cursor
+
+
+@contextmanager
+def records_snapshot() -> Iterator[None]:
+    """Make all queries in the block see the same records, unless a transaction is already open.
+
+    A migration of the tables that were read has to wait for the block, so pages do not use this.
+    """
+    using = records_alias()
+    if not has_records() or in_transaction(using):
+        yield
+        return
+    with OwnAtomic(using):
+        with connections[using].cursor() as cursor:
+            cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        yield
 
 
 def aggregate_each(**parts: tuple[str, QuerySet[Any, Any]]) -> dict[str, Any]:

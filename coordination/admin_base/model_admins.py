@@ -73,7 +73,7 @@ class StatusFilter(admin.SimpleListFilter):
     parameter_name = "standing"  # the released name, which bookmarked URLs contain
     CHOICES: ClassVar[dict[str, tuple[Text, dict[str, Any]]]]
     WINDOWED: ClassVar[tuple[str, ...]] = ()
-    """The choices that have no index and need no attention. They search only the list's window."""
+    """The choices that have no index. They search only the list's window."""
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Text]]:
         return [(choice, label) for choice, (label, _lookups) in self.CHOICES.items()]

@@ -30,6 +30,9 @@ class Migration(OnlineMigration):
             definition="(created_at) WHERE heuristic > ''",
         ),
         AddPostgreSQLIndex(
+            "concord_tx_key", table="concord_transaction", definition="(key) WHERE key IS NOT NULL"
+        ),
+        AddPostgreSQLIndex(
             "concord_queue_sweep_began", table="concord_queue_sweep", definition="(began_at)"
         ),
         # The name of an entry for many selected rows can be too long for a B-tree.

@@ -148,7 +148,7 @@ class MessageFilter(StatusFilter):
         "dead letters": (_("dead letters"), {"state": "waiting", "source__gt": ""}),
         "failed before": (_("failed before"), {"error__gt": ""}),
     }
-    WINDOWED = ("failed before",)
+    WINDOWED = tuple(CHOICES)
 
 
 @admin.register(QueueRecord)

@@ -208,7 +208,7 @@ class TransactionAdmin(InterventionAdmin):
     inlines = (BranchInline,)
 
     def always_listed(self, search: str, using: str) -> Q:
-        return _NEEDS_ATTENTION | Q(gid=search)
+        return _NEEDS_ATTENTION | Q(gid=search) | Q(key=search)
 
     def failure_key(self, row: Any) -> tuple[str, ...]:
         return "transaction", row.gid

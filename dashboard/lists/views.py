@@ -6,6 +6,7 @@ The first page in the default order is updated live. Every other page is a snaps
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, Final, Generic, TypeVar
@@ -25,7 +26,7 @@ from coordination.admin_base.windows import Coverage, RowWindow
 from coordination.runtime.clock import monotonic
 from coordination.translatable import Text
 
-from ..database import QueryTimeoutError
+from ..database import QueryTimeoutError, records_snapshot
 from ..event_log.freshness import read_freshness
 from ..format.timestamps import now_ms
 from ..limits import FILTER_CHARS, QUERY_S
@@ -288,14 +289,16 @@ class ListPage(Generic[Row, Cursor]):
         # A row that moves between two batches is read twice, so the rows are kept by id.
         values: dict[object, list[object]] = {}
         cursor, more = None, True
-        while more and len(values) < EXPORT_ROWS and monotonic() < deadline:
-            limit = min(_EXPORT_BATCH, EXPORT_ROWS - len(values))
-            found = list(
-                queries.read(row_filter, cursor, backwards=False, now_ms=now, limit=limit + 1)
-            )
-            more, found = len(found) > limit, found[:limit]
-            values |= {row.id: export_values(row, columns, now) for row in map(_bare, found)}
-            cursor = queries.cursor_of(found[-1]) if more else None
+        # Without a snapshot, a row that moves up the list, as a reused lock does, is missed.
+        with records_snapshot() if table.window else nullcontext():
+            while more and len(values) < EXPORT_ROWS and monotonic() < deadline:
+                limit = min(_EXPORT_BATCH, EXPORT_ROWS - len(values))
+                found = list(
+                    queries.read(row_filter, cursor, backwards=False, now_ms=now, limit=limit + 1)
+                )
+                more, found = len(found) > limit, found[:limit]
+                values |= {row.id: export_values(row, columns, now) for row in map(_bare, found)}
+                cursor = queries.cursor_of(found[-1]) if more else None
         return export_response(self.name, file_format, [*columns], values.values(), truncated=more)
 
     def _export_selection(self, request: HttpRequest) -> HttpResponse:

@@ -18,6 +18,7 @@ from django.db.models.functions import Cast
 from coordination import conf
 from coordination.transactions.core.types import Mode
 from coordination.transactions.observe.records import TransactionRecord
+from coordination.transactions.stores.tables import Transaction
 
 from ..database import capped_counts, query_timeout, records_alias
 from ..event_log.changes import until_changed
@@ -247,9 +248,12 @@ class _Contains(Func):
         super().__init__(value, text)
 
 
-def _always_covered(_using: str, row_filter: RowFilter) -> Q:
+def _always_covered(using: str, row_filter: RowFilter) -> Q:
+    # Packed records can be found only by gid, so the coordinator's table resolves the keys.
+    keyed = Transaction.objects.using(using).filter(key__in=row_filter.texts)
+    gids = [*row_filter.texts, *keyed.values_list("gid", flat=True)]
     needs_attention = Q(ended_at__isnull=True) | Q(heuristic__gt="")
-    return needs_attention | Q(begun_at__isnull=True) | Q(gid__in=row_filter.texts)
+    return needs_attention | Q(begun_at__isnull=True) | Q(gid__in=gids)
 
 
 WINDOW: Final = ListWindow(

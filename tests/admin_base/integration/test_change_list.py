@@ -7,6 +7,7 @@ from django.contrib import admin
 from django.urls import reverse
 
 from coordination.admin_base import windows
+from coordination.queues.observe.records import MessageRecord
 from coordination.transactions.stores.tables import Transaction
 from tests.support.dashboard.users import make_user, signed_in
 
@@ -25,6 +26,7 @@ def client(monkeypatch):
         Transaction.objects.create(
             gid=gid,
             name="order",
+            key=f"key-{number}",
             protocol="2pc",
             node="shop",
             pending=0,
@@ -55,8 +57,20 @@ def test_list_states_its_window_and_links_to_more(client):
 def test_status_id_and_date_reach_beyond_the_window(client):
     assert listed(client, "?standing=undecided") == [0]
     assert listed(client, f"?q={GIDS[2]}") == [2]
+    assert listed(client, "?q=key-2") == [2]
     assert "created_at__month=3" in client.get(reverse(LIST)).text
     assert listed(client, "?created_at__year=2025&created_at__month=3") == [2]
+
+
+def test_status_filter_of_messages_covers_a_stated_window(client):
+    fields = {"key": "redis mail", "changed_at": datetime.now(UTC), "event_id": 1, "life": []}
+    for number, state in enumerate(["waiting", "acked", "waiting"]):
+        MessageRecord.objects.create(message=f"m{number}", state=state, **fields)
+
+    page = client.get("/admin/coordination/messagerecord/?standing=waiting")
+
+    assert [row.message for row in page.context["cl"].result_list] == ["m2"]
+    assert "covers the 2 most recent rows" in page.text
 
 
 def test_actions_ignore_the_window(client):

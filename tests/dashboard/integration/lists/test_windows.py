@@ -1,14 +1,17 @@
 """Searches and sorts cover a stated window, which never limits a tab, a name or an export."""
 
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
 from django.db import connection, transaction
 
 from coordination.admin_base import windows
+from coordination.transactions.stores.tables import Transaction
 from dashboard.counters import queries as counter_queries
 from dashboard.counters.rows import COUNTER_GRAMMAR
 from dashboard.format.timestamps import now_ms
+from dashboard.lists import views
 from dashboard.lists.filters import FilterError, RowFilter, parse_filter
 from tests.support.dashboard import counters, locks
 from tests.support.dashboard.transactions import Story, heuristic, in_doubt, observe
@@ -71,6 +74,36 @@ def test_old_transactions_are_covered_by_state_by_id_or_if_they_need_attention(c
     for text, stories in (("bank", urgent + recent), (old.gid, [old]), ("state:aborted a", [old])):
         listed = client.get("/transactions/", {"q": text}).context["rows"]
         assert {item.row.gid for item in listed} == {story.gid for story in stories}
+
+
+def test_old_transaction_is_found_by_its_idempotency_key(client):
+    old = Story(ago_s=800, key="order-42").committed()
+    observe(old, *(Story(ago_s=age).committed() for age in (10, 20)))
+    Transaction.objects.create(
+        gid=old.gid, key="order-42", pending=0, unfinished=0, created_at=old.at, deadline_at=old.at
+    )
+
+    listed = client.get("/transactions/", {"q": "order-42"}).context["rows"]
+    found = client.get("/find.json", {"q": "order-42"}).json()["results"]
+
+    assert [item.row.gid for item in listed] == [old.gid]
+    assert [result["name"] for result in found] == [old.gid]
+
+
+def test_export_includes_a_lock_that_is_reused_meanwhile(client, monkeypatch):
+    export_values = views.export_values
+
+    def reuse_and_export(*args):
+        with closing(connection.copy()) as observer, observer.cursor() as cursor:
+            cursor.execute("UPDATE concord_lock_record SET changed_at = now() WHERE name = 'n3'")
+        return export_values(*args)
+
+    monkeypatch.setattr(views, "_EXPORT_BATCH", 2)
+    monkeypatch.setattr(views, "export_values", reuse_and_export)
+
+    rows = client.get("/locks/", {"format": "json"}).json()["rows"]
+
+    assert " ".join(row["name"] for row in rows) == "n5 n0 n1 n2 n3 n4"
 
 
 def test_find_states_its_window_and_finds_whole_names_beyond_it(client):

@@ -24,6 +24,8 @@ async function poll() {
   if (!response.ok) throw new Error(response.statusText);
   const parsed = new DOMParser().parseFromString(await response.text(), "text/html");
   parsed.querySelectorAll("[data-now]").forEach(replaceSection);
+  // If the store is unreachable, the response has only the error, and the old members stay.
+  if (parsed.getElementById("members") === null) throw new Error();
 }
 
 async function pollForever() {

@@ -40,7 +40,7 @@ RATE_BUCKETS: Final = 60
 """The number of ten-second intervals of message rates on a queue's detail page."""
 MESSAGE_ROWS: Final = 50
 """Messages in each table of a queue's page."""
-MESSAGES_SCANNED: Final = 5_000
+MESSAGE_WINDOW_ROWS: Final = 5_000
 """How many of a queue's newest messages are scanned to list its in-flight messages and dead
 letters.
 """

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from itertools import islice
@@ -18,6 +18,7 @@ from django.utils.crypto import salted_hmac
 from django.utils.translation import get_language
 
 from coordination import conf
+from coordination.admin_base.windows import Window
 from coordination.django_tasks.message_tasks import (
     MessageTask,
     find_tasks,
@@ -25,7 +26,7 @@ from coordination.django_tasks.message_tasks import (
     task_in_body,
 )
 from coordination.queues import selection
-from coordination.queues.core.types import PeekedMessage, QueueStats, ScannedMessage
+from coordination.queues.core.types import Capability, PeekedMessage, QueueStats, ScannedMessage
 from coordination.queues.operations import QueueRef
 from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.runtime.clock import monotonic
@@ -64,6 +65,8 @@ class DeadLetterIndex:
     holder: QueueRef
     letters: Mapping[int, DeadLetter]
     """By sequence number, oldest first."""
+    window: Window | None
+    """Set if only this many of the newest messages were read."""
     stats: QueueStats
     scanned_s: float
     settings: object
@@ -72,7 +75,17 @@ class DeadLetterIndex:
     @property
     def unlisted(self) -> int:
         """The number of messages that were left out, because the queue is too long."""
+        if self.window is not None:
+            return 0
         return max(0, self.stats.ready + self.stats.delayed - len(self.letters))
+
+    def with_named(self, ids: Sequence[str]) -> Iterable[DeadLetter]:
+        """Return the dead letters, oldest first, with any outside the window that `ids` names."""
+        if self.window is None or not ids:
+            return self.letters.values()
+        queue = self.holder.queue
+        named = _describe(self.holder, self.stats, queue.store.locate(queue.declared, ids), {})
+        return sorted({**named, **self.letters}.values())
 
     def with_tasks(self, letters: Sequence[DeadLetter]) -> Sequence[DeadLetter]:
         """Return these dead letters with their tasks. Raises CoordinationError."""
@@ -126,28 +139,39 @@ class _Slot:
 
 
 @lru_cache(maxsize=_QUEUES_KEPT)
-def _slot(_holder: QueueRef, _language: str | None) -> _Slot:
+def _slot(_holder: QueueRef, _window: Window | None, _language: str | None) -> _Slot:
     return _Slot()
 
 
-def read_index(holder: QueueRef, *, exact: bool = False) -> DeadLetterIndex:
+def read_index(holder: QueueRef, window: Window, *, exact: bool = False) -> DeadLetterIndex:
     """Return the current index of a dead-letter queue. Raises CoordinationError.
 
     Without totals, only the length shows a change, so with `exact` such a store is scanned again.
     """
-    slot = _slot(holder, get_language())
     # Outside the mutex, so that requests do not queue up behind a store that is down.
     stats = holder.queue.stats()
+    partial = window if _leaves_out(window, holder, stats) else None
+    slot = _slot(holder, partial, get_language())
     with slot.mutex:
-        slot.index = _refresh(holder, stats, None if exact and not stats.totals else slot.index)
+        old = None if exact and not stats.totals else slot.index
+        slot.index = _refresh(holder, stats, partial, old)
         return slot.index
 
 
-def _refresh(holder: QueueRef, stats: QueueStats, old: DeadLetterIndex | None) -> DeadLetterIndex:
+def _leaves_out(window: Window, holder: QueueRef, stats: QueueStats) -> bool:
+    if window.rows is None or Capability.PEEK not in holder.queue.store.capabilities:
+        return False
+    return window.rows < min(stats.ready + stats.delayed, selection.SCAN_MAX)
+
+
+def _refresh(
+    holder: QueueRef, stats: QueueStats, window: Window | None, old: DeadLetterIndex | None
+) -> DeadLetterIndex:
     if old is not None and old.settings is not conf.current():
         old = None
     known = old.letters if old else {}
-    letters, scanned_s = None, monotonic()
+    letters = None
+    scanned_s = monotonic()
     if (
         old
         and scanned_s - old.scanned_s < _REUSE_S
@@ -155,14 +179,17 @@ def _refresh(holder: QueueRef, stats: QueueStats, old: DeadLetterIndex | None) -
     ):
         if (old.stats.held, old.stats.totals) == (stats.held, stats.totals):
             return old
-        if stats.totals and old.stats.held < stats.held <= selection.SCAN_MAX:
-            grown = {**known, **_scan(holder, stats, {}, after_seq=max(known, default=0))}
+        if window is None and stats.totals and old.stats.held < stats.held <= selection.SCAN_MAX:
+            arrived = _scan(holder, None, after_seq=max(known, default=0))
+            grown = {**known, **_describe(holder, stats, arrived, {})}
             # On PostgreSQL, a message can commit after one with a higher number.
             if len(grown) >= stats.ready + stats.delayed:
-                letters, scanned_s = grown, old.scanned_s
+                letters = grown
+                scanned_s = old.scanned_s
     return DeadLetterIndex(
         holder=holder,
-        letters=letters or _scan(holder, stats, known),
+        letters=letters or _describe(holder, stats, _scan(holder, window), known),
+        window=window,
         stats=stats,
         scanned_s=scanned_s,
         settings=conf.current(),
@@ -179,11 +206,23 @@ def _departures(stats: QueueStats) -> object:
 
 
 def _scan(
-    holder: QueueRef, stats: QueueStats, known: Mapping[int, DeadLetter], *, after_seq: int = 0
+    holder: QueueRef, window: Window | None, *, after_seq: int = 0
+) -> Iterable[ScannedMessage]:
+    queue = holder.queue
+    if window is not None and window.rows is not None:
+        return queue.store.newest(queue.declared, limit=window.rows)
+    return islice(queue.store.scan(queue.declared, after_seq=after_seq), selection.SCAN_MAX)
+
+
+def _describe(
+    holder: QueueRef,
+    stats: QueueStats,
+    messages: Iterable[ScannedMessage],
+    known: Mapping[int, DeadLetter],
 ) -> dict[int, DeadLetter]:
-    queue, describe = holder.queue, _error_reader(holder)
+    describe = _error_reader(holder)
     letters = []
-    for each in islice(queue.store.scan(queue.declared, after_seq=after_seq), selection.SCAN_MAX):
+    for each in messages:
         if (old := known.get(each.seq)) and old.message == each:
             letters.append(old)
         elif not each.in_flight:

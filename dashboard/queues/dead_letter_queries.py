@@ -8,12 +8,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from django.utils.translation import gettext as _
+
+from coordination.admin_base.windows import WINDOW_KEY, Coverage, Window
 from coordination.queues import operations
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import Capability
 from coordination.queues.operations import QueueRef
 from coordination.queues.selection import Selection
 
+from ..format.humanize import number
 from ..format.links import message_url
 from ..lists.controls import ListAddress
 from ..lists.filters import FilterGrammar, FilterTerm, RowFilter, TimeSource
@@ -22,7 +26,7 @@ from ..lists.pagination import ListQueries
 from .dead_letter_index import DeadLetter, DeadLetterIndex, read_index
 
 GRAMMAR: Final = FilterGrammar(
-    keys=("group", "source", "body"), time=TimeSource(column="published")
+    keys=("group", "source", "body", WINDOW_KEY), time=TimeSource(column="published")
 )
 GROUPS_MAX: Final = 20
 _CURSOR_DIGITS_MAX: Final = 40
@@ -53,16 +57,25 @@ class DeadLetterSearch:
     """One request's view of the dead letters in `selection`. It may raise CoordinationError."""
 
     def __init__(self, selection: Selection, *, exact: bool = False) -> None:
-        self.index = read_index(selection.queue, exact=exact)
-        every = [each for each in self.index.letters.values() if selection.includes(each.message)]
-        self._found = {RowFilter(): every}
+        self._selection = selection
+        self._exact = exact
+        self._indexes: dict[Window, DeadLetterIndex] = {}
+        self._found: dict[RowFilter, Sequence[DeadLetter]] = {}
+
+    def index(self, window: Window) -> DeadLetterIndex:
+        """Return the messages within a window, which one request reads only once."""
+        if window not in self._indexes:
+            self._indexes[window] = read_index(self._selection.queue, window, exact=self._exact)
+        return self._indexes[window]
 
     def matching(self, row_filter: RowFilter) -> Sequence[DeadLetter]:
-        """Return all dead letters that match the filter, oldest first."""
+        """Return the dead letters in the filter's window that match it, oldest first."""
         if row_filter not in self._found:
-            found = self._found[RowFilter()]
-            for term in row_filter.terms:
-                test = _test(term, self.index)
+            index = self.index(row_filter.window)
+            covered = index.with_named([text for text in row_filter.texts if text.isprintable()])
+            found = [letter for letter in covered if self._selection.includes(letter.message)]
+            for term in row_filter.conditions:
+                test = _test(term, index)
                 found = [each for each in found if test(each) != term.negated]
             self._found[row_filter] = found
         return self._found[row_filter]
@@ -85,11 +98,29 @@ class DeadLetterSearch:
             }
             for group, count in counts.most_common(GROUPS_MAX)
         ]
-        return {"groups": groups, "groups_note": "", "more_groups": len(counts) - len(groups)}
+        return {
+            "groups": groups,
+            "groups_note": "",
+            "groups_window": None,
+            "more_groups": len(counts) - len(groups),
+        }
+
+    def window_notice(self, address: ListAddress) -> dict[str, str] | None:
+        """Return the template data that states a partial window, and links to a wider one."""
+        index = self.index(address.row_filter.window)
+        if index.window is None:
+            return None
+        notice = _("This covers the {count} newest of {total} messages in the dead-letter queue.")
+        total = index.stats.ready + index.stats.delayed
+        return {
+            "notice": notice.format(count=number(len(index.letters)), total=number(total)),
+            "wider_label": Coverage(window=index.window).wider_label,
+            "wider": address.filtered(address.row_filter.with_window(index.window.wider)),
+        }
 
     def url_of(self, letter: DeadLetter) -> str:
         """Return the URL of a dead letter's page."""
-        holder = self.index.holder
+        holder = self._selection.queue
         return message_url(holder.store, letter.message.id, queue=holder.name)
 
     def queries(self) -> ListQueries[DeadLetter, int]:
@@ -109,7 +140,7 @@ class DeadLetterSearch:
         if cursor is not None:
             at = bisect_left(found, cursor + backwards, key=lambda each: each.position)
         page = found[at : at + limit] if backwards else found[max(0, at - limit) : at][::-1]
-        return self.index.with_tasks(page)
+        return self.index(row_filter.window).with_tasks(page)
 
 
 def _test(term: FilterTerm, index: DeadLetterIndex) -> Callable[[DeadLetter], bool]:

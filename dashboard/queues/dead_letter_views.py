@@ -44,6 +44,7 @@ def dead_letter_list(request: HttpRequest, store: str, name: str = "") -> HttpRe
         "crumbs": [(_("Queues"), reverse_page("queues")), (ref.name, queue_url(store, ref.name))],
         "queue": ref,
         "matched": 0,
+        "unlisted": 0,
         "address": queue_url(store, ref.name, route=_ROUTE),
     }
     try:
@@ -75,7 +76,11 @@ def _render(request: HttpRequest, ref: QueueRef, frame: dict[str, Any]) -> HttpR
             terms=tuple(replace(each, key="body") if each.key == "text" else each for each in terms)
         )
         has_text = in_bodies != address.row_filter
+        window = address.row_filter.window
         return search.groups(address) | {
+            "window": search.window_notice(address),
+            "total": len(search.matching(RowFilter().with_window(window))),
+            "unlisted": search.index(window).unlisted,
             "matched": len(search.matching(address.row_filter)),
             "alternatives": [(str(in_bodies), address.filtered(in_bodies))] if has_text else [],
         }
@@ -103,8 +108,6 @@ def _render(request: HttpRequest, ref: QueueRef, frame: dict[str, Any]) -> HttpR
         request,
         data=button_data(request, ref) | {"scope": scope},
         selection=selection,
-        total=len(search.matching(RowFilter())),
-        unlisted=search.index.unlisted,
         **frame,
     )
 
@@ -118,15 +121,18 @@ def error_groups_view(request: HttpRequest, store: str, name: str = "") -> HttpR
 
 
 def error_groups(ref: QueueRef) -> dict[str, Any]:
-    """Return the context of `_error_groups.html` for all dead letters of a queue."""
+    """Return the context of `_error_groups.html` for the newest dead letters of a queue."""
     address = ListAddress(path=queue_url(ref.store, ref.name, route=_ROUTE))
     try:
         selection = dead_letters_of(ref)
-        return DeadLetterSearch(selection).groups(address) if selection else no_groups()
+        if selection is None:
+            return no_groups()
+        search = DeadLetterSearch(selection)
+        return search.groups(address) | {"groups_window": search.window_notice(address)}
     except CoordinationError as error:
         return no_groups(str(error))
 
 
 def no_groups(note: str = "") -> dict[str, Any]:
     """Return the context of `_error_groups.html` without errors, and with a `note` if unread."""
-    return {"groups": [], "groups_note": note}
+    return {"groups": [], "groups_note": note, "groups_window": None}

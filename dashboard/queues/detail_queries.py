@@ -7,7 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from django.db.models import Count, Q
+from django.db.models import Count, Q, Subquery
+from django.db.models.functions import Coalesce
 
 from coordination.django_tasks.message_tasks import MessageTask, find_tasks
 from coordination.exceptions import CoordinationError
@@ -24,7 +25,7 @@ from ..event_log.changes import until_changed
 from ..limits import (
     BULK_OPERATION_ROWS,
     MESSAGE_ROWS,
-    MESSAGES_SCANNED,
+    MESSAGE_WINDOW_ROWS,
     RATE_BUCKETS,
     SPARK_BUCKETS,
 )
@@ -105,7 +106,7 @@ def queue_detail(key: str, now_ms: int) -> QueueDetail | None:
             return None
         rates = list_queries.recent_buckets([key], now_ms=now_ms, count=RATE_BUCKETS).get(key, ())
         summary = _dead_letters(row)
-        flight = _in_flight(key)
+        flight = _in_flight(row)
         latest = _latest(key)
         tasks = find_tasks(row.store, {listed.message for listed in (*flight, *latest)})
         related = QueueActivity(
@@ -182,11 +183,11 @@ def _latest(key: str) -> tuple[MessageRow, ...]:
     return _rows(queryset.only(*_LIST_COLUMNS).order_by("-id")[:MESSAGE_ROWS])
 
 
-def _in_flight(key: str) -> tuple[MessageRow, ...]:
-    newest = _newest_ids(key)[:MESSAGES_SCANNED]
-    queryset = MessageRecord.objects.using(records_alias()).filter(
-        id__in=newest, state=MessageRecordState.IN_FLIGHT.value
-    )
+def _in_flight(row: QueueDisplayRow) -> tuple[MessageRow, ...]:
+    is_sample_current = row.totals is not None and (row.sampled_ms or 0) > (row.event_ms or 0)
+    if is_sample_current and not row.in_flight:
+        return ()
+    queryset = _newest_records(row.key).filter(state=MessageRecordState.IN_FLIGHT.value)
     return _rows(queryset.only(*_LIST_COLUMNS).order_by("until", "id")[:MESSAGE_ROWS])
 
 
@@ -204,11 +205,10 @@ def _dead_letters(row: QueueDisplayRow) -> DeadLetterSummary:
     if not sources and not row.is_dead_letter_queue:
         return DeadLetterSummary()
     length = row.held if is_holder else row.dead
-    newest = _newest_ids(f"{row.store} {holder.name}")[: MESSAGES_SCANNED if length else 0]
-    present = MessageRecord.objects.using(records_alias()).filter(
-        id__in=newest, state__in=_PRESENT_STATES
-    )
-    by_source = Counter(dict(present.order_by().values_list("source").annotate(Count("id"))))
+    by_source: Counter[str] = Counter()
+    if 0 < length <= MESSAGE_WINDOW_ROWS and not row.is_dead_letter_queue:
+        present = _newest_records(f"{row.store} {holder.name}").filter(state__in=_PRESENT_STATES)
+        by_source.update(dict(present.order_by().values_list("source").annotate(Count("id"))))
     count: int | None
     if row.is_dead_letter_queue:
         count = row.ready + row.delayed
@@ -221,9 +221,13 @@ def _dead_letters(row: QueueDisplayRow) -> DeadLetterSummary:
     return DeadLetterSummary(holder=holder.name, sources=sources, count=count)
 
 
-def _newest_ids(key: str) -> Any:
-    queryset = MessageRecord.unpacked.using(records_alias()).filter(key=key)
-    return queryset.order_by("-id").values("id")
+def _newest_records(key: str) -> Any:
+    """Return a queue's newest records as one range of an index. Only acked messages are packed."""
+    records = MessageRecord.unpacked.using(records_alias()).filter(key=key)
+    ids = records.order_by("-id").values("id")
+    first_outside = Subquery(ids[MESSAGE_WINDOW_ROWS : MESSAGE_WINDOW_ROWS + 1])
+    # Without the upper bound, the planner expects so many rows that it reads the whole table.
+    return records.filter(id__gt=Coalesce(first_outside, 0), id__lte=Subquery(ids[:1]))
 
 
 def _rows(queryset: Any) -> tuple[MessageRow, ...]:

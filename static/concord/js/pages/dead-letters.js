@@ -8,7 +8,9 @@ import { html, mount } from "../ui.js";
 
 const matches = document.getElementById("matches");
 if (matches !== null) {
-  mount("matches-actions", () => html`<${Actions} prefix="dead-" scope=${data.scope} kind="dead" count=${Number(matches.dataset.count)} matching=${data.filter} />`);
+  // The buttons also cover the matches outside the page's window, which only their dialog counts.
+  const count = "count" in matches.dataset ? Number(matches.dataset.count) : null;
+  mount("matches-actions", () => html`<${Actions} prefix="dead-" scope=${data.scope} kind=${count === null ? "uncounted" : "dead"} count=${count} matching=${data.filter} />`);
 }
 if (document.getElementById("selected-actions") !== null) {
   const { ids } = selection;

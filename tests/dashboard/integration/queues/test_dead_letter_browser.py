@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from coordination import queue
+from coordination.admin_base import windows
 from coordination.audit.tables import AuditEntry
 from coordination.queues import operations, selection
 from coordination.queues.bulk import runner
@@ -97,6 +98,24 @@ def test_dead_letters_are_paged_grouped_and_searched(client, q):
     page = client.get(first["groups"][1]["example_url"]).text
     assert "A-77" in page
     assert "hunter" not in page
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("q", NUMBERED, indirect=True)
+def test_a_long_queue_shows_its_newest_dead_letters_and_says_so(client, q, monkeypatch):
+    monkeypatch.setattr(windows, "WINDOW_ROWS", 2)
+    oldest, middle, newest = fail(q, "Timeout", "Timeout", "Timeout")
+    page = browse(client, q)
+    assert listed(page) == [newest, middle]
+    assert "2 newest of 3" in page["window"]["notice"]
+    assert "2 newest of 3" in client.get(url(q, "errors")).text
+    assert listed(browse(client, q, oldest)) == [oldest]
+
+    wider = client.get(page["window"]["wider"]).context
+    assert listed(wider) == [newest, middle, oldest]
+    assert wider["window"] is None
+    text, _ = dialog(client, q, verb="purge", scope="dead_letters", matching="timeout")
+    assert "Purge 3 dead letters" in text
 
 
 @pytest.mark.sample(3)

@@ -36,6 +36,8 @@ INTERVAL_S: Final = 5.0
 BUSY_SHARE: Final = 0.05
 PAUSE_MAX_S: Final = 45.0
 """With a backlog, the loop works for this share of its time, but pauses no longer than this."""
+IDLE_PAUSE_S: Final = 14.0
+"""The pause after a step that found a backlog unchanged, as one of scheduled tasks often is."""
 RESCAN_S: Final = 600.0
 """How often the tasks are counted although the totals agree, as they may after a failover."""
 RECENT: Final = timedelta(minutes=20)
@@ -74,6 +76,7 @@ class TaskReconciler:
         self._messages = 0
         self._rescan_at = clock.monotonic() + RESCAN_S
         self._is_count_due = True
+        self._is_idle = False
         self._paused_until = -math.inf
 
     def run(self, stop: threading.Event) -> None:
@@ -98,6 +101,9 @@ class TaskReconciler:
             self._tracked(name).reconciler.reconcile({}, changed)
         self._queues = {name: self._tracked(name) for name in few_names or self._possible_names()}
         stats = {name: tracked.queue.stats() for name, tracked in self._queues.items()}
+        self._is_idle = is_long and all(
+            self._queues[name].balance.is_unchanged(stats[name]) for name in stats
+        )
         self._update_balances(stats, has_few_tasks=few_names is not None)
         is_routine = clock.monotonic() >= self._rescan_at
         has_suspect = any(tracked.balance.is_suspect for tracked in self._queues.values())
@@ -166,9 +172,8 @@ class TaskReconciler:
             self._rescan_at = clock.monotonic() + RESCAN_S
 
     def _compare(self, tracked: _TrackedQueue, tasks: int, *, is_routine: bool) -> None:
-        before = tracked.balance.stats
         after = self._backend.queue(tracked.name).stats()
-        is_unchanged = before is not None and before.totals == after.totals
+        is_unchanged = tracked.balance.is_unchanged(after)
         if search_rules.needs_full_search(
             tasks=tasks,
             messages=after.held if is_unchanged else None,
@@ -196,10 +201,12 @@ class TaskReconciler:
         started = clock.monotonic()
         if started < self._paused_until:
             return 0
+        self._is_idle = False
         try:
             self.step()
         finally:
-            self._paused_until = started + min(
-                (clock.monotonic() - started) / BUSY_SHARE, PAUSE_MAX_S
-            )
+            pause_s = min((clock.monotonic() - started) / BUSY_SHARE, PAUSE_MAX_S)
+            if self._is_idle:
+                pause_s = max(pause_s, IDLE_PAUSE_S)
+            self._paused_until = started + pause_s
         return 0

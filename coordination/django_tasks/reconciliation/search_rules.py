@@ -17,21 +17,25 @@ class RemovalBalance:
     """
 
     def __init__(self) -> None:
-        self.stats: QueueStats | None = None
+        self._stats: QueueStats | None = None
         self.is_suspect = True
         """Whether a task may have lost its message since the last search."""
         self._credit = 0
 
+    def is_unchanged(self, stats: QueueStats) -> bool:
+        """Return whether the queue has not been used since the last update."""
+        return self._stats is not None and self._stats.totals == stats.totals
+
     def new_dead_letters(self, stats: QueueStats) -> int:
         """Return how many messages were dead-lettered since the last update."""
-        if self.stats is None or self.stats.totals is None or stats.totals is None:
+        if self._stats is None or self._stats.totals is None or stats.totals is None:
             return 0
-        return max(0, stats.totals.dead - self.stats.totals.dead)
+        return max(0, stats.totals.dead - self._stats.totals.dead)
 
     def update(self, stats: QueueStats, *, failures: int) -> None:
         """Account for the tasks that have failed since the last update. Read `stats` first."""
-        removals = None if self.stats is None else _removals_between(self.stats, stats)
-        self.stats = stats
+        removals = None if self._stats is None else _removals_between(self._stats, stats)
+        self._stats = stats
         surplus = -1 if removals is None else self._credit + failures - removals
         self.is_suspect |= surplus < 0
         # A task fails just before its message leaves. An older surplus would hide a purge.

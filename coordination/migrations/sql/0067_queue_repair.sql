@@ -105,6 +105,8 @@ CREATE OR REPLACE FUNCTION concord_queue_spans(
 ) LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_is_complete boolean;
+    v_index oid := to_regclass('concord_queue_depth_writer');
+    v_reads_before bigint := pg_stat_get_xact_tuples_returned(v_index);
 BEGIN
     SELECT coalesce(range_agg(r.span) FILTER (WHERE r.has_checkpoint), '{}'),
         bool_or(r.has_checkpoint) AND count(*) < concord_queue_rows_max(),
@@ -116,6 +118,8 @@ BEGIN
         FROM concord_queue_depth_rows(p_id) d LIMIT concord_queue_rows_max()) r;
     IF v_is_complete IS NOT TRUE THEN
         spans := concord_queue_all_lanes();
+        needs_merge := true;
+    ELSIF pg_stat_get_xact_tuples_returned(v_index) - v_reads_before > concord_queue_rows_max() THEN
         needs_merge := true;
     END IF;
 END $$;

@@ -64,9 +64,10 @@ _WAITING_LANES = (
     f"m.stage = {MessageStage.ARRIVED}",
     f"m.stage = {MessageStage.WAITING_FOR_GROUP}",
 )
+# The subquery hides the limit from the planner, which would sort a lane that it thinks is shorter.
 _LANE_END = f"""
 SELECT * FROM (SELECT {sql_codec.SCAN_COLUMNS} FROM {_MESSAGES} AND {{}}
-    ORDER BY m.sort DESC, m.seq DESC LIMIT $2) lane"""  # noqa: S608
+    ORDER BY m.sort DESC, m.seq DESC LIMIT (SELECT CAST($2 AS bigint))) lane"""  # noqa: S608
 NEWEST = " UNION ALL ".join(map(_LANE_END.format, _WAITING_LANES)) + " ORDER BY seq DESC LIMIT $2"
 
 

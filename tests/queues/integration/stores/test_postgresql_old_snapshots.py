@@ -80,6 +80,16 @@ def test_new_session_reads_no_more_after_many_messages(connect):
     assert {index: late[index] for index in late if late[index] > 1.2 * early[index] + 20} == {}
 
 
+def test_idle_consumer_soon_skips_the_counts_of_a_large_open_transaction(connect):
+    warm("a")
+    many = "FROM concord_queue, generate_series(1, 6000) WHERE name = 'a'"
+    connect().execute(f"INSERT INTO concord_queue_depth SELECT id, 0, 0, 0, 0 {many}")
+    session = connect()
+    costs = [entries_read(session, consume)["concord_queue_depth_writer"] for _ in range(3)]
+
+    assert costs[-1] < 100
+
+
 def test_cleanup_skips_the_results_that_it_deleted_and_misses_none(connect):
     def clean_up(session):
         session.execute("SELECT concord_queue_tidy()")

@@ -116,6 +116,7 @@ class DeadLetterSearch:
             "notice": notice.format(count=number(len(index.letters)), total=number(total)),
             "wider_label": Coverage(window=index.window).wider_label,
             "wider": address.filtered(address.row_filter.with_window(index.window.wider)),
+            "older": "",
         }
 
     def url_of(self, letter: DeadLetter) -> str:

@@ -106,7 +106,7 @@ def queue_detail(key: str, now_ms: int) -> QueueDetail | None:
             return None
         rates = list_queries.recent_buckets([key], now_ms=now_ms, count=RATE_BUCKETS).get(key, ())
         summary = _dead_letters(row)
-        flight = _in_flight(row)
+        flight = _in_flight(key)
         latest = _latest(key)
         tasks = find_tasks(row.store, {listed.message for listed in (*flight, *latest)})
         related = QueueActivity(
@@ -183,11 +183,8 @@ def _latest(key: str) -> tuple[MessageRow, ...]:
     return _rows(queryset.only(*_LIST_COLUMNS).order_by("-id")[:MESSAGE_ROWS])
 
 
-def _in_flight(row: QueueDisplayRow) -> tuple[MessageRow, ...]:
-    is_sample_current = row.totals is not None and (row.sampled_ms or 0) > (row.event_ms or 0)
-    if is_sample_current and not row.in_flight:
-        return ()
-    queryset = _newest_records(row.key).filter(state=MessageRecordState.IN_FLIGHT.value)
+def _in_flight(key: str) -> tuple[MessageRow, ...]:
+    queryset = _newest_records(key).filter(state=MessageRecordState.IN_FLIGHT.value)
     return _rows(queryset.only(*_LIST_COLUMNS).order_by("until", "id")[:MESSAGE_ROWS])
 
 

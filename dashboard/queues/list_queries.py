@@ -25,6 +25,7 @@ from django.db.models import (
 from django.db.models.expressions import BaseExpression
 from django.utils.translation import gettext_lazy as _
 
+from coordination.health.api import read_health
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.observe.records import QueueBucket, QueueRecord, current_at
 
@@ -53,16 +54,26 @@ from .rows import (
     QueueState,
 )
 
-_COLUMNS: Final = (*columns(QueueRecord), "current_at")
+_COLUMNS: Final = (*columns(QueueRecord), "current_at", "is_failing")
 _IS_DEAD_LETTER_QUEUE: Final = Q(name__endswith=DEAD_LETTER_SUFFIX)
 _IS_PAUSED: Final = Q(publishing_paused=True) | Q(consuming_paused=True)
+_STORED_RANK: Final = Case(
+    When(~Q(disputed=""), then=Value(0)),
+    When(_IS_DEAD_LETTER_QUEUE, then=Value(3)),
+    When(_IS_PAUSED | Q(dead__gt=0), then=Value(1)),
+    default=Value(2),
+    output_field=IntegerField(),
+)
+"""The rank of a queue that is not failing. It must match the index `concord_queuerec_rank`."""
+_FAILING_RANK: Final = Case(When(disputed="", then=Value(1)), default=Value(0))
 _BUCKET_COLUMNS: Final = (
     *("key", "start", "published", "acked", "died", "ready", "in_flight", "oldest_ms"),
 )
 
 
 def _all_records(using: str) -> QuerySet[Any]:
-    return QueueRecord.objects.using(using).annotate(current_at=current_at())
+    is_failing = Case(When(key__in=sorted(read_health().failing_queues), then=True), default=False)
+    return QueueRecord.objects.using(using).annotate(current_at=current_at(), is_failing=is_failing)
 
 
 def get_row(key: str) -> QueueDisplayRow | None:
@@ -108,13 +119,20 @@ def count_by_state(now_ms: int) -> dict[str, int]:
 def _read_page(
     row_filter: RowFilter, cursor: RankCursor | None, *, backwards: bool, now_ms: int, limit: int
 ) -> list[QueueDisplayRow]:
+    def first_matches(records: QuerySet[Any], *, is_failing: bool) -> list[QueueDisplayRow]:
+        ranked = records.annotate(rank=_FAILING_RANK if is_failing else _STORED_RANK)
+        ordered = seek(ranked, RANK_ORDER, cursor, backwards=backwards)
+        rows = map(QueueDisplayRow.from_record, scan(ordered.values(*_COLUMNS), limit))
+        return list(islice((row for row in rows if row_filter.matches(row, now_ms)), limit))
+
+    # No index can order the failing queues, because only health knows them.
+    failing = sorted(read_health().failing_queues)
     with query_timeout() as using:
-        queryset = seek(
-            _records(using, row_filter, now_ms), RANK_ORDER, cursor, backwards=backwards
-        )
-        rows = map(QueueDisplayRow.from_record, scan(queryset.values(*_COLUMNS), limit))
-        matching = (row for row in rows if row_filter.matches(row, now_ms))
-        return _with_rates(list(islice(matching, limit)), now_ms)
+        records = _records(using, row_filter, now_ms)
+        rows = first_matches(records.exclude(key__in=failing), is_failing=False)
+        rows += first_matches(records.filter(key__in=failing), is_failing=True)
+        rows.sort(key=lambda row: row.sort_key, reverse=backwards)
+        return _with_rates(rows[:limit], now_ms)
 
 
 def _with_rates(rows: Sequence[QueueDisplayRow], now_ms: int) -> list[QueueDisplayRow]:
@@ -127,16 +145,7 @@ def _records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[QueueRe
 
     The caller must still test each row with `row_filter.matches()`.
     """
-    queryset = _all_records(using).annotate(
-        rank=Case(
-            When(~Q(disputed=""), then=Value(0)),
-            When(_IS_DEAD_LETTER_QUEUE, then=Value(3)),
-            When(_IS_PAUSED | Q(dead__gt=0), then=Value(1)),
-            default=Value(2),
-            output_field=IntegerField(),
-        ),
-        **BYTEWISE_NAMES,
-    )
+    queryset = _all_records(using).annotate(rank=_STORED_RANK, **BYTEWISE_NAMES)
     if any(term.key == "state" for term in row_filter.terms):
         queryset = queryset.annotate(shown=_state_expression(now_ms))
     matching: QuerySet[QueueRecord] = queryset.filter(filter_to_q(row_filter, _condition))
@@ -170,6 +179,7 @@ def _state_expression(now_ms: int) -> BaseExpression:
         When(silent, then=Value(QueueState.UNKNOWN.value)),
         When(_IS_PAUSED, then=Value(QueueState.PAUSED.value)),
         When(_IS_DEAD_LETTER_QUEUE, then=Value(QueueState.LETTERS.value)),
+        When(is_failing=True, then=Value(QueueState.FAILING.value)),
         When(dead__gt=0, then=Value(QueueState.DEAD.value)),
         When(oldest_at__lt=ago(BACKING_UP_MS), then=Value(QueueState.BACKING_UP.value)),
         When(busy, then=Value(QueueState.FLOWING.value)),

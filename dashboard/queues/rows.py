@@ -37,6 +37,8 @@ class QueueState(StrEnum):
     UNKNOWN = "unknown"
     """There is no recent sample, because the store or the observer is not responding."""
     PAUSED = "paused"
+    FAILING = "failing"
+    """Most of the recent attempts have failed."""
     DEAD = "dead"
     """The queue has dead letters that need an operator."""
     BACKING_UP = "backing_up"
@@ -115,6 +117,7 @@ class QueueDisplayRow:
     refused: int
     gap_ms: int | None
     disputed: str
+    is_failing: bool
     incoming: tuple[int | None, ...] = ()
     """The number of messages that arrived in each recent ten-second interval. None if unknown."""
     acked: tuple[int | None, ...] = ()
@@ -147,6 +150,7 @@ class QueueDisplayRow:
             refused=row["refused"],
             gap_ms=epoch_ms(row["gap_at"]),
             disputed=row["disputed"],
+            is_failing=row["is_failing"],
         )
 
     def with_rates(self, buckets: Sequence[QueueBucketRow]) -> Self:
@@ -207,6 +211,8 @@ class QueueDisplayRow:
         """The sort group: queues that need attention first, dead-letter queues last."""
         if self.disputed:
             return 0
+        if self.is_failing:
+            return 1
         if self.is_dead_letter_queue:
             return 3
         return 1 if self.paused or self.dead else 2
@@ -237,14 +243,15 @@ class QueueDisplayRow:
             return QueueState.PAUSED
         if self.is_dead_letter_queue:
             return QueueState.LETTERS
+        if self.is_failing:
+            return QueueState.FAILING
         if self.dead:
             return QueueState.DEAD
         if self.oldest_ms is not None and now_ms - self.oldest_ms > BACKING_UP_MS:
             return QueueState.BACKING_UP
         recently_used = self.event_ms is not None and now_ms - self.event_ms <= QUEUE_BUSY_MS
-        if self.ready or self.in_flight or recently_used:
-            return QueueState.FLOWING
-        return QueueState.IDLE
+        is_busy = self.ready or self.in_flight or recently_used
+        return QueueState.FLOWING if is_busy else QueueState.IDLE
 
     def matches_term(self, term: FilterTerm, now_ms: int) -> bool:
         """Return whether the row matches a filter term, ignoring the term's negation."""
@@ -279,6 +286,7 @@ class QueueDisplayRow:
             "letters": self.is_dead_letter_queue,
             "event": self.event_ms,
             "disputed": self.disputed,
+            "failing": self.is_failing,
             "counts": self.totals is not None,
             "came": self.incoming,
             "acked": self.acked,

@@ -103,6 +103,7 @@ PAGE: Final[ListPage[Any, Any]] = ListPage(
             labels.QUEUE_STATES,
             QueueState.FLOWING,
             QueueState.BACKING_UP,
+            QueueState.FAILING,
             QueueState.PAUSED,
             QueueState.DEAD,
             QueueState.IDLE,

@@ -216,7 +216,11 @@ def some_rows() -> list[QueueDisplayRow]:
     for i, each in enumerate(fields):
         record(f"x-{i:03}", **each)
     record("x.dlq", ready=4)
-    return [QueueDisplayRow.from_record(row) for row in QueueRecord.objects.values()]
+    return [
+        QueueDisplayRow.from_record(row | {"is_failing": is_failing})
+        for row in QueueRecord.objects.values()
+        for is_failing in (False, True)
+    ]
 
 
 def test_scripts_compute_the_same_states_and_urls_as_the_server(

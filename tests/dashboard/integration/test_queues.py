@@ -2,14 +2,17 @@
 
 import re
 from collections.abc import Callable
+from functools import partial
 from http import HTTPStatus
 
 import pytest
 from django.test import Client
 
 from coordination import consumer, queue
+from coordination.health.types import Health
 from coordination.queues import declared_consumers
 from coordination.queues.bulk.tables import BulkAction, BulkState
+from coordination.queues.observe.records import QueueRecord
 from dashboard.format.links import message_url, queue_url
 from dashboard.format.timestamps import now_ms
 from dashboard.limits import PAGE_ROWS, RATE_BUCKETS, SPARK_BUCKETS
@@ -35,6 +38,8 @@ from tests.support.dashboard.queues import (
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.queues import stores
+from tests.support.table_statistics import rows_read
+from tests.support.transactions.ledger import execute
 
 __all__ = ["emptied"]
 
@@ -96,6 +101,31 @@ def test_sql_state_counts_match_the_rows() -> None:
     assert list_queries.count_by_state(at) == {
         state: sum(row.state_at(at) == state for row in rows) for state in QUEUE_STATES
     }
+
+
+def test_a_failing_queue_is_listed_among_those_that_need_attention(monkeypatch) -> None:
+    monkeypatch.setattr(Health, "failing_queues", frozenset({"redis m"}))
+    record("a")
+    record("m")
+    record("z", dead=1)
+    at = now_ms()
+
+    for text, names in (("", ["m", "z", "a"]), ("state:failing", ["m"])):
+        rows = list_queries.LIST.page(parse_filter(text, QUEUE_GRAMMAR), now_ms=at).rows
+        assert [row.name for row in rows] == names
+    assert list_queries.count_by_state(at)["failing"] == 1
+
+
+@pytest.mark.slow
+def test_the_first_page_reads_only_its_queues() -> None:
+    QueueRecord.objects.bulk_create(
+        QueueRecord(key=f"redis {n}", store="redis", name=str(n)) for n in range(1_000)
+    )
+    execute("default", "ANALYZE concord_queue_record")
+    first_page = partial(list_queries.LIST.page, parse_filter("", QUEUE_GRAMMAR), now_ms=now_ms())
+    first_page()
+
+    assert rows_read("concord_queue_record", first_page) < 4 * PAGE_ROWS
 
 
 FILTERS = (

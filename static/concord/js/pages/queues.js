@@ -18,8 +18,8 @@ function before(a, b) {
 }
 
 // Flash only states that need attention.
-const FLASHING_STATES = new Set(["disputed", "unknown", "dead", "paused", "backing_up"]);
-const HUES = { backing_up: "wait", disputed: "bad" };
+const FLASHING_STATES = new Set(["disputed", "unknown", "failing", "dead", "paused", "backing_up"]);
+const HUES = { backing_up: "wait", disputed: "bad", failing: "bad" };
 
 function Row({ source }) {
   const row = source.value;

@@ -46,6 +46,7 @@ function describeState(row, state, now, letters) {
       const [lead, sub] = paused(row);
       return ["pause", "wait", lead, sentences(sub, depth)];
     }
+    case "failing": return ["bad", "bad", t("Most attempts in this queue fail."), sentences(t("Open a recent message to see its error."), depth)];
     case "dead": return ["mail", "wait", describeDeadLetters(row, letters), depth];
     case "backing_up": return ["bar", "wait", ...describeBacklog(row, depth)];
     case "letters": {

@@ -20,7 +20,7 @@ from coordination.admin_base.operator_actions import (
     confirmation_text,
 )
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
-from coordination.admin_base.windows import Window
+from coordination.admin_base.windows import RowWindow
 from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import actions, operations
@@ -122,7 +122,9 @@ def _with_matches(
         row_filter = parse_filter(selection.matching, GRAMMAR)
     except FilterError as error:
         raise InvalidArgument(str(error)) from error
-    found = DeadLetterSearch(selection, exact=True).matching(row_filter.with_window(Window(None)))
+    found = DeadLetterSearch(selection, exact=True).matching(
+        row_filter.with_window(RowWindow(None))
+    )
     if form.get("verb") == BulkAction.REDRIVE and not selection.source:
         sources = set(operations.source_queues(selection.queue))
         found = [each for each in found if each.message.source in sources]

@@ -18,7 +18,7 @@ from django.utils.crypto import salted_hmac
 from django.utils.translation import get_language
 
 from coordination import conf
-from coordination.admin_base.windows import Window
+from coordination.admin_base.windows import RowWindow
 from coordination.django_tasks.message_tasks import (
     MessageTask,
     find_tasks,
@@ -65,7 +65,7 @@ class DeadLetterIndex:
     holder: QueueRef
     letters: Mapping[int, DeadLetter]
     """By sequence number, oldest first."""
-    window: Window | None
+    window: RowWindow | None
     """Set if only this many of the newest messages were read."""
     stats: QueueStats
     scanned_s: float
@@ -139,11 +139,11 @@ class _Slot:
 
 
 @lru_cache(maxsize=_QUEUES_KEPT)
-def _slot(_holder: QueueRef, _window: Window | None, _language: str | None) -> _Slot:
+def _slot(_holder: QueueRef, _window: RowWindow | None, _language: str | None) -> _Slot:
     return _Slot()
 
 
-def read_index(holder: QueueRef, window: Window, *, exact: bool = False) -> DeadLetterIndex:
+def read_index(holder: QueueRef, window: RowWindow, *, exact: bool = False) -> DeadLetterIndex:
     """Return the current index of a dead-letter queue. Raises CoordinationError.
 
     Without totals, only the length shows a change, so with `exact` such a store is scanned again.
@@ -158,14 +158,14 @@ def read_index(holder: QueueRef, window: Window, *, exact: bool = False) -> Dead
         return slot.index
 
 
-def _leaves_out(window: Window, holder: QueueRef, stats: QueueStats) -> bool:
+def _leaves_out(window: RowWindow, holder: QueueRef, stats: QueueStats) -> bool:
     if window.rows is None or Capability.PEEK not in holder.queue.store.capabilities:
         return False
     return window.rows < min(stats.ready + stats.delayed, selection.SCAN_MAX)
 
 
 def _refresh(
-    holder: QueueRef, stats: QueueStats, window: Window | None, old: DeadLetterIndex | None
+    holder: QueueRef, stats: QueueStats, window: RowWindow | None, old: DeadLetterIndex | None
 ) -> DeadLetterIndex:
     if old is not None and old.settings is not conf.current():
         old = None
@@ -206,7 +206,7 @@ def _departures(stats: QueueStats) -> object:
 
 
 def _scan(
-    holder: QueueRef, window: Window | None, *, after_seq: int = 0
+    holder: QueueRef, window: RowWindow | None, *, after_seq: int = 0
 ) -> Iterable[ScannedMessage]:
     queue = holder.queue
     if window is not None and window.rows is not None:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from django.utils.translation import gettext as _
 
-from coordination.admin_base.windows import WINDOW_KEY, Coverage, Window
+from coordination.admin_base.windows import WINDOW_KEY, Coverage, RowWindow
 from coordination.queues import operations
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import Capability
@@ -59,10 +59,10 @@ class DeadLetterSearch:
     def __init__(self, selection: Selection, *, exact: bool = False) -> None:
         self._selection = selection
         self._exact = exact
-        self._indexes: dict[Window, DeadLetterIndex] = {}
+        self._indexes: dict[RowWindow, DeadLetterIndex] = {}
         self._found: dict[RowFilter, Sequence[DeadLetter]] = {}
 
-    def index(self, window: Window) -> DeadLetterIndex:
+    def index(self, window: RowWindow) -> DeadLetterIndex:
         """Return the messages within a window, which one request reads only once."""
         if window not in self._indexes:
             self._indexes[window] = read_index(self._selection.queue, window, exact=self._exact)

@@ -29,7 +29,7 @@ def _is_former_store(schema_editor: BaseDatabaseSchemaEditor, model: type[models
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0065_format_version")]
+    dependencies = [("coordination", "0065_newer_incidents")]
     operations = [
         migrations.CreateModel(
             name="CounterTombstone",

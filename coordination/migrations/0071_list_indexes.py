@@ -14,7 +14,7 @@ COUNTER_STATE = """((CASE
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0069_rare_comparisons")]
+    dependencies = [("coordination", "0069_empty_queues")]
     operations = [
         AddPostgreSQLIndex(
             "concord_counterrec_state", table="concord_counter_record", definition=COUNTER_STATE

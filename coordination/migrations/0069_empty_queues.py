@@ -7,7 +7,7 @@ from coordination.migrations._online import OnlineMigration
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0068_task_summaries")]
+    dependencies = [("coordination", "0068_next_attempts")]
     locked_tables = ["concord_queue_record"]
     operations = [
         migrations.AddField("queuerecord", "is_dormant", models.BooleanField(db_default=False)),

@@ -103,7 +103,7 @@ class SharedView(ABC):
             self._must_reload = True
         else:
             self.error = None
-            self.loaded = True
+            self.loaded = not self._must_reload  # It may have been invalidated meanwhile.
             self.is_new = False
         finally:
             self._refreshing_since = None

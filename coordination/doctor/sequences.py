@@ -38,10 +38,10 @@ WITH RECURSIVE objects (object) AS (
     UNION ALL
     SELECT (SELECT min(object) FROM concord_event_batch WHERE object > o.object)
     FROM objects o WHERE o.object IS NOT NULL)
-SELECT max(e.id::bigint + b.offsets[e.position]) FROM objects o, LATERAL (
+SELECT max(e.id::bigint + e.shift) FROM objects o, LATERAL (
     SELECT offsets, body FROM concord_event_batch
     WHERE object = o.object ORDER BY last_seq DESC LIMIT 3) b,
-    json_array_elements_text(b.body -> 'id') WITH ORDINALITY e (id, position)"""
+    ROWS FROM (json_array_elements_text(b.body -> 'id'), unnest(b.offsets)) e (id, shift)"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

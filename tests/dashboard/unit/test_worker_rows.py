@@ -26,8 +26,9 @@ def row(
     ago_ms: int = 900,
     busy: int = 0,
 ) -> WorkerRow:
+    slots = 2 if kind is ProcessKind.WORKER else 0
     report = ProcessStatus(
-        kind=kind, host="app-1", pid=7, up_ms=60_000, queues=queues, slots=2, busy=busy
+        kind=kind, host="app-1", pid=7, up_ms=60_000, queues=queues, slots=slots, busy=busy
     )
     return WorkerRow.from_heartbeat(LastHeartbeat(name=name, ago_ms=ago_ms, report=report), NOW)
 

@@ -266,13 +266,13 @@ def test_work_is_bounded(deploy, redis, monkeypatch):
 
     assert (abandoned(), len(sent)) == ({}, 1)
     assert deploy("redis", **stores) == {"database": {"counters": contents.COUNT_MAX}}
-    assert sum("concord_counter" in sql for sql in sent) == 1
+    assert sum("concord_counter " in sql for sql in sent) == 1
     for pattern, pages in (("z*", 2), ("*bras", 3)):
         deploy(**stores)
         sent.clear()
         found = deploy(routes=[("counter", pattern, "redis")], **stores)
         assert found == {"database": {"counters": 1}}
-        assert sum("concord_counter" in sql for sql in sent) == pages
+        assert sum("concord_counter " in sql for sql in sent) == pages
 
 
 def test_store_that_cannot_be_read_in_time_is_not_taken_for_empty(deploy, redis, monkeypatch):

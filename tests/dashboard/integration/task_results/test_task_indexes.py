@@ -99,7 +99,9 @@ def test_worker_functions_use_only_the_primary_key(database):
             cursor.execute("""SELECT concord_task_start('{"a": "1"}', '{}'),
                 concord_task_finish('{"successes": {"a": []}, "releases": {"a": "1"}}')""")
             used = set(cursor.execute(scans).fetchall()) - before
-    assert [index for index, _count in used] == ["concord_task_pkey"]
+    # Django gives a text key a second index, for LIKE.
+    on_the_key = ("concord_task_pkey", "concord_task_id_")
+    assert {index.startswith(on_the_key) for index, _count in used} == {True}, used
 
 
 def test_window_is_stated_and_no_action_is_silently_partial(client, database, monkeypatch):

@@ -1,18 +1,22 @@
 """Records what this process's consumers are running, and how their attempts end."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from coordination import runtime
-from coordination.queues.client.delivery import Delivery
-from coordination.queues.client.handlers import Handler
-from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.failure_rules import MESSAGES_MIN
 from coordination.queues.core.retry_rules import attempts_of
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.runtime import clock
+
+if TYPE_CHECKING:  # `django.setup()` imports this module, and must not load the queue client.
+    from coordination.queues.client.delivery import Delivery
+    from coordination.queues.client.handlers import Handler
+    from coordination.queues.client.queue_handle import QueueHandle
 
 QUEUES_MAX: Final = 100
 """Beyond this many queues, the history of the least recently used one is dropped."""
@@ -80,10 +84,10 @@ class ConsumerActivity:
 
     def _failure(self, item: Delivery | str, outcome: Settlement) -> FailedAttempt:
         task = ""
-        if isinstance(item, Delivery) and (attempt := self.running.get(item)):
+        if not isinstance(item, str) and (attempt := self.running.get(item)):
             task = attempt.handler.label(item)
         return FailedAttempt(
-            message=item.id if isinstance(item, Delivery) else _unknown_message(item),
+            message=_unknown_message(item) if isinstance(item, str) else item.id,
             at_ms=_now_ms(),
             task=task,
             exception=exception_in(outcome.error),

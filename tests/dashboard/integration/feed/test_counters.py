@@ -47,8 +47,8 @@ def test_a_list_follows_a_batch_of_which_the_feed_has_only_the_last_events(
 
 
 def test_a_counter_becomes_idle_without_an_event(web: Web, session: str) -> None:
-    record("a", 3, ago_s=6)
     with tab(web, session) as client:
+        record("a", 3, ago_s=3)  # only now, because a web process's first socket can take seconds
         state = TopicState(client, "counters", filter="state:counting")
         assert list(state.rows) == ["redis a"]
         state.until(lambda s: not s.rows)

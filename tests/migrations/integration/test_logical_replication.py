@@ -4,11 +4,12 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from django.core.management import call_command
-from django.db import connection
+from django.db import connection, transaction
 
 from config.servers import binaries
 from coordination import queue
@@ -100,6 +101,18 @@ def test_groups_keep_their_order_after_a_move(unconfigured):  # noqa: F811
     run(AFTER, unconfigured.database | {"NAME": "bank_a"})
 
 
+@contextmanager
+def rolled_back_cursor():
+    """Emptying the tables after a test does not restore their sequences."""
+    with connection.cursor() as cursor:
+        positions = "SELECT sequencename, min_value, last_value FROM pg_sequences ORDER BY 1"
+        before = cursor.execute(positions).fetchall()
+        with transaction.atomic():
+            yield cursor
+            transaction.set_rollback(True)
+        assert cursor.execute(positions).fetchall() == before
+
+
 def lagging(cursor):
     return {found.name: found.highest_stored for found in sequences.find_lagging(cursor)}
 
@@ -108,7 +121,7 @@ def lagging(cursor):
 def test_migrate_advances_sequences_past_messages_and_packed_history():
     queue("orders", using="database").publish_many([1, 2, 3])
     expected = {"concord_event_id_seq": 10**12 + 2, "concord_lock_grant_id_seq": 10**11}
-    with connection.cursor() as cursor:
+    with rolled_back_cursor() as cursor:
         assert lagging(cursor) == {}
         cursor.execute("SELECT max(seq) FROM concord_queue_message")
         (expected["concord_queue_seq"],) = cursor.fetchone()
@@ -121,8 +134,8 @@ def test_migrate_advances_sequences_past_messages_and_packed_history():
             [json.dumps({"id": [10**12, 10**12]})],
         )
         cursor.execute(
-            "INSERT INTO concord_packed_record (source, size, lowest, highest, oldest_at, ids) "
-            "VALUES ('concord_lock_grant', 1, 0, 0, now(), int8range(1, %s, '[]'))",
+            "INSERT INTO concord_packed_record (id, source, size, lowest, highest, oldest_at, ids) "
+            "VALUES (0, 'concord_lock_grant', 1, 0, 0, now(), int8range(1, %s, '[]'))",
             [10**11],
         )
         assert lagging(cursor) == expected
@@ -134,7 +147,7 @@ def test_migrate_advances_sequences_past_messages_and_packed_history():
 
 @pytest.mark.django_db
 def test_every_sequence_is_checked():
-    with connection.cursor() as cursor:
+    with rolled_back_cursor() as cursor:
         cursor.execute("SELECT sequencename FROM pg_sequences WHERE sequencename ^@ 'concord_'")
         # A scan of the events may start from the beginning.
         names = {name for (name,) in cursor.fetchall()} - {"concord_event_cap_position"}

@@ -165,7 +165,8 @@ def test_retry_searches_only_recent_events(own: OwnRedis) -> None:
 def test_outcome_is_unknown_once_the_event_is_trimmed(own: OwnRedis) -> None:
     store, cell = cell_of(own)
     many = [CounterChange(CounterOperation.ADD, f"other-{number}", 1) for number in range(10_200)]
-    cell.change_many(many)
+    for start in range(0, len(many), 200):  # One batch could exceed the deadline.
+        cell.change_many(many[start : start + 200])
     lost = CounterChange(CounterOperation.ADD, "lost", 5)
 
     script = cell._script(lost)

@@ -1,37 +1,57 @@
 """Lets counters be deleted. After the reverse, a deleted counter is one that was reset."""
 
-from django.apps.registry import Apps
 from django.db import migrations, models, router
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.migrations.state import ProjectState
 
 from coordination.migrations._functions import ReplaceFunctions
 from coordination.migrations._online import OnlineMigration
 from coordination.migrations._postgresql import CopyGrants, exists
-from coordination.migrations._schema_code import RunSchemaCode
+
+TABLE = "concord_counter_tombstone"
 
 
-def create_in_former_store(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    model = apps.get_model("coordination", "CounterTombstone")
-    if _is_former_store(schema_editor, model):
-        schema_editor.create_model(model)
+class CreateTombstones(migrations.CreateModel):
+    """Creates the table wherever the counters' functions read it, and drops it after them."""
+
+    def database_forwards(
+        self,
+        app_label: str,
+        schema_editor: BaseDatabaseSchemaEditor,
+        from_state: ProjectState,
+        to_state: ProjectState,
+    ) -> None:
+        if not _has_functions(schema_editor):
+            super().database_forwards(app_label, schema_editor, from_state, to_state)
+        elif schema_editor.collect_sql or not exists(schema_editor, TABLE):
+            schema_editor.create_model(to_state.apps.get_model(app_label, self.name))
+
+    def database_backwards(
+        self,
+        app_label: str,
+        schema_editor: BaseDatabaseSchemaEditor,
+        from_state: ProjectState,
+        to_state: ProjectState,
+    ) -> None:
+        if _has_functions(schema_editor):
+            schema_editor.execute("DELETE FROM concord_counter_tombstone")
+        else:
+            super().database_backwards(app_label, schema_editor, from_state, to_state)
+
+    def late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
+        return [f"DROP TABLE IF EXISTS {TABLE}"] if _has_functions(schema_editor) else []
 
 
-def drop_in_former_store(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
-    model = apps.get_model("coordination", "CounterTombstone")
-    if _is_former_store(schema_editor, model):
-        schema_editor.delete_model(model)
-
-
-def _is_former_store(schema_editor: BaseDatabaseSchemaEditor, model: type[models.Model]) -> bool:
-    """Return whether a router keeps the table out of a database whose functions need it."""
-    is_allowed = router.allow_migrate_model(schema_editor.connection.alias, model)
-    return not is_allowed and exists(schema_editor, "concord_counter_change")
+def _has_functions(schema_editor: BaseDatabaseSchemaEditor) -> bool:
+    """Return whether this is a PostgreSQL store, even a former one that gets no new tables."""
+    is_migrated = router.allow_migrate(schema_editor.connection.alias, "coordination")
+    return is_migrated and exists(schema_editor, "concord_counter_change")
 
 
 class Migration(OnlineMigration):
     dependencies = [("coordination", "0065_newer_incidents")]
     operations = [
-        migrations.CreateModel(
+        CreateTombstones(
             name="CounterTombstone",
             fields=[
                 ("name", models.TextField(primary_key=True, serialize=False)),
@@ -40,12 +60,11 @@ class Migration(OnlineMigration):
                 ("at_us", models.BigIntegerField()),
             ],
             options={
-                "db_table": "concord_counter_tombstone",
+                "db_table": TABLE,
                 "default_permissions": (),
                 "indexes": [models.Index(fields=["at_us"], name="concord_counter_deleted_at")],
             },
         ),
-        RunSchemaCode(create_in_former_store, drop_in_former_store, elidable=False),
-        CopyGrants("concord_counter_tombstone", like="concord_counter"),
+        CopyGrants(TABLE, like="concord_counter"),
         ReplaceFunctions("0066_counter_deletion.sql", requires="concord_counter_change"),
     ]

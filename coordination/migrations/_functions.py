@@ -18,8 +18,8 @@ DEFINITION = re.compile(
 class ReplaceFunctions(RunSchemaCode):
     """Runs an idempotent file of `sql/` in each PostgreSQL database that has a given function.
 
-    The reverse restores each function that the file defines from the latest earlier file, and drops
-    the new ones.
+    The reverse restores each function that the file defines from the latest earlier file.
+    `OnlineMigration` then drops the new ones.
     """
 
     def __init__(self, source: str, *, requires: str, reverse_sql: str = "") -> None:
@@ -39,6 +39,13 @@ class ReplaceFunctions(RunSchemaCode):
         """Return the heading that `sqlmigrate` prints."""
         return f"Replace the functions of {self._source}"
 
+    def late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
+        """Return the statement that drops the functions that no earlier file defines."""
+        new = _definitions(SOURCES / self._source).keys() - self._earlier_definitions().keys()
+        if new and exists(schema_editor, self._requires):
+            return [f"DROP FUNCTION IF EXISTS {', '.join(sorted(new))} CASCADE"]
+        return []
+
     def _install(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         if exists(schema_editor, self._requires):
             schema_editor.execute((SOURCES / self._source).read_text(), params=None)
@@ -46,15 +53,19 @@ class ReplaceFunctions(RunSchemaCode):
     def _restore(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         if not exists(schema_editor, self._requires):
             return
+        earlier = self._earlier_definitions()
+        for name in _definitions(SOURCES / self._source):
+            if name in earlier:
+                schema_editor.execute(earlier[name], params=None)
+        if self._reverse_sql:
+            schema_editor.execute(self._reverse_sql, params=None)
+
+    def _earlier_definitions(self) -> dict[str, str]:
         earlier: dict[str, str] = {}
         for path in sorted(SOURCES.glob("*.sql")):
             if path.name < self._source and not path.stem.endswith("_reverse"):
                 earlier.update(_definitions(path))
-        for name in _definitions(SOURCES / self._source):
-            statement = earlier.get(name, f"DROP FUNCTION IF EXISTS {name} CASCADE")
-            schema_editor.execute(statement, params=None)
-        if self._reverse_sql:
-            schema_editor.execute(self._reverse_sql, params=None)
+        return earlier
 
 
 def _definitions(path: Path) -> dict[str, str]:

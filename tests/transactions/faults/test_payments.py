@@ -89,10 +89,9 @@ def test_charge_is_forgotten_without_external(shop):
     cases = [Case(form, fault, is_external=False) for form in FORMS for fault in faults]
 
     assert shop.cover(cases, is_covered) == []
+    # A worker that gets a repeated request late may still complete the order.
     assert shop.violations() == [
-        (checkout, FORGOTTEN)
-        for checkout in shop.checkouts
-        if shop.provider.states(checkout.number)
+        (checkout, FORGOTTEN) for checkout in shop.checkouts if shop.ending(checkout) == FORGOTTEN
     ]
 
 

@@ -4,6 +4,7 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from decimal import Decimal
 
 import pytest
@@ -94,6 +95,12 @@ def until_kept(count: int) -> None:
     )
 
 
+def until_polled(name: str) -> None:
+    """Wait until a scheduler extends the first waiter's place, and so could confirm a handover."""
+    before = until(lambda: seen(name).waiters)[0].until
+    until(lambda: any(waiter.until > before for waiter in seen(name).waiters[:1]), "it is polled")
+
+
 def seen(name: str) -> LockInfo:
     return lock(name).info()
 
@@ -176,16 +183,21 @@ def test_task_restarts_with_a_newer_token_after_its_worker_is_killed(
 
 
 def test_queue_position_survives_a_killed_scheduler(stack: Stack, name: str) -> None:
-    with lock(name):
-        run_locked(name, "first")
-        until(lambda: kept_by() != "", "it is kept")
-        killed = kept_by()
-        os.kill(stack.pid("sweep"), signal.SIGKILL)
-        run_locked(name, "second")
-        # The store keeps the queue position for 15 seconds without a poll.
-        until(lambda: kept_by() not in ("", killed), "another keeper has it")
+    # The store keeps a position for 15 seconds, and a busy machine may restart the process later.
+    stop = threading.Event()
+    standby = background_thread(lambda: ContinuationScheduler().run(stop), name="sweep", stop=stop)
+    with ExitStack() as running:
+        with lock(name):
+            run_locked(name, "first")
+            killed = until(kept_by, "it is kept")
+            until_polled(name)
+            os.kill(stack.pid("sweep"), signal.SIGKILL)
+            running.enter_context(standby)
+            run_locked(name, "second")
+            until(lambda: kept_by() not in ("", killed), "another keeper has it")
+            until_polled(name)
 
-    assert [who for _, who, _ in until_told(4)] == ["first", "first", "second", "second"]
+        assert [who for _, who, _ in until_told(4)] == ["first", "first", "second", "second"]
 
 
 @pytest.mark.core

@@ -1,4 +1,4 @@
-"""A new user can follow the five-minute start and the tutorial word for word."""
+"""A new user can follow the README, the five-minute start and the tutorial word for word."""
 
 import os
 import re
@@ -17,7 +17,14 @@ from playwright.sync_api import expect, sync_playwright
 from config.servers import binaries
 from config.servers.ports import free_port
 from tests.support.adoption.matrix import PINS, WHEEL
-from tests.support.adoption.tutorial_reader import QUICKSTART, CodeBlock, TutorialReader, blocks_of
+from tests.support.adoption.tutorial_reader import (
+    QUICKSTART,
+    README,
+    CodeBlock,
+    TutorialReader,
+    blocks_of,
+    readme_blocks,
+)
 from tests.support.scratch_databases import drop_database, scratch_database
 from tests.support.waiting import until
 
@@ -25,6 +32,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).resolve().parents[2]
 DATABASES = ("tutorial_shop", "tutorial_bank")
+README_DATABASES = ("shop", "billing")
+CONCORD_RUN = "python manage.py concord run"
+SHELL = "python manage.py shell"
 WAIT_S = 90
 
 
@@ -112,13 +122,6 @@ def query(database, statement, *parameters):
         return [row[0] for row in connection.execute(statement, parameters)]
 
 
-def stock_and_money():
-    return (
-        *query("tutorial_shop", 'SELECT "left" FROM orders_stock'),
-        *query("tutorial_bank", "SELECT cents FROM orders_account"),
-    )
-
-
 def is_listening(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
@@ -204,17 +207,107 @@ def test_tutorial_needs_at_most_15_lines_of_wiring():
     assert 0 < len([line for line in lines if line and not line.startswith("#")]) <= 15
 
 
-def test_example_of_the_readme_runs_in_the_tutorials_project(reader):
-    readme = (ROOT / "README.md").read_text().replace("from shop.", "from orders.")
-    _settings, checkout, participants, enlisting = re.findall(r"(?ms)^```python\n(.*?)^```", readme)
-    reader.follow(*blocks_of(5)[:2])
-    (reader.folder / "orders/participants.py").write_text(participants)
-    report = "print(counter('sold:kettle').get(), queue('emails').stats().ready)"
+def test_examples_of_the_readme_work_in_a_new_project(installed, tmp_path):
+    reader = TutorialReader(tmp_path, installed.environment)
+    reader.activation = f". {installed.folder}/venv/bin/activate; "
+    with ExitStack() as cleanup:
+        admin = cleanup.enter_context(closing(connect("postgres")))
+        for name in README_DATABASES:
+            cleanup.callback(drop_database, admin, os.environ["DATABASE_URL"], name)
+        cleanup.callback(reader.stop, CONCORD_RUN)
+        cleanup.callback(lambda: print(reader.terminals()))
 
-    output = reader.run("python manage.py shell", stdin=checkout + enlisting + report)
+        check_atomic_example(reader)
+        check_lock_example(reader)
+        check_task_example(reader)
+        check_participant_example(reader)
 
-    assert output.endswith("1 1\n")
-    assert stock_and_money() == (2, 3)
+    assert reader.warnings() == []
+
+
+def databases_with_user(username):
+    statement = "SELECT id FROM auth_user WHERE username = %s"
+    return [name for name in README_DATABASES if query(name, statement, username)]
+
+
+def run_until_error(reader, source, error):
+    assert error in reader.run(f"{SHELL} 2>&1", stdin=source, status=1)
+
+
+def roll_back(reader, example):
+    """Run an example with an exception at the end of its `with` block."""
+    run_until_error(reader, example.text + "    raise ValueError('undo')", "ValueError: undo")
+
+
+def check_atomic_example(reader):
+    settings, example, _server_setting = readme_blocks("Concord")  # the test server has it
+    installation, start = readme_blocks("Install it")
+    reader.follow(installation, settings, start)
+
+    roll_back(reader, example)
+    assert databases_with_user("ada") == []
+
+    reader.follow(example)
+    assert databases_with_user("ada") == ["shop", "billing"]
+
+
+LOCK_PROBE = """
+from concurrent.futures import ThreadPoolExecutor
+
+def probe():
+    with ThreadPoolExecutor() as pool:
+        grant = pool.submit(lock("invoices").acquire, wait=0).result()
+    print("busy" if grant is None else "free")
+"""
+
+
+def check_lock_example(reader):
+    (example,) = readme_blocks("Take a lock")
+
+    output = reader.run(SHELL, stdin=LOCK_PROBE + example.text + "    probe()\nprobe()")
+
+    assert output.endswith("busy\nfree\n")
+
+
+def check_task_example(reader):
+    settings, task, example = readme_blocks("Run a background task")
+    reader.follow(settings, task)
+    reader.start(CONCORD_RUN)
+
+    roll_back(reader, example)
+    reader.follow(example)
+
+    statuses = "SELECT status FROM concord_task"
+    until(lambda: query("shop", statuses) == ["SUCCESSFUL"], "one task ran", within_s=WAIT_S)
+    until(lambda: "Welcome, bob!" in reader.terminals(), "its output is shown")
+    assert databases_with_user("bob") == ["shop"]
+
+
+SAVE_PROBE = """
+from django.db.models.signals import post_save
+
+post_save.connect(lambda using, **_: print("the caller saved in", using), weak=False)
+"""
+
+
+def check_participant_example(reader):
+    settings, participant, example = readme_blocks("Commit together with a Celery worker")
+    with_test_broker = re.sub(r'redis://[^"]+', os.environ["REDIS_URL"], settings.text)
+    reader.follow(CodeBlock("python", with_test_broker), participant)
+    reader.start(CONCORD_RUN)
+    until(lambda: reader.terminals().count("ready for tasks") == 3, "ready", within_s=WAIT_S)
+
+    output = reader.run(SHELL, stdin=SAVE_PROBE + example.text)
+
+    assert databases_with_user("eve") == ["shop", "billing"]
+    assert "the caller saved in default" in output
+    assert "the caller saved in billing" not in output
+    assert "Traceback" not in reader.terminals()
+
+    # The name is now taken only in the participant's database.
+    query("shop", "DELETE FROM auth_user WHERE username = 'eve' RETURNING id")
+    run_until_error(reader, example.text, "TransactionAborted")
+    assert databases_with_user("eve") == ["billing"]
 
 
 OWN_DASHBOARD = {
@@ -251,7 +344,7 @@ def test_tutorial_works_in_a_project_with_its_own_dashboard_app(reader, chromium
 
 
 def test_readme_installs_from_a_git_url(installed, tmp_path):
-    readme = (ROOT / "README.md").read_text()
+    readme = README.read_text()
     (command,) = re.findall(r"^\$ (pip install .*CONCORD.*)$", readme, re.MULTILINE)
     reader = TutorialReader(
         tmp_path, installed.environment | {"CONCORD": f"git+file://localhost{ROOT}"}

@@ -9,6 +9,7 @@ from pathlib import Path
 
 TUTORIAL = Path(__file__).resolve().parents[3] / "docs/tutorial.md"
 QUICKSTART = TUTORIAL.with_name("quickstart.md")
+README = TUTORIAL.parents[1] / "README.md"
 FOREIGN_WARNINGS = (
     "superuser privileges",  # Celery's, if the tests run as root
     "remove second argument of ws_handler",  # from websockets, about uvicorn 0.32.0
@@ -26,7 +27,17 @@ class CodeBlock:
 def blocks_of(step, page=TUTORIAL):
     """Return the code blocks under the heading with this number."""
     (section,) = re.findall(rf"(?ms)^## {step}\. .*?(?=^## )", page.read_text())
-    return [CodeBlock(*each) for each in re.findall(r"(?ms)^```(\w+)\n(.*?)^```", section)]
+    return _blocks_in(section)
+
+
+def readme_blocks(heading):
+    """Return the README's code blocks under this heading."""
+    (section,) = re.findall(rf"(?ms)^##? {heading}\n.*?(?=^## )", README.read_text())
+    return _blocks_in(section)
+
+
+def _blocks_in(section):
+    return [CodeBlock(*block) for block in re.findall(r"(?ms)^```(\w+)\n(.*?)^```", section)]
 
 
 class TutorialReader:

@@ -60,6 +60,9 @@ def lose_reply(checkout, call):
 
 
 def reply_with_error(checkout, call):
+    """Fail a resent request too, unless the step is repeated until it succeeds."""
+    if checkout.case.is_external and checkout.case.ending == ORDER and not call.is_first:
+        return call.apply()
     lose_reply(checkout, call)
     return HTTPStatus.BAD_GATEWAY
 
@@ -137,7 +140,7 @@ FAULTS = {
     "caller killed": Fault(first_call(kill_caller), ORDER),
     "one reply lost": Fault(first_call(lose_reply), ORDER),
     "timeout": Fault(first_call(reply_after_timeout), ORDER, timeout_s=1),
-    "error reply": Fault(first_call(reply_with_error), REFUND),
+    "error reply": Fault(reply_with_error, REFUND),
     "declined": Fault(decline, NO_CHARGE, NO_CHARGE),
     "refund's reply lost": Fault(
         first_call(lose_reply), REFUND, None, is_sold_out=True, is_after_decision=True

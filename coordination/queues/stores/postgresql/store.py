@@ -71,7 +71,7 @@ FIRST_USE = "SELECT set_config('concord.first_use', %s, true)"
 """SQL that marks an op id as new, so that `publish` does not look up a saved result for it.
 
 Under SERIALIZABLE, that lookup would conflict with concurrent publishers. See
-`concord_queue_told` in `functions.sql`.
+`concord_queue_told` in `functions/results.sql`.
 """
 RESERVE = """concord_queue_reserve(%(node)s, %(queue)s, %(op)s, %(result_ttl_ms)s, %(count)s,
     %(visibility_us)s, %(max_attempts)s, %(dead_letter)s, %(channel)s, %(waiter_ttl_us)s)"""
@@ -153,7 +153,7 @@ class PostgreSQLQueues(SqlQueues):
         if not needs_result and queue.max_length is None and _is_one_plain_message(batch):
             # A call in a transaction is never retried, so it saves no result.
             ttl_ms = 0 if joined else result_ttl_ms
-            saved = call("put", queue.name, op, ttl_ms, *_put_arguments(batch[0], op))
+            saved = call("concord_queue_put", queue.name, op, ttl_ms, *_put_arguments(batch[0], op))
         if saved != "ok":
             args = (
                 *(queue.name, op, result_ttl_ms, suffix, queue.max_length),
@@ -163,7 +163,9 @@ class PostgreSQLQueues(SqlQueues):
                 self._wait_ms(deadline_ms),
             )
             new_op = None if suffix else op
-            saved = self._with_redeclare(lambda: call("publish", *args, new_op=new_op), queue)
+            saved = self._with_redeclare(
+                lambda: call("concord_queue_publish", *args, new_op=new_op), queue
+            )
         if saved == "blind":
             raise self._stale_snapshot(
                 queue, "has a max_length, and other messages may have been published"
@@ -241,7 +243,7 @@ class PostgreSQLQueues(SqlQueues):
         actions = receipt_batch.encode_actions(batch)
         args = (result_ttl_ms, queue.dead_letter or "", *receipt_batch.columns, *actions)
         params: list[Value] = [self._node, queue.name, op, *args]
-        sql = _function_sql("settle", len(params))
+        sql = _function_sql("concord_queue_settle", len(params))
         if companion:
             params.append(companion.argument)
             sql += f" FROM {companion.function}(%s)"
@@ -261,7 +263,7 @@ class PostgreSQLQueues(SqlQueues):
     ) -> list[bool]:
         receipt_batch = sql_codec.ReceiptBatch(receipts)
         params = (self._node, queue.name, lease_ms * 1000, *receipt_batch.columns[:2])
-        sql = _function_sql("extend", len(params))
+        sql = _function_sql("concord_queue_extend", len(params))
         # No cleanup follows, because it could delay the next renewal.
         digits = self._with_redeclare(
             lambda: first_value(self._rows(sql, params, deadline_ms=deadline_ms, urgent=True)),
@@ -289,10 +291,10 @@ class PostgreSQLQueues(SqlQueues):
     ) -> str:
         wait_ms = self._wait_ms(transfer.deadline_ms)
         ids = json.dumps(dict(only)) if only else None
-        return self._transfer("bulk_step", transfer, (limit, cursor), wait_ms, ids)
+        return self._transfer("concord_queue_bulk_step", transfer, (limit, cursor), wait_ms, ids)
 
     def _pick(self, transfer: MessageTransfer, message: str) -> str:
-        return self._transfer("pick", transfer, (message,))
+        return self._transfer("concord_queue_pick", transfer, (message,))
 
     def _transfer(
         self, function: str, transfer: MessageTransfer, selection: Sequence[Value], *extra: Value
@@ -314,7 +316,7 @@ class PostgreSQLQueues(SqlQueues):
     ) -> None:
         encoded = text_sanitizer.storable_json(json.dumps(metadata))
         args = (queue.name, str(publishing).lower(), str(consuming).lower(), encoded)
-        self._with_redeclare(lambda: self._call("pause", *args), queue)
+        self._with_redeclare(lambda: self._call("concord_queue_pause", *args), queue)
 
     def stats(self, queue: Declaration) -> QueueStats:
         rows = self._run(STATS, queue.name, queue.dead_letter or "")
@@ -356,11 +358,13 @@ class PostgreSQLQueues(SqlQueues):
     def create_hold(self, queue: Declaration, count: int, *, branch: str) -> str:
         """Reserve capacity for `count` messages, and return "ok", "paused" or "full"."""
         args = (queue.name, branch, count, queue.max_length, self._wait_ms(None))
-        return self._with_redeclare(lambda: self._call_joined("create_hold", *args), queue)
+        return self._with_redeclare(
+            lambda: self._call_joined("concord_queue_create_hold", *args), queue
+        )
 
     def consume_hold(self, queue: Declaration, *, branch: str) -> bool:
         """Delete the branch's hold, and return whether it existed."""
-        return self._call_joined("consume_hold", queue.name, branch) == "ok"
+        return self._call_joined("concord_queue_consume_hold", queue.name, branch) == "ok"
 
     def list_holds(self) -> list[ActiveHold]:
         """Return the holds of all queues, oldest first."""
@@ -491,7 +495,7 @@ class PostgreSQLQueues(SqlQueues):
         # Retrying is safe: a retry finds the declaration that the first try saved.
         result = retry_if_unknown(
             lambda left_ms: self._call(
-                "declare", queue.name, text, str(replace).lower(), deadline_ms=left_ms
+                "concord_queue_declare", queue.name, text, str(replace).lower(), deadline_ms=left_ms
             ),
             deadline_ms=deadline_ms or self.deadline_ms,
         )
@@ -513,7 +517,7 @@ def _function_sql(function: str, params: int, companion: str | None = None) -> s
     """Return the statement that calls a function. The last parameter is that of any `companion`."""
     placeholders = ["%s"] * params
     argument = placeholders.pop() if companion else ""
-    call = f"concord_queue_{function}({','.join(placeholders)})"
+    call = f"{function}({','.join(placeholders)})"
     return f"SELECT {companion}({call},{argument})" if companion else f"SELECT {call}"
 
 

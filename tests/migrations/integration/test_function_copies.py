@@ -1,4 +1,4 @@
-"""The `functions.sql` files define exactly the functions that the migrations install."""
+"""The readable copies define exactly the functions that the migrations install."""
 
 import os
 import re
@@ -12,22 +12,22 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 
+from config import sql_functions
 from tests.support.scratch_databases import scratch_database
 from tests.support.sql_tokens import normalized_lines
 
 ROOT = Path(__file__).resolve().parents[3]
 COPIES = {
-    path.relative_to(ROOT).as_posix(): path.read_text()
-    for path in sorted((ROOT / "coordination").rglob("functions.sql"))
+    path.relative_to(ROOT).as_posix(): path.read_text() for path in sql_functions.function_files()
 }
 DEFINITIONS = """
 SELECT proname, pg_get_functiondef(oid), prosrc FROM pg_proc
 WHERE pronamespace = %s::regnamespace ORDER BY proname, pg_get_function_identity_arguments(oid)"""
 ADVICE = """
-The functions.sql files (+) differ from a migrated database (-). If a migration changed a function,
-make the same change in its functions.sql. If you changed functions.sql, add a migration that
-installs the change. Never edit a released migration. CREATE OR REPLACE resets the SET clauses that
-it does not repeat. See "PostgreSQL functions" in CONTRIBUTING.md."""
+The copies (+) differ from a migrated database (-). If a migration changed a function, make the
+same change in its copy. If you changed a copy, add a migration that installs the change. Never edit
+a released migration. CREATE OR REPLACE resets the SET clauses that it does not repeat.
+See "PostgreSQL functions" in CONTRIBUTING.md."""
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +64,7 @@ def differences(connection, copies):
             copied = definitions(connection, "copies")
             paths = dict.fromkeys(copied, path) | paths
     return [
-        diff(name, installed[name], copied[name], paths.get(name, "no functions.sql"))
+        diff(name, installed[name], copied[name], paths.get(name, "no copy"))
         for name in sorted({*installed, *copied})
         if installed[name] != copied[name]
     ]
@@ -79,6 +79,21 @@ def diff(name, installed, copied, path):
 def test_copies_equal_the_migrated_functions(migrated):
     if found := differences(migrated, COPIES):
         pytest.fail("\n\n".join(found) + "\n" + ADVICE, pytrace=False)
+
+
+def test_generated_file_has_the_whole_definitions(migrated, capsys):
+    sql_functions.main(list(sql_functions.current_definitions()))
+
+    assert differences(migrated, {"generated.sql": capsys.readouterr().out}) == []
+
+
+def test_no_file_is_generated_for_an_unknown_function(capsys):
+    with pytest.raises(SystemExit):
+        sql_functions.main(["concord_queue_put", "concord_queue_putt"])
+
+    printed = capsys.readouterr()
+    assert printed.out == ""
+    assert "concord_queue_putt" in printed.err
 
 
 def test_every_function_has_a_comment():

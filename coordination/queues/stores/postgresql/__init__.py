@@ -1,1 +1,1 @@
-"""Queues in PostgreSQL, implemented with the SQL functions in `functions.sql`."""
+"""Queues in PostgreSQL, implemented with the SQL functions in `functions/`."""

@@ -1,6 +1,6 @@
 """Finds and repairs the PostgreSQL queues whose spans or counts miss some of their messages.
 
-"Repair" in `functions.sql` describes the statements.
+`functions/repair.sql` describes the statements.
 """
 
 from collections.abc import Callable

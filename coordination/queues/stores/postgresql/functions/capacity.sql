@@ -95,7 +95,8 @@ CREATE OR REPLACE FUNCTION concord_queue_expired(p_id bigint, p_now bigint)
 RETURNS bigint LANGUAGE plpgsql STABLE
 SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
-    v_first bigint := concord_queue_first(p_id, (concord_queue_spans(p_id)).spans, 14, p_now);
+    v_first bigint := concord_queue_first(p_id, (concord_queue_spans(p_id)).spans,
+        concord_queue_lane('expiring'), p_now);
 BEGIN
     RETURN (SELECT count(*) FROM concord_queue_message m WHERE m.queue_id + 0 = p_id
         AND m.expires_us > 0 AND m.expires_us BETWEEN v_first AND p_now AND m.taken_by = '');

@@ -56,7 +56,8 @@ BEGIN
             -- More may have expired than one call deletes, so up to 100 are skipped. Only the rows
             -- that the outer query reads are locked.
             SELECT f.ctid, f.sort FROM (
-                SELECT r.* FROM concord_queue_bounds(s.spans * concord_queue_lanes(0, 10)) b,
+                SELECT r.* FROM concord_queue_bounds(s.spans * concord_queue_lanes(
+                    concord_queue_lane('ready'), concord_queue_lane('last_ready'))) b,
                 LATERAL (
                     SELECT m.ctid, m.sort, m.expires_us FROM concord_queue_message m
                     WHERE m.queue_id = q.id AND m.stage = 0 AND m.sort = b.lane - 1
@@ -75,14 +76,18 @@ BEGIN
         look_us := 0;
         -- A live message may be behind the remaining expired ones, so the caller polls again at
         -- once.
-        IF NOT q.consuming_paused AND concord_queue_first(q.id, v_spans, 14, v_now) IS NOT NULL THEN
+        IF NOT q.consuming_paused AND
+            concord_queue_first(q.id, v_spans, concord_queue_lane('expiring'), v_now) IS NOT NULL
+        THEN
             RETURN;
         END IF;
         look_us := concord_queue_wait(q.id, p_op, p_channel, p_stay_us, v_now);
         -- Poll earlier if a delay or a lease ends.
         look_us := greatest(0, least(look_us,
-            concord_queue_first(q.id, v_spans, 12, v_now + look_us) - concord_now_us(),
-            concord_queue_first(q.id, v_spans, 13, v_now + look_us) - concord_now_us()));
+            concord_queue_first(q.id, v_spans, concord_queue_lane('delayed'), v_now + look_us)
+                - concord_now_us(),
+            concord_queue_first(q.id, v_spans, concord_queue_lane('in_flight'), v_now + look_us)
+                - concord_now_us()));
         RETURN;
     END IF;
     -- A suspect is delivered alone.

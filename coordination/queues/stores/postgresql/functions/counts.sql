@@ -31,7 +31,8 @@ BEGIN
         (SELECT min((SELECT m.published_us FROM concord_queue_message m
                 WHERE m.queue_id = q.id AND m.stage = 0 AND m.sort = lane - 1
                     AND m.seq = (SELECT concord_queue_first(q.id, s.spans, lane, NULL))))
-            FROM concord_queue_spans(q.id) s, generate_series(0, 10) lane),
+            FROM concord_queue_spans(q.id) s, generate_series(
+                concord_queue_lane('ready'), concord_queue_lane('last_ready')) lane),
         totals.*
     FROM concord_queue q,
     LATERAL (SELECT coalesce(sum(d.ready + d.grouped), 0), coalesce(sum(d.grouped), 0),

@@ -9,14 +9,16 @@ CREATE OR REPLACE FUNCTION concord_queue_is_behind(
 ) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 BEGIN
     -- The usual case: apart from ready messages there are only leases, and none has ended.
-    IF p_spans - concord_queue_lanes(0, 10) <@ int8range(
-        concord_queue_position(13, p_now + 1), concord_queue_position(13, NULL)) THEN
+    IF p_spans - concord_queue_lanes(concord_queue_lane('ready'), concord_queue_lane('last_ready'))
+        <@ int8range(concord_queue_position(concord_queue_lane('in_flight'), p_now + 1),
+            concord_queue_position(concord_queue_lane('in_flight'), NULL))
+    THEN
         RETURN false;
     END IF;
-    RETURN coalesce(concord_queue_first(p_id, p_spans, 11, NULL),
-        concord_queue_first(p_id, p_spans, 12, p_now),
-        concord_queue_first(p_id, p_spans, 13, p_now),
-        concord_queue_first(p_id, p_spans, 14, p_now)) IS NOT NULL;
+    RETURN coalesce(concord_queue_first(p_id, p_spans, concord_queue_lane('arrived'), NULL),
+        concord_queue_first(p_id, p_spans, concord_queue_lane('delayed'), p_now),
+        concord_queue_first(p_id, p_spans, concord_queue_lane('in_flight'), p_now),
+        concord_queue_first(p_id, p_spans, concord_queue_lane('expiring'), p_now)) IS NOT NULL;
 END $$;
 
 
@@ -36,10 +38,10 @@ DECLARE
     v_locked boolean;
     v_spans int8multirange := (concord_queue_spans(q.id)).spans;
     -- Where each scan starts. NULL matches no row.
-    v_arrived bigint := concord_queue_first(q.id, v_spans, 11, NULL);
-    v_due bigint := concord_queue_first(q.id, v_spans, 12, p_now);
-    v_lapsed bigint := concord_queue_first(q.id, v_spans, 13, p_now);
-    v_expired bigint := concord_queue_first(q.id, v_spans, 14, p_now);
+    v_arrived bigint := concord_queue_first(q.id, v_spans, concord_queue_lane('arrived'), NULL);
+    v_due bigint := concord_queue_first(q.id, v_spans, concord_queue_lane('delayed'), p_now);
+    v_lapsed bigint := concord_queue_first(q.id, v_spans, concord_queue_lane('in_flight'), p_now);
+    v_expired bigint := concord_queue_first(q.id, v_spans, concord_queue_lane('expiring'), p_now);
 BEGIN
     -- Take the group lock only if a message of a group is affected.
     v_locked := v_arrived IS NOT NULL
@@ -122,7 +124,8 @@ DECLARE
     v_rows tid[];
     v_ids text[];
     v_groups text[];
-    v_first bigint := concord_queue_first(q.id, (concord_queue_spans(q.id)).spans, 14, p_now);
+    v_first bigint := concord_queue_first(q.id, (concord_queue_spans(q.id)).spans,
+        concord_queue_lane('expiring'), p_now);
 BEGIN
     IF v_first IS NULL THEN RETURN '{}'; END IF;
     v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m

@@ -17,7 +17,8 @@ BEGIN
         -- Part of this statement, so that no message can commit outside the spans unnoticed.
         WITH bounds AS MATERIALIZED (
             SELECT b.low, b.high FROM concord_queue_spans(p_id) s, concord_queue_bounds(
-                concord_queue_trim(p_id, s.spans * concord_queue_lanes(15, 15))) b)
+                concord_queue_trim(p_id, s.spans * concord_queue_lanes(
+                    concord_queue_lane('grouped'), concord_queue_lane('grouped')))) b)
         SELECT locked.ctid FROM (SELECT DISTINCT unnest(p_groups) AS name) g,
         -- The group's message that is ready, delayed or in flight, or else its first. One lookup
         -- per stage: with `stage IN (...)`, the planner may read the whole group instead.

@@ -2,7 +2,7 @@
 -- ../functions.sql has the overview, and explains the stages and names.
 --
 -- A lane is one ordered part of an index of a queue's messages:
---   0 to 10  ready      with the sort -1 to 9, by seq
+--   0 to 10  ready      one lane for each sort, numbered sort + 1, by seq
 --   11       arrived    newly arrived in a group, by seq
 --   12       delayed    by due time
 --   13       in_flight  by the end of the lease
@@ -15,10 +15,12 @@
 -- Scans stay inside the spans, so they skip the messages that left before the last merge.
 
 
--- Return the number of a lane, or of the first ready lane. The planner makes it a constant.
+-- Return the number of a lane. The ready lanes run from 'ready' to 'last_ready'. The planner
+-- replaces a call by its result, so a name costs nothing once a session has planned the statement.
 CREATE OR REPLACE FUNCTION concord_queue_lane(p_name text) RETURNS int LANGUAGE sql IMMUTABLE AS $$
-    SELECT CASE p_name WHEN 'ready' THEN 0 WHEN 'arrived' THEN 11 WHEN 'delayed' THEN 12
-        WHEN 'in_flight' THEN 13 WHEN 'expiring' THEN 14 WHEN 'grouped' THEN 15 END
+    SELECT CASE p_name WHEN 'ready' THEN 0 WHEN 'last_ready' THEN 10 WHEN 'arrived' THEN 11
+        WHEN 'delayed' THEN 12 WHEN 'in_flight' THEN 13 WHEN 'expiring' THEN 14
+        WHEN 'grouped' THEN 15 END
 $$;
 
 
@@ -148,20 +150,21 @@ DECLARE
 BEGIN
     IF isempty(v_spans) THEN
         RETURN NULL;
-    ELSIF p_lane <= 11 THEN
+    ELSIF p_lane <= concord_queue_lane('arrived') THEN
         RETURN (SELECT f.seq FROM concord_queue_bounds(v_spans) b, LATERAL (
             SELECT m.seq FROM concord_queue_message m WHERE m.queue_id = p_id
-                AND m.stage = CASE p_lane WHEN 11 THEN 2 ELSE 0 END
-                AND m.sort = CASE p_lane WHEN 11 THEN 0 ELSE p_lane - 1 END
+                AND m.stage = CASE p_lane WHEN concord_queue_lane('arrived') THEN 2 ELSE 0 END
+                AND m.sort = CASE p_lane WHEN concord_queue_lane('arrived') THEN 0
+                    ELSE p_lane - 1 END
                 AND m.seq >= b.low AND m.seq < b.high
             ORDER BY m.seq LIMIT 1) f LIMIT 1);
-    ELSIF p_lane <= 13 THEN
+    ELSIF p_lane <= concord_queue_lane('in_flight') THEN
         RETURN (SELECT f.sort FROM concord_queue_bounds(v_spans) b, LATERAL (
             SELECT m.sort FROM concord_queue_message m WHERE m.queue_id = p_id
-                AND m.stage = CASE p_lane WHEN 12 THEN 1 ELSE 4 END
+                AND m.stage = CASE p_lane WHEN concord_queue_lane('delayed') THEN 1 ELSE 4 END
                 AND m.sort >= b.low AND m.sort < b.high
             ORDER BY m.sort LIMIT 1) f LIMIT 1);
-    ELSIF p_lane = 14 THEN
+    ELSIF p_lane = concord_queue_lane('expiring') THEN
         RETURN (SELECT f.expires_us FROM concord_queue_bounds(v_spans) b, LATERAL (
             SELECT m.expires_us FROM concord_queue_message m WHERE m.queue_id + 0 = p_id
                 AND m.expires_us > 0 AND m.taken_by = ''

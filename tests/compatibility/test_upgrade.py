@@ -28,6 +28,9 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
+NEXT = "0.5.0"
+"""Until this is in `RELEASES`, the working tree writes its scenarios, so that they are tested."""
+VERSIONS = list(dict.fromkeys([*RELEASES, NEXT]))
 PHASES = ("write", "read", "overlap", "consume", "recover")
 LOCKS = ("postgresql", "redis", "sqlite", "zookeeper")
 QUEUES = ("postgresql", "redis", "sqlite")
@@ -84,6 +87,9 @@ KINDS = (
     ("0.4.0", "QueueSpans", ("postgresql",)),
     ("0.4.0", "CancelledTasks", ("default", "redis")),
     ("0.4.0", "Schedule", ("by_cron", "by_interval")),
+    ("0.5.0", "PausedSchedule", ("all",)),
+    ("0.5.0", "ExternalStep", ("compensated", "pivot")),
+    ("0.5.0", "DeletedCounter", LOCKS),
     ("0.2.0", "AuditLog", ("all",)),
     ("0.1.0", "History", ("all",)),
     ("0.3.0", "StoreMarks", ("all",)),
@@ -97,10 +103,10 @@ SCENARIOS = {
     version: [
         f"{kind}-{variant}"
         for since, kind, variants in KINDS
-        if list(RELEASES).index(since) <= index
+        if VERSIONS.index(since) <= index
         for variant in variants
     ]
-    for index, version in enumerate(RELEASES)
+    for index, version in enumerate(VERSIONS)
 }
 #: Its Redis database is flushed between the versions. It is written last, unseen by the observer.
 LOST = "Counter-flushed"
@@ -163,7 +169,8 @@ class Version:
 
 def upgrade(version, folder, rabbitmq_url, zookeeper_hosts):
     """Upgrade from one release, and return the report of each phase."""
-    release, project = extract(version, folder, "coordination"), folder / "project"
+    release = extract(version, folder, "coordination") if version in RELEASES else ROOT
+    project = folder / "project"
     node = f"upgrade{secrets.token_hex(4)}"
     (folder / "redis").mkdir()
     shutil.copytree(ROOT / "tests/released/project", project)
@@ -203,8 +210,8 @@ def upgrades(request, tmp_path_factory, rabbitmq_url, zookeeper_hosts):
     with ThreadPoolExecutor(2) as pool:
         return {
             version: pool.submit(upgrade, version, tmp_path_factory.mktemp("release"), *servers)
-            for version in RELEASES
-            if version in versions and is_in_history(version)
+            for version in VERSIONS
+            if version in versions and (version not in RELEASES or is_in_history(version))
         }
 
 
@@ -235,7 +242,7 @@ def errors_of(scenario, reports):
 
 @pytest.mark.parametrize(
     ("version", "scenario"),
-    [case(version, it) for version in RELEASES for it in SCENARIOS[version]],
+    [case(version, it) for version in VERSIONS for it in SCENARIOS[version]],
 )
 def test_released_data_survives_the_upgrade(reports, scenario):
     errors = errors_of(scenario, reports)
@@ -244,7 +251,7 @@ def test_released_data_survives_the_upgrade(reports, scenario):
     assert any(scenario in reports[phase]["results"] for phase in ("read", "consume", "recover"))
 
 
-@pytest.mark.parametrize("version", [case(version) for version in RELEASES])
+@pytest.mark.parametrize("version", [case(version) for version in VERSIONS])
 def test_lost_data_is_reported(reports):
     error = errors_of(LOST, reports)[0]
 

@@ -18,7 +18,7 @@ import coordination
 # A module is imported only if it is needed, because a release cannot import the later ones.
 MODULES = (
     *("scenarios", "security", "monitoring", "failures"),
-    *("open_transactions", "queued_work", "packed_history"),
+    *("open_transactions", "queued_work", "packed_history", "interrupted_work"),
 )
 FENCE_TRIGGER = """
 from django.db import migrations

@@ -523,7 +523,8 @@ class History(Scenario):
         return {f"{sample.name}{sorted(sample.labels)}" for sample in samples}
 
     def write(self):
-        return sorted(self.series())
+        # This series ends when the sweeper has made up the runs of `Schedule`.
+        return sorted(self.series() - {"concord_schedule_overdue['task']"})
 
     def recover(self, saved):
         expect(set(saved) - self.series(), set())

@@ -5,6 +5,7 @@ from decimal import Decimal
 from celery import signature
 
 from coordination import TCC, Saga, participant
+from coordination.failpoints import hit
 from shop.models import Step
 
 
@@ -68,6 +69,19 @@ class Ship(Saga):
 
     def compensate(self, ctx, scenario):
         record("shop", scenario, "recall")
+
+
+class Pay(Saga):
+    name = "caller.pay"
+    using = "shop"
+    external = True
+
+    def action(self, ctx, scenario):
+        record("shop", scenario, "pay")
+        hit("provider.paid")
+
+    def compensate(self, ctx, scenario):
+        record("shop", scenario, "refund")
 
 
 class Decline(Saga):

@@ -45,3 +45,7 @@ if settings.HAS_TASK_CONTROL:
     @periodic(every=100 * 365 * 86_400)
     @task
     def by_interval(): ...
+
+    @periodic(every=100 * 365 * 86_400)
+    @task
+    def paused(): ...

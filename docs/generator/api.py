@@ -10,8 +10,9 @@ from importlib import import_module
 from typing import Any
 
 import coordination
+from docs.generator.conventions import without_conventions
 from docs.generator.definitions import Definition, class_docstring, read_function, read_members
-from docs.generator.markdown import code_list, from_docstring, list_item
+from docs.generator.markdown import code_list, from_docstring, inline, list_item
 from docs.generator.public_names import CONSTRUCTED, INTERNAL_MEMBERS, public_names
 
 #: Members that stay compatible but get no entry: another library documents them, or only Concord
@@ -36,10 +37,16 @@ class ApiReference:
     def render(self, selection: str) -> str:
         path, names = public_names(selection)
         blocks = []
+        errors = []
         for name in names:
             value = getattr(import_module(path), name)
+            if path == "coordination.exceptions" and value is not coordination.CoordinationError:
+                errors.append(value)
+                continue
             shortest = "coordination" if getattr(coordination, name, None) is value else path
             blocks += [f"### `{shortest}.{name}`", *self._blocks(name, value)]
+        if errors:
+            blocks += _error_table(errors)
         return "\n\n".join(filter(None, blocks))
 
     def _blocks(self, name: str, value: Any) -> Iterator[str]:
@@ -56,7 +63,7 @@ class ApiReference:
             yield from_docstring(member.docstring or class_docstring(type(value)))
         else:  # like `lock`: an instance that is called, and also has methods
             yield from _call(name, read_members(type(value))["__call__"])
-            yield from self._members(type(value), prefix=f"{name}.")
+            yield self._members(type(value), prefix=f"{name}.")
 
     def _class(self, cls: type) -> Iterator[str]:
         yield from_docstring(class_docstring(cls))
@@ -64,15 +71,14 @@ class ApiReference:
         if constructor and cls.__name__ in CONSTRUCTED:
             yield from _call(cls.__name__, constructor)
         if issubclass(cls, Exception):
-            common = (Exception, coordination.CoordinationError)
-            bases = [base.__name__ for base in cls.__bases__ if base not in common]
+            bases = _other_bases(cls)
             yield f"Subclasses {code_list(bases)}." if bases else ""
         if issubclass(cls, enum.Enum):
             yield f"Members: {code_list([member.name for member in cls])}."
         else:
-            yield from self._members(cls)
+            yield self._members(cls)
 
-    def _members(self, cls: type, prefix: str = "") -> Iterator[str]:
+    def _members(self, cls: type, prefix: str = "") -> str:
         members = _documented_members(cls)
         twins = [name for name in members if _is_async_twin(cls, name)]
         plain_fields = [name for name, (_, member) in members.items() if not member.docstring]
@@ -86,18 +92,37 @@ class ApiReference:
                 items.append(_member(prefix, member))
             else:
                 inherited[described_in].append(name)
-        yield "\n".join(items)
         if plain_fields:
-            yield f"{'Other fields' if items else 'Fields'}: {code_list(plain_fields)}."
-        for other, names in inherited.items():
-            yield f"As in `{other}`: {code_list(names)}."
+            items.append(f"- {'Other fields' if items else 'Fields'}: {code_list(plain_fields)}.")
+        items += [f"- As in `{other}`: {code_list(names)}." for other, names in inherited.items()]
         if twins:
-            yield f"Async: {code_list(twins)}."
+            items.append(f"- Async: {code_list(twins)}.")
+        return "\n".join(items)
+
+
+def _error_table(errors: list[type]) -> Iterator[str]:
+    """Yield one table for the subclasses of `CoordinationError`, and then their attributes."""
+    rows = ["| exception | also a | meaning |", "| --- | --- | --- |"]
+    attributes = []
+    for error in errors:
+        name = error.__name__
+        meaning = inline(class_docstring(error))
+        rows.append(f"| `{name}` | {code_list(_other_bases(error))} | {meaning} |")
+        members = _documented_members(error).values()
+        attributes += [_member(f"{name}.", member) for _, member in members]
+    yield "### Subclasses of `CoordinationError`"
+    yield "\n".join(rows)
+    yield "\n".join(attributes)
+
+
+def _other_bases(error: type) -> list[str]:
+    common = (Exception, coordination.CoordinationError)
+    return [base.__name__ for base in error.__bases__ if base not in common]
 
 
 def _call(name: str, function: Definition) -> Iterator[str]:
     yield f"`{'async ' if function.is_async else ''}{name}{function.signature}`"
-    yield from_docstring(function.docstring)
+    yield without_conventions(from_docstring(function.docstring))
 
 
 def _member(prefix: str, member: Definition) -> str:

@@ -17,21 +17,21 @@ class CommandReference:
         module = load_subcommand(name)
         parser = argparse.ArgumentParser(add_help=False)
         module.add_arguments(parser)
-        rows = []
+        items = []
         shared = []
         for action in parser._actions:
             if action.help == argparse.SUPPRESS:
                 continue
-            row = f"| {code_list(_spellings(action))} | {_meaning(action)} |"
-            described_in = self._described_in.setdefault(row, name)
+            item = f"- {code_list(_spellings(action))}: {_meaning(action)}"
+            described_in = self._described_in.setdefault(item, name)
             if described_in == name or not action.option_strings:
-                rows.append(row)
+                items.append(item)
             else:
                 shared.append(f"[`{action.option_strings[0]}`](#{described_in})")
 
         blocks = [f"### {name}", inline(inspect.getdoc(module).partition("\n")[0])]
-        if rows:
-            blocks.append("\n".join(["| argument | meaning |", "| --- | --- |", *rows]))
+        if items:
+            blocks.append("\n".join(items))
         if shared:
             blocks.append(f"It also takes {', '.join(shared)}.")
         for group in parser._mutually_exclusive_groups:
@@ -56,4 +56,4 @@ def _meaning(action: argparse.Action) -> str:
         meaning += f" One of {code_list(list(action.choices))}."
     if action.option_strings and action.required:
         meaning += " Required."
-    return meaning.replace("|", r"\|")
+    return meaning

@@ -29,7 +29,9 @@ PACKAGES = (
 
 def entries(page):
     text = (ROOT / "docs/reference" / page).read_text()
-    return set(re.findall(r"^### `?([\w.-]+)", text, re.MULTILINE))
+    headings = re.findall(r"^### `?([\w.-]+)", text, re.MULTILINE)
+    errors = re.findall(r"^\| `(\w+)` \|", text, re.MULTILINE)
+    return {*headings, *(f"coordination.{name}" for name in errors)}
 
 
 @pytest.mark.core

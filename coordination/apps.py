@@ -1,6 +1,7 @@
 """The AppConfig of the `coordination` app."""
 
 import select
+from collections.abc import Iterable
 
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
@@ -54,9 +55,9 @@ class CoordinationConfig(AppConfig):
             celery_heartbeat,
             celery_worker,
             connection_reuse,
-            stall_reports,
         )
 
+        _connect_upcalls()
         telemetry.install()
         patches.import_first_in_shell(self.name)
         dump_and_flush_hooks.install(self)
@@ -67,6 +68,35 @@ class CoordinationConfig(AppConfig):
         _check_failpoints_are_allowed()
         application.install()
         autodiscover_modules("participants")
+
+
+def _connect_upcalls() -> None:
+    from coordination.runtime import upcalls
+    from coordination.workers import stall_reports
+
+    upcalls.report_stalls.connect(stall_reports.report_while_stalled)
+    # These import their modules on first use, because most processes never call them.
+    upcalls.lock_replay_record.connect(_lock_replay_record)
+    upcalls.read_schedules.connect(_read_schedules)
+    upcalls.value_locations.connect(_value_locations)
+
+
+def _lock_replay_record(message_id: str, ttl_ms: int) -> object:
+    from coordination.locks.replay_records import LockReplayRecord
+
+    return LockReplayRecord(message_id, ttl_ms=ttl_ms)
+
+
+def _read_schedules(alias: str, deadline_ms: int) -> Iterable[object]:
+    from coordination.django_tasks.operator.schedule_facts import read_schedules
+
+    return read_schedules(alias, deadline_ms=deadline_ms)
+
+
+def _value_locations() -> Iterable[object]:
+    from coordination.management.value_locations import list_locations
+
+    return list_locations()
 
 
 def _check_failpoints_are_allowed() -> None:

@@ -16,7 +16,7 @@ from config.servers import ServerError, Servers, binaries
 from coordination import conf, registry
 from coordination.connections.postgresql import listener, pool
 from coordination.health.api import reset_health
-from coordination.health.probes import key_inspection
+from coordination.management import value_locations
 from coordination.transactions.participants import breakers
 from tests.support.background_work import close_caches, scoped_leases
 from tests.support.connections.plain_postgresql import plain_queues, plain_server
@@ -109,7 +109,8 @@ def _reset_health() -> Iterator[None]:
 @pytest.fixture(scope="session", autouse=True)
 def encrypting_packages() -> tuple[str, ...]:
     """Keep health from sampling for missing keys in every test. Return what it would sample."""
-    packages, key_inspection.PACKAGES = key_inspection.PACKAGES, ()
+    packages = value_locations.PACKAGES
+    value_locations.PACKAGES = ()
     return packages
 
 

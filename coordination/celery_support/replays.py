@@ -10,22 +10,19 @@ worker dies. Until then, only the op id makes a copy harmless.
 import hashlib
 import logging
 from collections.abc import Callable
-from typing import Final, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from celery.exceptions import Ignore
-from django.utils.module_loading import import_string
 
 from coordination import conf, registry
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.signed_envelopes import SKEW_MS_MAX, Envelope
-from coordination.runtime import clock
+from coordination.runtime import clock, upcalls
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-
-_WITHOUT_REDIS: Final = "coordination.locks.replay_records.LockReplayRecord"
 
 
 class ReplayRecord(Protocol):
@@ -90,5 +87,5 @@ def _record_of(envelope: Envelope) -> ReplayRecord:
     ttl_ms = max(0, envelope.expires_ms - clock.time_ms()) + SKEW_MS_MAX
     if (alias := settings.transactions.mailbox) is not None:
         return RedisReplayRecord(alias, message_id(envelope), ttl_ms=ttl_ms)
-    record: ReplayRecord = import_string(_WITHOUT_REDIS)(message_id(envelope), ttl_ms=ttl_ms)
+    record: ReplayRecord = upcalls.lock_replay_record(message_id(envelope), ttl_ms)
     return record

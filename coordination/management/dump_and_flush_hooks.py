@@ -57,7 +57,7 @@ def _restore_event_table(*, using: str, **kwargs: Any) -> None:
     connection = connections[using]
     if connection.vendor == "postgresql" and MigrationLoader.migrations_module(LABEL)[0] is None:
         with connection.schema_editor() as editor:
-            import_module(f"{LABEL}.migrations.0033_event_batches").drop(None, editor)
+            import_module("coordination.migrations.0033_event_batches").drop(None, editor)
 
 
 def _create_functions(*, using: str, **kwargs: Any) -> None:
@@ -91,7 +91,7 @@ def _sql_operations() -> Iterator[migrations.RunPython | migrations.RunSQL]:
     """Yield the migrations' RunPython and RunSQL operations in order. All of them are
     idempotent.
     """
-    package = import_module(f"{LABEL}.migrations")
+    package = import_module("coordination.migrations")
     for name in sorted(module.name for module in pkgutil.iter_modules(package.__path__)):
         if not name.startswith("_"):
             for operation in import_module(f"{package.__name__}.{name}").Migration.operations:

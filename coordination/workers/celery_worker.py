@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
@@ -26,6 +27,11 @@ _DEFAULTS: Final = {
     "worker_prefetch_multiplier": 1,
     "worker_cancel_long_running_tasks_on_connection_loss": True,
 }
+_STORE_PACKAGES: Final = (
+    "coordination.counters.stores",
+    "coordination.locks.stores",
+    "coordination.queues.stores",
+)
 
 
 def import_tasks() -> None:
@@ -35,11 +41,11 @@ def import_tasks() -> None:
     current_app.loader.import_default_modules()
 
 
-def preload() -> None:
+def preload(task_module: str) -> None:
     """Import the modules of Concord and Celery that every worker needs, before several fork."""
     for name in ("apps.worker", "concurrency.prefork", "worker.components", "worker.consumer"):
         import_module(f"celery.{name}")
-    import_module("coordination.tasks")
+    import_module(task_module)
     _import_stores()
     with suppress(Exception):  # a bad broker URL must stop only the workers, which report it
         current_app.connection_for_read().get_transport_cls()
@@ -51,10 +57,17 @@ def project_has_tasks() -> bool:
 
 
 def run_celery_worker(
-    queues: Sequence[str], *, hostname: str, concurrency: int, log_level: str, on_demand: bool
+    queues: Sequence[str],
+    *,
+    task_module: str,
+    hostname: str,
+    concurrency: int,
+    log_level: str,
+    on_demand: bool,
 ) -> int:
     """Consume the queues until SIGTERM or SIGINT, and return the worker's exit status.
 
+    `task_module` is the dotted path of Concord's own tasks.
     With `on_demand`, the worker and its pool start only when the first task arrives.
     """
     from coordination.workers.standby import WorkerStandby
@@ -65,19 +78,25 @@ def run_celery_worker(
     for name in queues:
         if not app.amqp.queues.create_missing and name not in app.amqp.queues:
             app.amqp.queues.add(app.amqp.queues.new_missing(name))
+    consume = partial(_consume, app, queues, task_module, hostname, concurrency, log_level)
     if not on_demand:
-        return _consume(app, queues, hostname, concurrency, log_level)
+        return consume()
     standby = WorkerStandby(app, queues, name=hostname, slots=concurrency)
     status = 0
     if standby.wait_for_task():
-        status = _consume(app, queues, hostname, concurrency, log_level)
+        status = consume()
     if status == 0:
         standby.heartbeat.deregister()  # the worker does so only if it ever became ready
     return status
 
 
 def _consume(
-    app: Any, queues: Sequence[str], hostname: str, concurrency: int, log_level: str
+    app: Any,
+    queues: Sequence[str],
+    task_module: str,
+    hostname: str,
+    concurrency: int,
+    log_level: str,
 ) -> int:
     from coordination.workers import spawned_pool
 
@@ -87,7 +106,7 @@ def _consume(
         hostname=hostname,
         queues=list(queues),
         concurrency=concurrency,
-        include=["coordination.tasks"],
+        include=[task_module],
         loglevel=log_level,
         quiet=True,
         without_gossip=True,
@@ -99,17 +118,17 @@ def _consume(
         if start_method.may_fork():
             pool_processes.install(app)
         else:
-            spawned_pool.install(worker.app, _load_app_in_pool_process)
+            spawned_pool.install(worker.app, partial(_load_app_in_pool_process, task_module))
     gc.freeze()  # keeps the pages shared with the processes of the pool
     worker.start()
     return int(worker.exitcode or 0)
 
 
-def _load_app_in_pool_process() -> Any:
+def _load_app_in_pool_process(task_module: str) -> Any:
     """Prepare a new interpreter as the worker has prepared itself, and return the Celery app."""
     application.import_projects_app()
     import_tasks()
-    import_module("coordination.tasks")
+    import_module(task_module)
     _import_stores()
     _choose_logging()
     proxy: Any = current_app
@@ -139,9 +158,9 @@ def _import_stores(**_: Any) -> None:
     """Import the configured stores as a worker starts, because a task's deadline runs already."""
     for store in conf.current().stores.values():
         technology = registry.technology_of(store)
-        for primitive in ("counters", "locks", "queues"):
+        for package in _STORE_PACKAGES:
             with suppress(ImportError):  # there is no such store, or its library is not installed
-                import_module(f"coordination.{primitive}.stores.{technology}.store")
+                import_module(f"{package}.{technology}.store")
 
 
 def _announce_ready(**_: Any) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from threading import Event
 
-from coordination.queues import stall_reporter
 from coordination.queues.core.stall_rules import QueueStall
 from coordination.runtime.process_identity import identity
 from coordination.workers import heartbeat, report_files
@@ -16,7 +15,7 @@ from coordination.workers.types import ProcessKind
 POLL_S = 1.0
 
 
-def report_while_stalled(queue: str, read: stall_reporter.ReadStalls, stop: Event) -> None:
+def report_while_stalled(queue: str, read: Callable[[], Sequence[QueueStall]], stop: Event) -> None:
     """Report the queue with the key `queue`, until its stalls end or `stop` is set."""
     with ExitStack() as stack:
         send = _open_channel(queue, stack)
@@ -43,6 +42,3 @@ def _open_channel(queue: str, stack: ExitStack) -> Callable[[Sequence[QueueStall
             own_heartbeat.send_if_due()
 
     return send
-
-
-stall_reporter.register(report_while_stalled)

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from django.db import connections
-from django.utils.module_loading import import_string
 
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadlines
@@ -16,16 +15,11 @@ from coordination.health.causes import Cause
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import Inspection
 from coordination.health.rules.key_problems import missing_key
-from coordination.runtime import clock, deadlines
+from coordination.runtime import clock, deadlines, upcalls
 from coordination.security.reencryption import ValueLocation
 
 logger = logging.getLogger(__name__)
 
-# By name, because they load every store, and because two are in higher layers.
-PACKAGES: tuple[str, ...] = (
-    *("transactions", "locks.continuations", "queues", "django_tasks"),
-    *("versions", "fencing", "caches"),
-)
 FIRST_ROUND_BATCHES, ROUND_BATCHES = 100, 10
 """The most batches per location in one round. Keys change only when a process starts."""
 ROUND_EVERY_S: Final = 60.0
@@ -100,7 +94,9 @@ class KeyInspection(Inspection):
 
     def _begin_round(self) -> None:
         batches = ROUND_BATCHES if self._scans else FIRST_ROUND_BATCHES
-        self._scans = self._scans or [_Scan(each) for each in _locations() if each.is_sampled]
+        if not self._scans:
+            locations = upcalls.value_locations()
+            self._scans = [_Scan(location) for location in locations if location.is_sampled]
         for scan in self._scans:
             scan.batches_left = batches
         self._pending.extend(self._scans)
@@ -116,11 +112,3 @@ class KeyInspection(Inspection):
         if self._pending:
             return KEYLESS_PAUSE_S if self._is_unhurried() else self.every_s
         return ROUND_EVERY_S / 4 if self.findings else self._round_every_s
-
-
-def _locations() -> Iterator[ValueLocation]:
-    for package in PACKAGES:
-        try:
-            yield from import_string(f"coordination.{package}.reencryption.locations")()
-        except Exception:  # the system checks report a store or cache that cannot be loaded
-            logger.debug("Could not list the values of %s.", package, exc_info=True)

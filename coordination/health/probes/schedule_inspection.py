@@ -1,19 +1,14 @@
 """Finds the periodic tasks that are overdue or have failed."""
 
 from collections.abc import Iterator
-from typing import Final
 
 from django.db import connections
-from django.utils.module_loading import import_string
 
 from coordination.health.causes import Cause
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.rules.schedule_problems import problems_of
-from coordination.runtime import clock
-
-# By name, because it is in a higher layer.
-_READER: Final = "coordination.django_tasks.operator.schedule_facts.read_schedules"
+from coordination.runtime import clock, upcalls
 
 
 class ScheduleInspection(Inspection):
@@ -30,7 +25,7 @@ class ScheduleInspection(Inspection):
 
     def _find(self) -> Iterator[RawProblem]:
         try:
-            schedules = import_string(_READER)(self._backend, deadline_ms=DEADLINE_MS)
+            schedules = upcalls.read_schedules(self._backend, DEADLINE_MS)
         finally:
             connections.close_all()
         for schedule in schedules:

@@ -19,7 +19,7 @@ from coordination.celery_support import application
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.subcommands import load_subcommand
 from coordination.management.subcommands.consume import parse_concurrency
-from coordination.management.subcommands.worker import parse_names
+from coordination.management.subcommands.worker import TASK_MODULE, parse_names
 from coordination.runtime.shutdown import POLL_S, stop_on_signal
 from coordination.supervisor import forking, project, roles
 from coordination.supervisor.container_init import own_launcher
@@ -190,7 +190,7 @@ def _prepare_fork(plan: RunPlan, options: Mapping[str, Any]) -> str | None:
     for each in plan.processes:
         load_subcommand(each.arguments[0])
     if any(each.role in roles.QUEUE_SUFFIXES for each in plan.processes):
-        celery_worker.preload()
+        celery_worker.preload(TASK_MODULE)
     return None
 
 

@@ -12,6 +12,7 @@ from coordination.management.subcommands.consume import parse_concurrency
 from coordination.workers import celery_worker
 from coordination.workers.heartbeat import host
 
+TASK_MODULE = "coordination.tasks"
 LOG_LEVELS = ("ERROR", "WARNING", "INFO", "DEBUG")
 """Celery's log level for each value of `--verbosity`."""
 
@@ -56,6 +57,7 @@ def handle(options: Mapping[str, Any]) -> int:
     name = options["hostname"] or f"worker-{os.getpid()}"
     return celery_worker.run_celery_worker(
         options["queues"],
+        task_module=TASK_MODULE,
         hostname=name if "@" in name else f"{name}@{host()}",
         concurrency=options["concurrency"],
         log_level=LOG_LEVELS[options["verbosity"]],

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 from coordination.health.probes import key_inspection
+from coordination.management import value_locations
 
 
 def test_only_a_requested_run_reads_many_batches(monkeypatch):
@@ -13,7 +14,7 @@ def test_only_a_requested_run_reads_many_batches(monkeypatch):
         return SimpleNamespace(by_key={}, cursor="next")
 
     location = SimpleNamespace(name="endless", is_sampled=True, scan=scan)
-    monkeypatch.setattr(key_inspection, "_locations", lambda: [location])
+    monkeypatch.setattr(value_locations, "list_locations", lambda: [location])
     limits = {"KEYLESS_FIRST_AFTER_S": 0, "KEYLESS_PAUSE_S": 0, "RUN_S": 60, "REQUESTED_RUN_S": 90}
     for name, seconds in limits.items():
         monkeypatch.setattr(key_inspection, name, seconds)

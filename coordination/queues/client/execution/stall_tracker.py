@@ -9,7 +9,6 @@ from functools import partial
 from typing import Final
 
 from coordination import runtime
-from coordination.queues import stall_reporter
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.queue_handle import QueueHandle
@@ -18,7 +17,7 @@ from coordination.queues.core.events import queue_key
 from coordination.queues.core.postponement_rules import PostponedMessage
 from coordination.queues.core.stall_rules import QueueStall, ReleaseStreak
 from coordination.queues.core.types import SettleAction, Settlement
-from coordination.runtime import clock
+from coordination.runtime import clock, upcalls
 
 logger = logging.getLogger(__name__)
 
@@ -105,7 +104,7 @@ class StallTracker:
 
     def _report(self) -> None:
         key = queue_key(self._queue.store.alias, self._queue.name)
-        stall_reporter.report(key, partial(self._read_stalls, key), self._stop)
+        upcalls.report_stalls(key, partial(self._read_stalls, key), self._stop)
 
     def _read_stalls(self, key: str) -> list[QueueStall]:
         """Return what health must know about the queue, the worst first."""

@@ -1,0 +1,46 @@
+"""The functions that a lower layer calls and a higher layer provides. `apps.py` connects them.
+
+Prefer an argument. These calls start in a thread or task that has no caller in a higher layer.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from threading import Event
+from typing import Any, Generic, ParamSpec, TypeVar
+
+from django.core.exceptions import AppRegistryNotReady
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Upcall(Generic[P, T]):
+    """Forwards each call to the function that was connected when the app became ready."""
+
+    def __init__(self) -> None:
+        self._function: Callable[P, T] | None = None
+
+    def connect(self, function: Callable[P, T]) -> None:
+        """Make `function` receive the calls."""
+        self._function = function
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Return the result of the connected function."""
+        if self._function is None:
+            raise AppRegistryNotReady(
+                "Concord is not ready. Add 'coordination' to INSTALLED_APPS, and call "
+                "django.setup() first."
+            )
+        return self._function(*args, **kwargs)
+
+
+lock_replay_record: Upcall[[str, int], Any] = Upcall()
+"""Returns a `ReplayRecord` in the lock store, for a message id and a lifetime in milliseconds."""
+
+read_schedules: Upcall[[str, int], Iterable[Any]] = Upcall()
+"""Returns the `ScheduleFacts` of a task backend, within a deadline in milliseconds."""
+
+report_stalls: Upcall[[str, Callable[[], Sequence[Any]], Event], None] = Upcall()
+"""Reports each `QueueStall` of a queue to health, until there are none or the event is set."""
+
+value_locations: Upcall[[], Iterable[Any]] = Upcall()
+"""Returns each `ValueLocation` that health may sample for missing encryption keys."""

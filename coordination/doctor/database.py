@@ -1,7 +1,9 @@
 """Check a database: connectivity, version, prepared transactions, durability and migrations."""
 
+import pkgutil
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from importlib import import_module
 from typing import Any
 
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
@@ -255,11 +257,19 @@ def _missing_tables(roles: frozenset[str], present: list[str]) -> list[str]:
     return [table for table in required_tables(roles) if table not in present]
 
 
+def known_migrations() -> list[str]:
+    """Return the sorted names of Concord's migrations, without the cost of importing them."""
+    package, _ = MigrationLoader.migrations_module("coordination")
+    if package is None:  # MIGRATION_MODULES disables them
+        return []
+    modules = pkgutil.iter_modules(import_module(package).__path__)
+    return sorted(module.name for module in modules if not module.name.startswith("_"))
+
+
 def unapplied_migrations(connection: BaseDatabaseWrapper) -> list[str]:
     """Return the names of Concord's migrations that are not applied to this database."""
-    known = {node for node in MigrationLoader(None).graph.nodes if node[0] == "coordination"}
-    missing = known - set(MigrationRecorder(connection).applied_migrations())
-    return [name for _, name in sorted(missing)]
+    applied = MigrationRecorder(connection).applied_migrations()
+    return [name for name in known_migrations() if ("coordination", name) not in applied]
 
 
 def _missing_schema_warning(alias: str, missing: list[str]) -> CheckMessage:

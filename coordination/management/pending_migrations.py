@@ -5,14 +5,14 @@ On the previous release's schema, its handlers would fail and its health checks 
 
 import logging
 import math
-import pkgutil
 from typing import Final
 
 from django.db import connections
 
-from coordination import conf, migrations
+from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import custom_deadline
+from coordination.doctor.database import known_migrations
 from coordination.kernel.settings.values import DATABASE
 from coordination.runtime import clock
 from coordination.runtime.shutdown import POLL_S, stop_on_signal
@@ -34,13 +34,19 @@ def wait_for_migrations(subcommand: str) -> bool:
     """Wait for the coordinator's and the stores' databases. Return False after a stop signal."""
     if subcommand not in WAIT_S:
         return True
+    known = known_migrations()
+    if not known:
+        return True
+    last = known[-1]
     give_up_at = clock.monotonic() + WAIT_S[subcommand]
-    for using in filter(_is_outdated, _databases()):
+    for using in _databases():
+        if not _is_outdated(using, last):
+            continue
         with stop_on_signal() as stop:
             logger.warning(
                 "waiting for Concord's migrations: run manage.py migrate --database=%s", using
             )
-            while clock.monotonic() < give_up_at and _is_outdated(using, if_unknown=True):
+            while clock.monotonic() < give_up_at and _is_outdated(using, last, if_unknown=True):
                 if stop.wait(POLL_S):
                     return False
     return True
@@ -52,10 +58,8 @@ def _databases() -> list[str]:
     return sorted({settings.transactions.using, *of_stores}.intersection(connections))
 
 
-def _is_outdated(using: str, *, if_unknown: bool = False) -> bool:
+def _is_outdated(using: str, last: str, *, if_unknown: bool = False) -> bool:
     """Return whether the database has some of Concord's migrations, but not the last one."""
-    names = (module.name for module in pkgutil.iter_modules(migrations.__path__))
-    last = max(name for name in names if not name.startswith("_"))
     connection = connections[using]
     if connection.settings_dict["ENGINE"] == "django.db.backends.dummy":
         return False

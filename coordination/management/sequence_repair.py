@@ -7,6 +7,7 @@ from django.core.management import CommandError
 from django.db import DatabaseError, connections
 
 from coordination.connections.django_db import tenants
+from coordination.doctor.sequences import SAMPLED_MESSAGES, find_lagging
 
 MARGIN: Final = 1_000
 """Covers the numbers that running processes take meanwhile.
@@ -22,8 +23,7 @@ def advance_after_migrate(*, using: str, verbosity: int = 1, **kwargs: Any) -> N
     # `flush` sends the signal too, without a plan.
     if "plan" not in kwargs or connection.vendor != "postgresql" or using in tenants.current():
         return
-    from coordination.doctor.sequences import SAMPLED_MESSAGES, find_lagging
-
+    # W118's result cannot be reused: the check runs before the migrations, and may be skipped.
     with connection.cursor() as cursor:
         if not find_lagging(cursor, messages_max=SAMPLED_MESSAGES):
             return  # An ordinary deploy does not read the backlog.

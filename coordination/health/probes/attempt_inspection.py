@@ -1,7 +1,8 @@
 """Finds the queues whose attempts mostly fail."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache
 
 from django.db import connections
 
@@ -34,13 +35,22 @@ class AttemptInspection(Inspection):
         by_queue: dict[str, list[AttemptHistory]] = defaultdict(list)
         for history in histories:
             by_queue[history.queue].append(history.shifted(now_ms))
+        names_in = cache(_queue_names)  # for this run only
         for key, of_queue in by_queue.items():
             failure = find_failure(of_queue, now_ms=now_ms, is_ongoing=key in ongoing)
-            if failure and (failure.is_dead_lettering or not _are_messages_gone(key, failure)):
+            if failure is None:
+                continue
+            if failure.is_dead_lettering or not _are_messages_gone(key, failure, names_in):
                 yield failing_queue(key, failure)
 
 
-def _are_messages_gone(key: str, failure: QueueFailure) -> bool:
+def _queue_names(alias: str) -> set[str]:
+    return set(queue_store(alias).names())
+
+
+def _are_messages_gone(
+    key: str, failure: QueueFailure, names_in: Callable[[str], set[str]]
+) -> bool:
     """Return whether the failed messages have left the queue, for example through a purge."""
     alias, _, name = key.partition(" ")
     settings = conf.current().stores.get(alias)
@@ -49,9 +59,9 @@ def _are_messages_gone(key: str, failure: QueueFailure) -> bool:
     if settings.backend == RABBITMQ:  # it cannot always count the messages that wait for a retry
         return False
     try:
-        store = queue_store(alias)
-        if name not in store.names():
+        if name not in names_in(alias):  # `declare` would create the queue again
             return True
+        store = queue_store(alias)
         stats = store.stats(store.declare(name, {}))
     except CoordinationError:  # the store's own check reports an outage
         return False

@@ -60,7 +60,6 @@ class KeyInspection(Inspection):
         has_keys = bool(conf.current().encryption.keys)
         super().__init__(first_after_s=0.0 if has_keys else KEYLESS_FIRST_AFTER_S)
         self._has_keys = has_keys
-        self._round_every_s = ROUND_EVERY_S if has_keys else math.inf
         self._scans: list[_Scan] = []
         self._pending: deque[_Scan] = deque()
         self._run_s = RUN_S
@@ -111,4 +110,6 @@ class KeyInspection(Inspection):
     def _pause_s(self) -> float:
         if self._pending:
             return KEYLESS_PAUSE_S if self._is_unhurried() else self.every_s
-        return ROUND_EVERY_S / 4 if self.findings else self._round_every_s
+        if self.findings:
+            return ROUND_EVERY_S / 4
+        return ROUND_EVERY_S if self._has_keys else math.inf

@@ -33,6 +33,8 @@ class ServerUse:
     holds_heartbeats: bool = False
     is_for_blocks: bool = False
     """Whether only `distributed_atomic()` blocks need this database."""
+    is_written_by_blocks: bool = False
+    """Whether those blocks are known to write to it, so that it must not be read-only."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -75,19 +75,19 @@ class HealthMonitor:
         followers = [
             probe for probe in self._probes if probe.inspection and probe.inspection.follows_servers
         ]
-        servers = {server: probe for probe in self._probes if (server := probe.server)}
+        of_servers = [probe for probe in self._probes if probe.server]
         for probe in self._probes:
             if fresh and probe.inspection:
                 probe.inspection.expire()
             if probe not in followers:
                 probe.request()
         start = clock.monotonic()
-        histories = {server: probe.wait(start + wait_s) for server, probe in servers.items()}
+        histories = {probe: probe.wait(start + wait_s) for probe in of_servers}
         for probe in self._probes:
             # The coordinator's data may just have shown that blocks need this database.
-            if (server := probe.server) and server not in histories:
+            if probe.server and probe not in histories:
                 probe.request()
-                histories[server] = probe.wait(start + wait_s)
+                histories[probe] = probe.wait(start + wait_s)
         for probe in followers:
             probe.request()
             # During an outage, it would only wait for the same server again.
@@ -99,7 +99,8 @@ class HealthMonitor:
             if probe.server is None:
                 probe.wait(start + (wait_s if fresh else min(wait_s, INSPECTION_WAIT_S)))
         inspections = [each.inspection for each in self._probes if each.inspection]
-        return _to_facts(self._needs, histories, inspections, clock.monotonic(), clock.time_ms())
+        by_server = {server: histories[probe] for probe in histories if (server := probe.server)}
+        return _to_facts(self._needs, by_server, inspections, clock.monotonic(), clock.time_ms())
 
 
 def _read_needs() -> ProjectNeeds:

@@ -139,8 +139,8 @@ def _unnamed_database_check(alias: str, blocks: BlockDatabases) -> ServerCheck:
     run: Callable[[], object] = partial(database_pings.ping_with_django, alias)
     if connections[alias].vendor == "postgresql":
         run = partial(blocks.ping, database_pool(alias))
-    is_needed = partial(blocks.is_needed, alias)
-    return replace(_outbox_check(alias), server=server, run=run, is_needed=is_needed)
+    current_use = partial(blocks.current_use, server)
+    return replace(_outbox_check(alias), server=server, run=run, current_use=current_use)
 
 
 def _outbox_check(alias: str) -> ServerCheck:

@@ -44,8 +44,8 @@ class BackgroundProbe:
     @property
     def server(self) -> ServerUse | None:
         """The server whose outage is a problem, or None if only the inspection matters."""
-        is_needed = self._check.is_needed
-        return self._check.server if is_needed is None or is_needed() else None
+        current_use = self._check.current_use
+        return self._check.server if current_use is None else current_use()
 
     def request(self) -> None:
         """Start a check, unless one is running or there is nothing to do."""

@@ -1,16 +1,18 @@
 """Learns which databases the project's `distributed_atomic()` blocks need.
 
-No setting names them, and the outage of an unrelated database must page nobody.
+No setting names them, and the outage of an unrelated database must not raise an alert.
 """
 
 from collections.abc import Collection
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import queries
 from coordination.health.causes import Cause
+from coordination.health.facts import ServerUse
 from coordination.health.probes.inspections import DEADLINE_MS
 from coordination.runtime import clock
 from coordination.transactions.block import declarations
@@ -24,7 +26,7 @@ _USED: Final = f"""
 SELECT "using", true AS is_written FROM (
     SELECT "using", node, participant FROM concord_branch ORDER BY id DESC LIMIT {BRANCHES_MAX}
 ) AS recent WHERE node = %s AND starts_with(participant, '{BLOCK_PARTICIPANT}')
-UNION SELECT subject, params->>'error' ~ 'read-only|recovery|standby' FROM concord_incident
+UNION SELECT subject, params->>'is_written_by_blocks' = 'true' FROM concord_incident
 WHERE ended_at IS NULL AND cause = '{Cause.DATABASE_UNREACHABLE}'
     AND params->>'is_for_blocks' = 'true'
 """  # noqa: S608 - only constants are interpolated
@@ -40,10 +42,12 @@ class BlockDatabases:
         self._used: frozenset[str] = frozenset()
         self._written: frozenset[str] = frozenset()
 
-    def is_needed(self, alias: str) -> bool:
-        """Return whether a block has committed in this database, or a decorator names it."""
+    def current_use(self, server: ServerUse) -> ServerUse | None:
+        """Return how blocks use a database, or None if no commit or decorator has named it."""
         declared = list(declarations.decorated.values())
-        return alias in self._used or any(alias in aliases for aliases in declared)
+        if server.alias not in self._used.union(*declared):
+            return None
+        return replace(server, is_written_by_blocks=server.alias in self._written)
 
     def read_if_due(self, coordinator: PostgreSQLPool) -> None:
         """Add the databases of the latest blocks, unless every candidate is known."""

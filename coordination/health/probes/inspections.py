@@ -70,5 +70,5 @@ class ServerCheck:
     close: Callable[[], object] = lambda: None
     inspection: Inspection | None = None
     """Runs before `run` in the same thread, so that it needs no connection of its own."""
-    is_needed: Callable[[], bool] | None = None
-    """For a server that no setting names: whether it is known to be in use, and so is checked."""
+    current_use: Callable[[], ServerUse | None] | None = None
+    """Replaces `server` if no setting names it. Returns None until it is known to be in use."""

@@ -34,6 +34,7 @@ def _find(facts: HealthFacts) -> Iterator[RawProblem]:
                 "is_coordinator": server.is_coordinator,
                 "holds_heartbeats": server.holds_heartbeats,
                 "is_for_blocks": server.is_for_blocks,
+                "is_written_by_blocks": server.is_written_by_blocks,
             },
             since_ms=outage.since_ms,
         )

@@ -154,6 +154,31 @@ def test_an_unnamed_database_is_down_only_if_blocks_need_it(monkeypatch, evidenc
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_written", [True, False])
+def test_an_incident_remembers_whether_blocks_write_to_the_database(monkeypatch, is_written):
+    monkeypatch.setattr("coordination.health.reachability.CONFIRM_S", 0)
+    monkeypatch.setattr(server_checks, "registered", dict)
+    monkeypatch.setattr(declarations, "decorated", {})
+    params = {
+        "error": "the database system is in recovery mode",
+        "is_for_blocks": True,
+        "is_written_by_blocks": is_written,
+    }
+    Incident.objects.create(
+        cause=Cause.DATABASE_UNREACHABLE, subject="bank_a", params=params, started_at=Now()
+    )
+    alter = f"ALTER DATABASE {connections['bank_a'].settings_dict['NAME']}"
+    setting = "default_transaction_read_only"
+
+    with changed("default", f"{alter} SET {setting} = on", f"{alter} RESET {setting}"):
+        server_checks.database_pool("bank_a").drop()
+        recorded = [problem.params["is_written_by_blocks"] for problem in problems().values()]
+    server_checks.database_pool("bank_a").drop()
+
+    assert recorded == ([True] if is_written else [])
+
+
+@pytest.mark.slow
 def test_the_session_that_blocks_concord_is_named(monkeypatch):
     monkeypatch.setattr(thresholds, "BLOCKED_MS", 50)
     pool = PostgreSQLPool("bank_a", store="bank_a")

@@ -5,9 +5,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from coordination import registry
-from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
-from coordination.audit.api import intervention
 from coordination.counters.client.aio import in_thread
 from coordination.counters.client.rate_limits import RateLimit, Window, make_rate_limit, make_window
 from coordination.counters.client.validation import (
@@ -28,6 +26,7 @@ from coordination.counters.core.types import (
     CounterReading,
     CounterRules,
 )
+from coordination.counters.interventions import manual_change
 from coordination.counters.stores.backends import counter_store
 from coordination.exceptions import (
     BoundExceeded,
@@ -146,13 +145,8 @@ class Counter:
         missing.
         """
         before = {"store": self.store, "amount": amount, "op_id": op_id}
-        with intervention(
-            Action.ADJUST_COUNTER,
-            object="counter",
-            name=self.name,
-            actor=actor,
-            reason=reason,
-            before=before,
+        with manual_change(
+            Action.ADJUST_COUNTER, self.name, before, actor=actor, reason=reason
         ) as record:
             manual = _actor_and_reason(actor, reason)
             validate_integer(amount, what="amount", name=self.name)
@@ -170,13 +164,8 @@ class Counter:
         choice for a sharded counter. The counter's history records `actor` and `reason`.
         """
         before = {"store": self.store, "value": expected, "op_id": op_id}
-        with intervention(
-            Action.RESET_COUNTER,
-            object="counter",
-            name=self.name,
-            actor=actor,
-            reason=reason,
-            before=before,
+        with manual_change(
+            Action.RESET_COUNTER, self.name, before, actor=actor, reason=reason
         ) as record:
             manual = _actor_and_reason(actor, reason)
             if expected is not None:
@@ -197,13 +186,9 @@ class Counter:
         Return whether the counter was deleted. `expected=None` matches any value. The audit log
         records `actor` and `reason`. Raises ConflictError like `delete`.
         """
-        with intervention(
-            Action.DELETE_COUNTER,
-            object="counter",
-            name=self.name,
-            actor=actor,
-            reason=reason,
-            before={"store": self.store, "value": expected, "op_id": op_id},
+        before = {"store": self.store, "value": expected, "op_id": op_id}
+        with manual_change(
+            Action.DELETE_COUNTER, self.name, before, actor=actor, reason=reason
         ) as record:
             manual = _actor_and_reason(actor, reason)
             if expected is not None:
@@ -346,8 +331,6 @@ class Counter:
 
 
 def _actor_and_reason(actor: str, reason: str) -> tuple[str, str]:
-    require_actor(actor)
-    require_reason(reason)
     return bounded_text(actor, what="actor"), bounded_text(reason, what="reason")
 
 

@@ -12,10 +12,9 @@ from dataclasses import dataclass
 from django.utils.translation import gettext as _
 
 from coordination.admin_base.error_messages import NOTHING_DONE
-from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
-from coordination.audit.api import intervention
 from coordination.counters.api import Counter, counter
+from coordination.counters.interventions import manual_change
 from coordination.exceptions import ConflictError, InvalidArgument
 
 logger = logging.getLogger(__name__)
@@ -60,16 +59,9 @@ def adjust(displayed: DisplayedCounter, amount: int, *, actor: str, reason: str,
     characters.
     """
     before = {"store": displayed.store, "value": displayed.value, "amount": amount, "op_id": op_id}
-    with intervention(
-        Action.ADJUST_COUNTER,
-        object="counter",
-        name=displayed.name,
-        actor=actor,
-        reason=reason,
-        before=before,
+    with manual_change(
+        Action.ADJUST_COUNTER, displayed.name, before, actor=actor, reason=reason
     ) as record:
-        require_actor(actor)
-        require_reason(reason)
         if amount == 0:
             message = _("The amount must not be 0.")
             raise InvalidArgument(f"{message} {NOTHING_DONE}", name=displayed.name)
@@ -92,16 +84,9 @@ def reset(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) -
     The value of a sharded counter is not compared.
     """
     before = {"store": displayed.store, "value": displayed.value, "op_id": op_id}
-    with intervention(
-        Action.RESET_COUNTER,
-        object="counter",
-        name=displayed.name,
-        actor=actor,
-        reason=reason,
-        before=before,
+    with manual_change(
+        Action.RESET_COUNTER, displayed.name, before, actor=actor, reason=reason
     ) as record:
-        require_actor(actor)
-        require_reason(reason)
         expected = displayed.value if displayed.shards == 1 else None
         target = displayed.counter
         if not target.reset_from(expected, actor=actor, reason=reason, op_id=op_id):
@@ -124,13 +109,9 @@ def delete(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) 
     Raises ConflictError if the counter is already deleted, no longer has the displayed value, or is
     used by a prepared transaction. Also raises the errors of `adjust`.
     """
-    with intervention(
-        Action.DELETE_COUNTER,
-        object="counter",
-        name=displayed.name,
-        actor=actor,
-        reason=reason,
-        before={"store": displayed.store, "value": displayed.value, "op_id": op_id},
+    before = {"store": displayed.store, "value": displayed.value, "op_id": op_id}
+    with manual_change(
+        Action.DELETE_COUNTER, displayed.name, before, actor=actor, reason=reason
     ) as record:
         if not displayed.counter.delete_if(
             displayed.value, actor=actor, reason=reason, op_id=op_id

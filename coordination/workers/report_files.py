@@ -43,10 +43,7 @@ def remove_stall(queue: str) -> None:
 
 def read_stalls() -> Iterator[QueueStall]:
     """Yield the reports of the processes that are still running."""
-    folder = _folder()
-    if folder is None:
-        return
-    for path in folder.glob("*.json"):
+    for path in _files("*.json"):
         with suppress(OSError, ValueError):  # withdrawn meanwhile, or damaged
             if _age_ms(path) <= SILENT_MS:
                 yield QueueStall.from_json(json.loads(path.read_text()))
@@ -66,13 +63,15 @@ def save_attempts(histories: Sequence[AttemptHistory]) -> None:
 
 def read_attempts() -> Iterator[AttemptHistory]:
     """Yield the histories of running and ended processes, in which the present is time 0."""
-    folder = _folder()
-    if folder is None:
-        return
-    for path in folder.glob("*.attempts"):
+    for path in _files("*.attempts"):
         with suppress(OSError, ValueError):  # expired meanwhile, or damaged
             for data in json.loads(path.read_text()):
                 yield AttemptHistory.from_json(data).shifted(-_age_ms(path))
+
+
+def _files(pattern: str) -> list[Path]:
+    folder = _folder()
+    return [] if folder is None else list(folder.glob(pattern))
 
 
 def _write(path: Path, report: object) -> None:

@@ -8,6 +8,8 @@ from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
+from tests.support.server_thread import serving
+
 
 class Receiver(ThreadingTCPServer):
     """Records what it receives. It responds only while `responding` is set."""
@@ -67,12 +69,6 @@ class SmtpHandler(StreamRequestHandler):
 @contextmanager
 def receiving(handler):
     """Run a receiver for the duration of the block."""
-    with Receiver(handler) as server:
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        try:
-            yield server
-        finally:
-            server.responding.set()
-            server.shutdown()
-            thread.join()
+    server = Receiver(handler)
+    with serving(server, before_shutdown=server.responding.set):
+        yield server

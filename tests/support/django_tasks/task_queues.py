@@ -59,6 +59,11 @@ def every_store(request, backend):
     return backend(request.getfixturevalue(f"{request.param}_queues"))
 
 
+@pytest.fixture(params=["postgresql", "sqlite"])
+def either(request, backend):
+    return backend(request.getfixturevalue(f"{request.param}_queues"))
+
+
 @pytest.fixture
 def database(postgresql_queues: str, backend: Backend) -> QueueBackend:
     return backend(postgresql_queues)

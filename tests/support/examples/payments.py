@@ -1,9 +1,9 @@
 """The examples' payment provider, behind a network that a test can break."""
 
-import threading
 from contextlib import contextmanager
 
 from examples.payment_provider.service import ProviderServer
+from tests.support.server_thread import serving
 
 
 class FaultyProvider(ProviderServer):
@@ -39,11 +39,5 @@ class FaultyProvider(ProviderServer):
 @contextmanager
 def serving_provider():
     """Run a provider in a thread, and yield it."""
-    with FaultyProvider() as server:
-        thread = threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True)
-        thread.start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
-            thread.join()
+    with serving(FaultyProvider()) as server:
+        yield server

@@ -17,10 +17,10 @@ from tests.support.dashboard.task_results import cancelled, scheduled, task_oper
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name
+from tests.support.django_tasks.task_queues import backend, database, either, name
 from tests.support.queues.stores import postgresql_queues, sqlite_queues
 
-__all__ = ["backend", "database", "name", "postgresql_queues", "sqlite_queues"]
+__all__ = ["backend", "database", "either", "name", "postgresql_queues", "sqlite_queues"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 ADMIN = "/admin/coordination/taskrow/"
@@ -29,11 +29,6 @@ ADMIN = "/admin/coordination/taskrow/"
 @pytest.fixture
 def client():
     return signed_in(task_operator())
-
-
-@pytest.fixture(params=["postgresql", "sqlite"])
-def either(request, backend):
-    return backend(request.getfixturevalue(f"{request.param}_queues"))
 
 
 def confirmed(page):

@@ -13,12 +13,12 @@ from dashboard.task_results import queries
 from tests.support.dashboard.task_results import every_status, scheduled, task_operator
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
-from tests.support.django_tasks.task_queues import backend, database, name
+from tests.support.django_tasks.task_queues import backend, database, either, name
 from tests.support.queues.encryption import use_keys
 from tests.support.queues.stores import postgresql_queues, sqlite_queues
 from tests.support.waiting import until
 
-__all__ = ["backend", "database", "name", "postgresql_queues", "sqlite_queues"]
+__all__ = ["backend", "database", "either", "name", "postgresql_queues", "sqlite_queues"]
 
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.slow]
 ADMIN = "/admin/coordination/taskrow/"
@@ -27,11 +27,6 @@ ADMIN = "/admin/coordination/taskrow/"
 @pytest.fixture
 def client():
     return signed_in(task_operator())
-
-
-@pytest.fixture(params=["postgresql", "sqlite"])
-def either(request, backend):
-    return backend(request.getfixturevalue(f"{request.param}_queues"))
 
 
 def listed(client, text):

@@ -19,6 +19,8 @@ from pathlib import Path
 from socketserver import ThreadingTCPServer
 from urllib.parse import parse_qsl, urlencode
 
+from tests.support.server_thread import serving
+
 CHARGED, AUTHORIZED, REFUNDED, VOID = "charged", "authorized", "refunded", "void"
 #: The state of a key after each request. Any other request changes nothing. A refund voids an
 #: unused key, because the charge may still be on its way.
@@ -140,15 +142,10 @@ class Handler(BaseHTTPRequestHandler):
 @contextmanager
 def running_provider():
     """Run a provider. Every request has been applied when the block is left."""
-    with tempfile.TemporaryDirectory() as folder, Provider(folder) as provider:
-        thread = threading.Thread(target=provider.serve_forever, args=(0.05,))
-        thread.start()
-        try:
+    with tempfile.TemporaryDirectory() as folder:
+        provider = Provider(folder)
+        with serving(provider, before_shutdown=provider.closing.set):
             yield provider
-        finally:
-            provider.closing.set()
-            provider.shutdown()
-            thread.join()
 
 
 @contextmanager

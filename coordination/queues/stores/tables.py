@@ -117,7 +117,7 @@ class QueueTally(models.Model):
 
     Each call inserts a new row instead of updating a shared one, so that calls never wait for each
     other. The totals are the sum of the rows, which are merged periodically. On PostgreSQL the
-    table has three more columns; see "Checkpoints" in `postgresql/functions.sql`.
+    table has three more columns; see `postgresql/functions/counts.sql`.
     """
 
     id = models.BigAutoField(primary_key=True)

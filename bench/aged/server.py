@@ -1,17 +1,15 @@
 """The private PostgreSQL, changed so that it counts each role's statements and buffers."""
 
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import psutil
 import psycopg
 
 from config.servers import Servers
+from config.servers.superuser import SUPERUSER, PostgreSQLAdmin
 
 Cost = dict[str, float]
 
@@ -25,8 +23,8 @@ shared_buffers = '1GB'
 max_wal_size = '4GB'
 max_parallel_workers_per_gather = 0
 """
-_ROLES = """CREATE ROLE admin LOGIN SUPERUSER PASSWORD '{password}'
-CREATE ROLE web LOGIN PASSWORD '{password}' IN ROLE concord
+_ROLES = """
+CREATE ROLE web LOGIN PASSWORD '{password}' IN ROLE concord;
 CREATE ROLE client LOGIN PASSWORD '{password}' IN ROLE concord
 """
 _COST = """
@@ -40,26 +38,17 @@ class MeteredServer:
 
     def __init__(self, servers: Servers) -> None:
         self._url = servers.environment["DATABASE_URL"]
-        command = psutil.Process(servers.pid("postgresql")).cmdline()
-        data = Path(command[command.index("-D") + 1])
-        self._log = data.parent / "log"
-        servers.stop("postgresql")
-        subprocess.run(
-            [command[0], "--single", "-D", data, "postgres"],
-            input=_ROLES.format(password=urlsplit(self._url).password).encode(),
-            user=data.stat().st_uid,
-            cwd=data,
-            capture_output=True,
-            check=True,
-        )
-        with (data / "postgresql.conf").open("a") as configuration:
-            configuration.write(_SETTINGS)
-        servers.restart("postgresql")
+        admin = PostgreSQLAdmin(servers)
+        self._log = admin.log
+        admin.create_superuser()
+        admin.restart_with(_SETTINGS)
+        self.sql(_ROLES.format(password=urlsplit(self._url).password))
         self.sql("CREATE EXTENSION pg_stat_statements")
 
     def sql(self, text: str, database: str = "postgres") -> list[Any]:
         """Run statements as a superuser, and return the rows of the first."""
-        with psycopg.connect(self._url, user="admin", dbname=database, autocommit=True) as session:
+        session = psycopg.connect(self._url, user=SUPERUSER, dbname=database, autocommit=True)
+        with session:
             cursor = session.execute(text)
             return cursor.fetchall() if cursor.description else []
 

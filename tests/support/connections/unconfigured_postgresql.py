@@ -2,20 +2,19 @@
 
 import subprocess
 from contextlib import closing
-from pathlib import Path
 from urllib.parse import urlsplit
 
-import psutil
 import psycopg
 import pytest
 
 from config.servers import Servers
+from config.servers.superuser import PostgreSQLAdmin
 from tests.support.environment import missing
 
 
 class UnconfiguredServer:
     def __init__(self, servers):
-        self._servers = servers
+        self._admin = PostgreSQLAdmin(servers)
         self.url = servers.environment["DATABASE_URL"]
         address = urlsplit(self.url)
         #: The entry of DATABASES for an ordinary role.
@@ -27,40 +26,26 @@ class UnconfiguredServer:
             "USER": address.username,
             "PASSWORD": address.password,
         }
-        command = psutil.Process(servers.pid("postgresql")).cmdline()
-        self._programs = Path(command[0]).parent
-        self._folder = Path(command[command.index("-D") + 1])
         settings = f"port = {address.port}\nlisten_addresses = '127.0.0.1'\n"
-        (self._folder / "postgresql.conf").write_text(f"{settings}unix_socket_directories = ''\n")
-        # The superuser `admin` has the ordinary role's password.
-        servers.stop("postgresql")
-        subprocess.run(
-            [command[0], "--single", "-D", self._folder, "postgres"],
-            input=f"CREATE ROLE admin LOGIN SUPERUSER PASSWORD '{address.password}'\n".encode(),
-            user=self._folder.stat().st_uid,
-            cwd=self._folder,
-            capture_output=True,
-            check=True,
-        )
-        servers.restart("postgresql")
+        self._admin.configuration.write_text(f"{settings}unix_socket_directories = ''\n")
+        self._admin.create_superuser()
 
     def restart_with(self, settings):
-        with (self._folder / "postgresql.conf").open("a") as configuration:
-            configuration.write(f"{settings}\n")
-        self._servers.restart("postgresql")
+        self._admin.restart_with(settings)
 
     def connect(self, **overrides):
         return closing(psycopg.connect(self.url, autocommit=True, **overrides))
 
     def start_dump(self):
         """Start a `pg_dump`, which keeps its snapshot until its output has been read."""
-        if not (self._programs / "pg_dump").exists():
+        pg_dump = self._admin.binaries / "pg_dump"
+        if not pg_dump.exists():
             missing("postgresql-client")
-        return subprocess.Popen([self._programs / "pg_dump", self.url], stdout=subprocess.PIPE)
+        return subprocess.Popen([pg_dump, self.url], stdout=subprocess.PIPE)
 
     @property
     def log(self):
-        return (self._folder.parent / "log").read_text()
+        return self._admin.log.read_text()
 
 
 @pytest.fixture

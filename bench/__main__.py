@@ -1,7 +1,6 @@
 """Run benchmarks and print the results. A broken case fails the command; a slow one does not."""
 
 import argparse
-import json
 import subprocess
 import sys
 
@@ -19,6 +18,8 @@ from bench import (
     tasks,
     transactions,
 )
+from bench.harness.chunks import CaseFailed
+from bench.harness.report import Report
 from bench.system import runner as system
 from config.servers import ServerError
 
@@ -53,14 +54,22 @@ def main() -> int:
             if failed:
                 print(f"error: these parts failed: {', '.join(failed)}", file=sys.stderr)
             return 1 if failed else 0
-        seconds = arguments.seconds or SHORTER_SECONDS.get(parts[0], SECONDS)
-        report = PARTS[parts[0]](seconds=seconds, broker=arguments.broker)
-        print(json.dumps(report.as_json(), indent=2) if arguments.json else report.as_text())
+        return _run_part(parts[0], arguments)
     except KeyboardInterrupt:
         return 130
     except ServerError as error:
         print(f"error: {error}", file=sys.stderr)
         return 1
+
+
+def _run_part(name: str, arguments: argparse.Namespace) -> int:
+    report = Report(as_json=arguments.json)
+    seconds = arguments.seconds or SHORTER_SECONDS.get(name, SECONDS)
+    try:
+        PARTS[name](report, seconds=seconds, broker=arguments.broker)
+    except CaseFailed as error:
+        report.failures.append(f"{name} stopped early: {error}")
+    report.finish()
     return 1 if report.broken else 0
 
 

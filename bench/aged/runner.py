@@ -1,6 +1,5 @@
 """Builds a small and a large site, and compares what the same work costs on each."""
 
-import os
 import sys
 import time
 from collections.abc import Iterator
@@ -40,27 +39,19 @@ _LAST_SCHEDULED = """
 SELECT message FROM concord_queue_message WHERE stage = 1 ORDER BY seq DESC LIMIT 1"""
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Measure both sites. An idle site is watched for `seconds`."""
-    failures: list[str] = []
     costs: dict[int, dict[str, Cost]] = {SMALL: {}, LARGE: {}}
     with bench_servers(broker) as servers:
-        load = os.getloadavg()[0]
-        surroundings = describe_machine(PACKAGES)
+        report.begin(NOTES, describe_machine(PACKAGES))
         server = MeteredServer(servers)
         for size, measured in costs.items():
             sys.stderr.write(f"measuring a site with {size:,} task results\n")
             try:
                 measured.update(_measure_site(server, size, seconds))
             except CaseFailed as error:
-                failures.append(f"{size:,} task results: {error}")
-    return Report(
-        notes=" ".join(NOTES.split()),
-        surroundings=surroundings,
-        tables=(_compare(costs[SMALL], costs[LARGE]),),
-        failures=failures,
-        load=(load, os.getloadavg()[0]),
-    )
+                report.failures.append(f"{size:,} task results: {error}")
+        report.add(_compare(costs[SMALL], costs[LARGE]))
 
 
 def _measure_site(server: MeteredServer, size: int, seconds: float) -> Iterator[tuple[str, Cost]]:

@@ -1,6 +1,5 @@
 """Runs the cache benchmarks."""
 
-import os
 from collections.abc import Sequence
 from contextlib import ExitStack
 
@@ -26,28 +25,21 @@ with its threads. In a stampede, 4 processes of 8 threads request a missing key 
 PACKAGES = ("redis", "hiredis", "Django", "django-redis", "django-cacheops", "cashews")
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start the servers and measure each table for `seconds`. `broker` is not used."""
     with bench_servers(broker):
-        load = os.getloadavg()[0]
-        failures: list[str] = []
-        reads = _table("reads", case_names.LOCMEM, _groups_for("read"), seconds, failures)
-        writes = _table("writes", case_names.REDIS_PY, _groups_for("write"), seconds, failures)
-        invalidation = _table(
-            "invalidation", case_names.INVALIDATION, ["invalidation"], seconds / 4, failures
+        report.begin(NOTES, describe_machine(PACKAGES))
+        failures = report.failures
+        report.add(_table("reads", case_names.LOCMEM, _groups_for("read"), seconds, failures))
+        report.add(_table("writes", case_names.REDIS_PY, _groups_for("write"), seconds, failures))
+        report.add(
+            _table("invalidation", case_names.INVALIDATION, ["invalidation"], seconds / 4, failures)
         )
-        flushed = _table("flushed", case_names.UPSERT, ["flush"], seconds / 2, failures)
+        report.add(_table("flushed", case_names.UPSERT, ["flush"], seconds / 2, failures))
         with Agent("bench.caches.cases", "stampede") as agent:
             result = measure_agents("stampedes", [agent], seconds / 4, failures)
-        stampedes = StampedeTable(
-            title="stampedes", base=case_names.CORE_REDIS, series=result.series
-        )
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(PACKAGES),
-            tables=(reads, writes, invalidation, flushed, stampedes),
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
+        report.add(
+            StampedeTable(title="stampedes", base=case_names.CORE_REDIS, series=result.series)
         )
 
 

@@ -1,6 +1,5 @@
 """Runs the counter benchmarks, uncontended and contended."""
 
-import os
 from contextlib import ExitStack
 
 from django.db import connections
@@ -30,22 +29,15 @@ each turn. CPU is that of the calling processes, per addition.
 PACKAGES = ("redis", "hiredis", "kazoo", "Django", "psycopg")
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start the servers and measure each of two tables for `seconds`. `broker` is not used."""
     with bench_servers(broker, optional=("zookeeper",)):
         migrate_sqlite()
         _create_rows()
-        load = os.getloadavg()[0]
-        failures: list[str] = []
-        free = _free(seconds, failures)
-        contended = _contended(seconds, failures)
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(PACKAGES),
-            tables=(free, contended, _memory()),
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+        report.begin(NOTES, describe_machine(PACKAGES))
+        report.add(_free(seconds, report.failures))
+        report.add(_contended(seconds, report.failures))
+        report.add(_memory())
 
 
 def _free(seconds: float, failures: list[str]) -> UncontendedTable:

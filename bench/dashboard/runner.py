@@ -1,6 +1,5 @@
 """Runs the dashboard benchmarks against a real observer, web server and browser."""
 
-import os
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -48,31 +47,24 @@ SETTLE_S = 11
 """The time after the load in which counters still change from "counting" to "still"."""
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start everything, and measure each latency and each table of costs for `seconds`."""
     with bench_servers(broker) as servers:
         migrate_sqlite()  # or the observer would keep retrying that store
-        load = os.getloadavg()[0]
+        report.begin(NOTES, describe_machine(PACKAGES))
         servers.run("observer", [sys.executable, "manage.py", "concord", "observe"])
         sessions = create_sessions(VIEWERS)
         _create_probe()
-        failures: list[str] = []
-        latency = _latency(servers, sessions[0], seconds, failures)
+        report.add(_latency(servers, sessions[0], seconds, report.failures))
         with metered_web(servers) as web:
             wait_for_idle_observer()
             time.sleep(SETTLE_S)
-            idle = _cost("idle", web, sessions, seconds, failures)
+            idle = _cost("idle", web, sessions, seconds, report.failures)
             polling = partial(measure_polling_cost, web, sessions[0], seconds=seconds / 2)
-            _add_case(idle, POLLING, polling, failures)
+            _add_case(idle, POLLING, polling, report.failures)
+            report.add(idle)
             with running_load(servers):
-                loaded = _cost("under load", web, sessions, seconds, failures)
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(PACKAGES),
-            tables=(latency, idle, loaded),
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+                report.add(_cost("under load", web, sessions, seconds, report.failures))
 
 
 def _create_probe() -> None:

@@ -1,8 +1,9 @@
 """The benchmark report: tables and failures, as text or JSON."""
 
+import json
 import os
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from dataclasses import dataclass
 from textwrap import fill
 from typing import Any, Protocol
 
@@ -67,16 +68,16 @@ class Rows(Protocol):
         """Return the table as text."""
 
 
-@dataclass(slots=True, kw_only=True)
 class Report:
-    """The results of one part of the benchmark."""
+    """Prints the results of one part: text as it arrives, or one JSON document at the end."""
 
-    notes: str
-    surroundings: str = ""
-    """Machine and versions."""
-    tables: Sequence[Rows]
-    failures: Sequence[str] = ()
-    load: tuple[float, float] = field(default=(0.0, 0.0))
+    def __init__(self, *, as_json: bool) -> None:
+        self.failures: list[str] = []
+        self._as_json = as_json
+        self._notes = ""
+        self._surroundings = ""
+        self._load_before = 0.0
+        self._tables: list[Rows] = []
 
     @property
     def skipped(self) -> list[str]:
@@ -88,32 +89,43 @@ class Report:
         """Return the failures that make the command fail."""
         return [failure for failure in self.failures if not is_missing_software(failure)]
 
-    def as_text(self) -> str:
-        load = (
-            f"load average {self.load[0]:.1f} before, {self.load[1]:.1f} after, "
-            f"{os.cpu_count()} cores"
-        )
-        head = [fill(self.notes, WIDTH), *map(_filled, self.surroundings.splitlines()), load]
-        blocks = ["\n".join(head), *(table.as_text() for table in self.tables)]
-        for heading, lines in (("skipped", self.skipped), ("BROKEN", self.broken)):
-            if lines:
-                blocks.append("\n".join([heading, *(f"  {line}" for line in lines)]))
-        return "\n\n".join(blocks)
+    def begin(self, notes: str, surroundings: str) -> None:
+        """Report the method, and the machine and versions."""
+        self._notes = " ".join(notes.split())
+        self._surroundings = surroundings
+        self._load_before = os.getloadavg()[0]
+        paragraphs = [self._notes, *surroundings.splitlines()]
+        self._print_text(*(fill(paragraph, WIDTH) for paragraph in paragraphs))
 
-    def as_json(self) -> dict[str, Any]:
-        tables = [{"title": table.title, "cases": table.rows()} for table in self.tables]
+    def add(self, table: Rows) -> None:
+        """Report a complete table."""
+        self._tables.append(table)
+        self._print_text(table.as_text())
+
+    def finish(self) -> None:
+        """Report the machine's load and the failures."""
+        load_after = os.getloadavg()[0]
+        if self._as_json:
+            print(json.dumps(self._document(load_after), indent=2), flush=True)
+            return
+        self._print_text(f"load average {self._load_before:.1f} before, {load_after:.1f} after")
+        for heading, failures in (("skipped", self.skipped), ("BROKEN", self.broken)):
+            if failures:
+                self._print_text(heading, *(f"  {failure}" for failure in failures))
+
+    def _print_text(self, *lines: str) -> None:
+        if not self._as_json:
+            print(*lines, sep="\n", end="\n\n", flush=True)
+
+    def _document(self, load_after: float) -> dict[str, Any]:
         return {
-            "notes": self.notes,
-            "surroundings": self.surroundings,
-            "load": list(self.load),
-            "tables": tables,
+            "notes": self._notes,
+            "surroundings": self._surroundings,
+            "load": [self._load_before, load_after],
+            "tables": [{"title": table.title, "cases": table.rows()} for table in self._tables],
             "skipped": self.skipped,
             "broken": self.broken,
         }
-
-
-def _filled(line: str) -> str:
-    return fill(line, WIDTH)
 
 
 def _line(row: Mapping[str, Any]) -> str:

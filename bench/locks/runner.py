@@ -1,11 +1,11 @@
 """Runs the lock benchmarks: uncontended, contended, asyncio waiters and idle waiters."""
 
-import os
 import sys
 from contextlib import ExitStack
 
 from bench.harness.agents import Agent
 from bench.harness.chunks import CaseFailed, Series
+from bench.harness.machine_info import describe_machine
 from bench.harness.measurement import measure_agents
 from bench.harness.report import Report
 from bench.locks import case_names
@@ -29,26 +29,20 @@ Peers that poll use their default interval, and redis-py also 1 ms. Waiters: 100
 loop each hold one lock once, for 1 ms. CPU is that of the calling processes, per grant. Idle: 1,000
 threads of one process wait for held locks; cores is the CPU of that process and the server.
 """
+PACKAGES = ("redis", "hiredis", "kazoo", "django-pglock", "Django", "psycopg")
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start the servers and measure two tables for `seconds` each and a third for half as long.
 
     Each case of idle waiters then waits for a quarter as long. `broker` is not used.
     """
     with bench_servers(broker, optional=("zookeeper",)) as servers:
-        load = os.getloadavg()[0]
-        failures: list[str] = []
-        free = _free(seconds, failures)
-        contended = _contended(seconds, failures)
-        waiters = _waiters(seconds / 2, failures)
-        idle = _idle(seconds / 4, servers, failures)
-        return Report(
-            notes=" ".join(NOTES.split()),
-            tables=(free, contended, waiters, idle),
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+        report.begin(NOTES, describe_machine(PACKAGES))
+        report.add(_free(seconds, report.failures))
+        report.add(_contended(seconds, report.failures))
+        report.add(_waiters(seconds / 2, report.failures))
+        report.add(_idle(seconds / 4, servers, report.failures))
 
 
 def _free(seconds: float, failures: list[str]) -> UncontendedTable:

@@ -1,6 +1,5 @@
 """Measures tasks beside Procrastinate and locks beside django-pglock, near and across a network."""
 
-import os
 import statistics
 import timeit
 from collections.abc import Iterator
@@ -34,34 +33,28 @@ LOCK_GROUPS = ("postgresql", "pglock")
 DELAY_S = 0.001
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Measure each table for a quarter of `seconds`. `broker` is not used."""
-    failures: list[str] = []
     with bench_servers(broker) as servers:
-        load = os.getloadavg()[0]
         near = servers.environment["DATABASE_URL"]
         slow_jobs = partial(Deployment.run_slow_jobs, server_pid=servers.pid("postgresql"))
         requests = partial(Deployment.serve_requests, server_pid=servers.pid("postgresql"))
         jobs = partial(
-            compare, products=(CONCORD, PROCRASTINATE), seconds=seconds / 4, failures=failures
+            compare,
+            products=(CONCORD, PROCRASTINATE),
+            seconds=seconds / 4,
+            failures=report.failures,
         )
         with delaying_proxy(near, DELAY_S) as far:
             notes = NOTES.format(round_trip_ms=_round_trip_ms(far))
-            tables: list[Rows] = [
-                jobs("empty jobs, loopback", Deployment.run_empty_jobs, near),
-                jobs("empty jobs, 1 ms away", Deployment.run_empty_jobs, far),
-                jobs("jobs of 30 ms, loopback", slow_jobs, near),
-                jobs("requests, loopback", requests, near),
-                *_locks("loopback", near, seconds / 4, failures),
-                *_locks("1 ms away", far, seconds / 4, failures),
-            ]
-        return Report(
-            notes=" ".join(notes.split()),
-            surroundings=describe_machine(PACKAGES),
-            tables=tables,
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+            report.begin(notes, describe_machine(PACKAGES))
+            report.add(jobs("empty jobs, loopback", Deployment.run_empty_jobs, near))
+            report.add(jobs("empty jobs, 1 ms away", Deployment.run_empty_jobs, far))
+            report.add(jobs("jobs of 30 ms, loopback", slow_jobs, near))
+            report.add(jobs("requests, loopback", requests, near))
+            for distance, url in (("loopback", near), ("1 ms away", far)):
+                for table in _locks(distance, url, seconds / 4, report.failures):
+                    report.add(table)
 
 
 def _locks(distance: str, url: str, seconds: float, failures: list[str]) -> Iterator[Rows]:

@@ -1,6 +1,5 @@
 """Runs the same tests in projects with and without Concord, which take turns."""
 
-import os
 import random
 import time
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ server. "10 tests s" is the elapsed time of ten TransactionTestCase tests, witho
 migrations. PostgreSQL has fsync on, and the role is no superuser. Bytecode is cached. The cases
 take turns in random order. Times and ratios are medians over the cycles, and lower is better.
 """
+PACKAGES = ("Django", "psycopg")
 BASE = "without Concord"
 CASES = {
     BASE: "",
@@ -69,24 +69,15 @@ def _ratio(times: dict[str, list[float]], case: str) -> float:
     return median(own / base for own, base in zip(times[case], times[BASE], strict=True))
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start the servers, and measure each database for `seconds`. `broker` is not used."""
     with bench_servers("redis"), TemporaryDirectory(prefix="bench-") as folder:
-        load = os.getloadavg()[0]
-        tables = []
-        failures = []
+        report.begin(NOTES, describe_machine(PACKAGES))
         for title, settings in {"SQLite": "", "PostgreSQL": _postgresql_settings()}.items():
             try:
-                tables.append(_measure_database(title, settings, Path(folder, title), seconds))
+                report.add(_measure_database(title, settings, Path(folder, title), seconds))
             except CalledProcessError as error:
-                failures.append(f"{title}: {error.output}")
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(["Django", "psycopg"]),
-            tables=tables,
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+                report.failures.append(f"{title}: {error.output}")
 
 
 def _postgresql_settings() -> str:

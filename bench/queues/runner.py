@@ -1,6 +1,5 @@
 """Runs the queue benchmarks: throughput per server, publishing alone, and latency."""
 
-import os
 import sys
 
 from bench.harness.agents import Agent
@@ -38,7 +37,7 @@ BASES = {
 }
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start the servers and measure each of five tables for `seconds`, or at least four cycles.
 
     `broker` is not used.
@@ -46,18 +45,11 @@ def measure(*, seconds: float, broker: str) -> Report:
     with bench_servers(broker, optional=("rabbitmq",)):
         migrate_sqlite()
         _create_tables()
-        load = os.getloadavg()[0]
-        failures: list[str] = []
-        both = {server: _throughput(server, "both", seconds, failures) for server in BASES}
-        publishing = _throughput("RabbitMQ", "publishing", seconds, failures)
-        latency = _latency(seconds, failures)
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(PACKAGES),
-            tables=(*both.values(), publishing, latency),
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+        report.begin(NOTES, describe_machine(PACKAGES))
+        for server in BASES:
+            report.add(_throughput(server, "both", seconds, report.failures))
+        report.add(_throughput("RabbitMQ", "publishing", seconds, report.failures))
+        report.add(_latency(seconds, report.failures))
 
 
 def _throughput(server: str, mode: str, seconds: float, failures: list[str]) -> Throughput:

@@ -1,6 +1,5 @@
 """Runs the scaling benchmark: groups of 1, 2 and 4 workers on each broker take turns."""
 
-import os
 from contextlib import ExitStack
 
 from bench.harness.agents import Agent
@@ -12,6 +11,7 @@ from bench.scaling.tables import WORKER_COUNTS, case_name, table_of
 from bench.servers import bench_servers, start_worker
 from config.servers import Servers
 
+PACKAGES = ("celery", "kombu")
 BROKERS = ("redis", "rabbitmq")
 
 NOTES = """
@@ -25,28 +25,23 @@ everything is applied, p50 and p99 the caller's wait. Neither observer nor sweep
 """
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start the servers and workers, and measure all cases for `seconds` in total.
 
     `broker` is not used: both brokers are measured.
     """
     with bench_servers("redis", optional=["rabbitmq"]) as servers, ExitStack() as stack:
-        load = os.getloadavg()[0]
+        report.begin(NOTES, describe_machine(PACKAGES))
         brokers = [name for name in BROKERS if f"{name.upper()}_URL" in servers.environment]
-        failures = [f"{name} {NOT_AVAILABLE}" for name in BROKERS if name not in brokers]
+        report.failures += [f"{name} {NOT_AVAILABLE}" for name in BROKERS if name not in brokers]
         agents = [
             stack.enter_context(_start_group(servers, name, workers))
             for name in brokers
             for workers in WORKER_COUNTS
         ]
-        series = measure_agents("workers", agents, seconds, failures, warm_up=1).series
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(["celery", "kombu"]),
-            tables=[table_of(name, series) for name in brokers],
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+        series = measure_agents("workers", agents, seconds, report.failures, warm_up=1).series
+        for name in brokers:
+            report.add(table_of(name, series))
 
 
 def _start_group(servers: Servers, broker: str, workers: int) -> Agent:

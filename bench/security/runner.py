@@ -1,7 +1,5 @@
 """Runs the same operations with encryption or signing off and on."""
 
-import os
-
 from bench.harness.agents import Agent
 from bench.harness.machine_info import describe_machine
 from bench.harness.measurement import measure_agents
@@ -21,22 +19,14 @@ second and PostgreSQL at each commit; both are on this machine.
 PACKAGES = ("cryptography", "celery", "Django", "psycopg")
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start the servers and two workers, and measure each of two tables for `seconds`."""
     with bench_servers(broker) as servers:
-        load = os.getloadavg()[0]
-        failures: list[str] = []
-        tables = [_table("encryption", seconds, failures)]
+        report.begin(NOTES, describe_machine(PACKAGES))
+        report.add(_table("encryption", seconds, report.failures))
         for feature in ("off", "signing"):
             start_worker(servers, feature, f"bench.{feature}", BENCH_SECURITY=feature)
-        tables.append(_table("signing", seconds, failures))
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(PACKAGES),
-            tables=tables,
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+        report.add(_table("signing", seconds, report.failures))
 
 
 def _table(feature: str, seconds: float, failures: list[str]) -> CostTable:

@@ -13,7 +13,7 @@ from bench.servers import bench_servers
 from bench.system import readings
 from bench.system.mixed import PROCESSES, MixedResult, measure_mixed
 from bench.system.observer_cost import measure_cpu_share, measure_demo, measure_lock_events
-from config.servers import ServerError, Servers
+from config.servers import Servers
 
 NOTES = """
 Mixed load: one client process runs rounds of 10 lock cycles, 10 counter additions, 4 messages
@@ -38,26 +38,19 @@ _LOCK_EVENTS = {
 }
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start everything, and measure each of the four timed cases for a quarter of `seconds`."""
     with bench_servers(broker) as servers:
-        load = os.getloadavg()[0]
+        report.begin(NOTES, describe_machine(PACKAGES))
         servers.run("observer", [sys.executable, "manage.py", "concord", "observe"])
-        try:
-            lock_events = _lock_events(servers)
-            share = _table("CPU in percent of one core", ("observer", "postgresql"), ",.1f")
-            share.cases[IDLE] = measure_cpu_share(servers, seconds=seconds / 4)
-            servers.run("sweeper", [sys.executable, "manage.py", "concord", "sweep"])
-            mixed = _mixed(servers, seconds / 4)
-            share.cases[DEMO] = measure_demo(servers, seconds=seconds / 4)
-        except CaseFailed as error:
-            raise ServerError(str(error)) from error
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(PACKAGES),
-            tables=(*_mixed_tables(mixed), lock_events, share),
-            load=(load, os.getloadavg()[0]),
-        )
+        report.add(_lock_events(servers))
+        share = _table("CPU in percent of one core", ("observer", "postgresql"), ",.1f")
+        share.cases[IDLE] = measure_cpu_share(servers, seconds=seconds / 4)
+        servers.run("sweeper", [sys.executable, "manage.py", "concord", "sweep"])
+        for table in _mixed_tables(_mixed(servers, seconds / 4)):
+            report.add(table)
+        share.cases[DEMO] = measure_demo(servers, seconds=seconds / 4)
+        report.add(share)
 
 
 def _lock_events(servers: Servers) -> FigureTable:

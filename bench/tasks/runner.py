@@ -1,6 +1,5 @@
 """Measures enqueueing, draining and latency of each product, in a database of its own."""
 
-import os
 import random
 import secrets
 import statistics
@@ -38,26 +37,19 @@ COLUMNS = {
 CYCLES_MIN = 3
 
 
-def measure(*, seconds: float, broker: str) -> Report:
+def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Measure all products for `seconds`. `broker` is not used."""
-    failures: list[str] = []
     with bench_servers(broker) as servers:
-        load = os.getloadavg()[0]
+        report.begin(NOTES, describe_machine(PACKAGES))
         table = compare(
             "jobs on PostgreSQL",
             Deployment.run_empty_jobs,
             servers.environment["DATABASE_URL"],
             products=PRODUCTS,
             seconds=seconds,
-            failures=failures,
+            failures=report.failures,
         )
-        return Report(
-            notes=" ".join(NOTES.split()),
-            surroundings=describe_machine(PACKAGES),
-            tables=(table,),
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+        report.add(table)
 
 
 def compare(

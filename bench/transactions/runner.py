@@ -1,12 +1,12 @@
 """Runs the transaction benchmarks: first inline, then with workers and workflows."""
 
-import os
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
 
 from bench.harness.agents import Agent
 from bench.harness.chunks import Case, CaseFailed, interleave
+from bench.harness.machine_info import describe_machine
 from bench.harness.report import Report, Table
 from bench.harness.server_costs import Cost, cost
 from bench.servers import bench_servers, start_workers
@@ -29,6 +29,7 @@ observer nor sweeper runs. Concord's own statements never go through Django's cu
 participants' do. CPU is the calling process's; commits, fsyncs and messages are per transaction,
 servers' own counts (RabbitMQ's messages are not counted).
 """
+PACKAGES = ("Django", "psycopg", "celery", "dbos")
 BLOCK_NOTES = """
 A block on two databases of one PostgreSQL (fsync on) that updates a row in only one of them.
 The ratio is the median over the cycles of a case's rate over that of its table's first case;
@@ -36,52 +37,44 @@ cases take turns in random order.
 """
 
 
-def measure(*, seconds: float, broker: str) -> Report:
-    """Start the servers, workers and agents, and measure two tables.
+def measure(report: Report, *, seconds: float, broker: str) -> None:
+    """Start the servers, workers and agents, and measure each of two tables for `seconds`.
 
-    Args:
-        seconds: the time for each table, not counting startup and the counting of costs.
-        broker: "redis" or "rabbitmq", for the cases that use Celery.
+    `broker` is "redis" or "rabbitmq", for the cases that use Celery.
     """
     with bench_servers(broker, optional=["zookeeper"]) as servers, ExitStack() as stack:
-        load = os.getloadavg()[0]
-        failures: list[str] = []
-        inline_table = _measure_inline(seconds, broker, failures)
+        report.begin(NOTES, describe_machine(PACKAGES))
+        inline_table = _measure_inline(seconds, broker, report.failures)
+        report.add(inline_table)
         start_workers(servers)
-        others = _others(stack, failures)
+        others = _others(stack, report.failures)
         title = f"workers and workflows (broker: {broker})"
-        worker_table = _table(title, [*_inline(LONG_CHUNK_S), *others], seconds, failures)
+        worker_table = _table(title, [*_inline(LONG_CHUNK_S), *others], seconds, report.failures)
         known = [case for case in others if case.name in worker_table.series]
         worker_table.costs |= inline_table.costs | _costs(known, broker)
-        return Report(
-            notes=" ".join(NOTES.split()),
-            tables=(inline_table, worker_table),
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+        report.add(worker_table)
 
 
-def measure_blocks(*, seconds: float, broker: str) -> Report:
+def measure_blocks(report: Report, *, seconds: float, broker: str) -> None:
     """Measure blocks that write to one database, for a quarter of `seconds` in each table."""
     with bench_servers(broker):
         # Django must be set up before this import.
         from bench.transactions import blocks
 
-        load = os.getloadavg()[0]
-        failures: list[str] = []
+        report.begin(BLOCK_NOTES, describe_machine(PACKAGES))
         plain = blocks.setting_cases(chunk_s=SHORT_CHUNK_S)
         explicit = blocks.one_written_cases(chunk_s=SHORT_CHUNK_S)
         table_s = seconds / 4
         tables = (
-            _table("atomic() with one ORM write", plain, table_s, failures, base=WITHOUT_SETTING),
-            _table("one of two databases written", explicit, table_s, failures, base=NESTED_ONE),
+            _table(
+                "atomic() with one ORM write", plain, table_s, report.failures, base=WITHOUT_SETTING
+            ),
+            _table(
+                "one of two databases written", explicit, table_s, report.failures, base=NESTED_ONE
+            ),
         )
-        return Report(
-            notes=" ".join(BLOCK_NOTES.split()),
-            tables=tables,
-            failures=failures,
-            load=(load, os.getloadavg()[0]),
-        )
+        for table in tables:
+            report.add(table)
 
 
 def _measure_inline(seconds: float, broker: str, failures: list[str]) -> Table:

@@ -32,13 +32,10 @@ import sys
 from bench import __main__ as command
 from bench.harness.agents import Agent
 from bench.harness.measurement import measure_agents
-from bench.harness.report import Report
 
-def measure(*, seconds, broker):
-    failures = []
+def measure(report, *, seconds, broker):
     with Agent("example") as agent:
-        measure_agents("example", [agent], 0, failures)
-    return Report(notes="", tables=(), failures=failures)
+        measure_agents("example", [agent], 0, report.failures)
 
 command.PARTS = {"example": measure}
 sys.exit(command.main())

@@ -1,7 +1,8 @@
-"""The benchmark's participants. Each runs one UPDATE through a Django cursor."""
+"""The benchmark's participants. Each runs one UPDATE."""
 
 from django.db import connections
 
+from bench.orm_rows import update_row
 from bench.rows import UPDATE
 from coordination import participant
 from coordination.transactions.participants.context import Context
@@ -22,6 +23,11 @@ def add_a(ctx: Context, row: int, note: str = "") -> None:
 @participant("bench.worker.b", using="bank_b")
 def add_b(ctx: Context, row: int, note: str = "") -> None:
     _add_one("bank_b", row)
+
+
+@participant("bench.worker.orm", using="bank_a")
+def add_with_orm(ctx: Context, row: int) -> None:
+    update_row("bank_a", row)
 
 
 @participant("bench.inline.home", using="default")

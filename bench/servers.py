@@ -68,10 +68,10 @@ def _migrate() -> None:
     rows.create()
 
 
-def start_workers(servers: Servers) -> None:
+def start_workers(servers: Servers, **environment: str) -> None:
     """Start workers as `make up` does, with separate processes for preparing and finishing."""
     for name, queues in (("prepare", "bank.prepare"), ("finish", "bank.finish,bank.decide")):
-        start_worker(servers, name, queues)
+        start_worker(servers, name, queues, processes=2, **environment)
 
 
 def start_worker(

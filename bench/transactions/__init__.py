@@ -1,5 +1,6 @@
 """Benchmarks of one distributed transaction, beside other implementations."""
 
-from bench.transactions.runner import measure, measure_blocks
+from bench.transactions.block_runner import measure_blocks
+from bench.transactions.runner import measure
 
 __all__ = ["measure", "measure_blocks"]

@@ -11,12 +11,12 @@ from django.db import connections
 
 from bench import acceptors
 from bench.harness.chunks import Case
-from bench.harness.threaded_case import ThreadedCase
-from bench.rows import row_ids
-from bench.transactions import blocks, raw
+from bench.harness.threaded_case import Operation, ThreadedCase
+from bench.rows import UPDATE, row_ids
+from bench.transactions import raw
 from bench.transactions.case_names import BLOCK_BOTH, FORMS, IN_FLIGHT, LAST_AGENT, RAW, ZOOKEEPER
 from bench.transactions.concord import Concord
-from coordination import conf
+from coordination import conf, distributed_atomic
 
 CALLERS, MANY_CHUNK_S = 32, 0.5
 
@@ -34,7 +34,7 @@ def cases(*, chunk_s: float) -> list[Case]:
         ThreadedCase(
             LAST_AGENT, lambda *partition: Concord(last, row_ids(*partition)), chunk_s=chunk_s
         ),
-        ThreadedCase(BLOCK_BOTH, lambda *_: blocks.in_block(blocks.ALIASES), chunk_s=chunk_s),
+        ThreadedCase(BLOCK_BOTH, _block, chunk_s=chunk_s),
     ]
 
 
@@ -64,6 +64,21 @@ def _forms() -> Iterator[tuple[str, partial[Concord]]]:
     for name, options in FORMS.items():
         if name != ZOOKEEPER or "zookeeper" in conf.current().stores:
             yield name, partial(_transaction, **options)
+
+
+def _block(part: int, parts: int) -> Operation:
+    """Build a block that updates the coordinator's database and another, without the ORM."""
+    aliases = ("default", "bank_a")
+    rows = row_ids(part, parts)
+
+    @distributed_atomic(*aliases, name="bench")
+    def update() -> None:
+        row = next(rows)
+        for using in aliases:
+            with connections[using].cursor() as cursor:
+                cursor.execute(UPDATE, (row,))
+
+    return update
 
 
 def _transaction(part: int, parts: int, **options: str) -> Concord:

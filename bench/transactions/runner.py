@@ -10,7 +10,7 @@ from bench.harness.machine_info import describe_machine
 from bench.harness.report import Report, Table
 from bench.harness.server_costs import Cost, cost
 from bench.servers import bench_servers, start_workers
-from bench.transactions.case_names import CHORDS, NESTED_ONE, RAW, WITHOUT_SETTING
+from bench.transactions.case_names import CHORDS, RAW
 
 SHORT_CHUNK_S, LONG_CHUNK_S = 0.05, 0.2
 AGENTS = ("through_celery", "naive", "dbos_workflow")
@@ -27,14 +27,10 @@ tables are in a third database of that PostgreSQL, or, for the last agent, in th
 participant's. Workers: two processes prepare, two finish; 32 are threads of one process. Neither
 observer nor sweeper runs. Concord's own statements never go through Django's cursors, only the
 participants' do. CPU is the calling process's; commits, fsyncs and messages are per transaction,
-servers' own counts (RabbitMQ's messages are not counted).
+servers' own counts (RabbitMQ's messages are not counted). Callers keep their connections. Workers
+reconnect for each naive task, as Celery does at CONN_MAX_AGE=0, but not for Concord's tasks.
 """
 PACKAGES = ("Django", "psycopg", "celery", "dbos")
-BLOCK_NOTES = """
-A block on two databases of one PostgreSQL (fsync on) that updates a row in only one of them.
-The ratio is the median over the cycles of a case's rate over that of its table's first case;
-cases take turns in random order.
-"""
 
 
 def measure(report: Report, *, seconds: float, broker: str) -> None:
@@ -53,28 +49,6 @@ def measure(report: Report, *, seconds: float, broker: str) -> None:
         known = [case for case in others if case.name in worker_table.series]
         worker_table.costs |= inline_table.costs | _costs(known, broker)
         report.add(worker_table)
-
-
-def measure_blocks(report: Report, *, seconds: float, broker: str) -> None:
-    """Measure blocks that write to one database, for a quarter of `seconds` in each table."""
-    with bench_servers(broker):
-        # Django must be set up before this import.
-        from bench.transactions import blocks
-
-        report.begin(BLOCK_NOTES, describe_machine(PACKAGES))
-        plain = blocks.setting_cases(chunk_s=SHORT_CHUNK_S)
-        explicit = blocks.one_written_cases(chunk_s=SHORT_CHUNK_S)
-        table_s = seconds / 4
-        tables = (
-            _table(
-                "atomic() with one ORM write", plain, table_s, report.failures, base=WITHOUT_SETTING
-            ),
-            _table(
-                "one of two databases written", explicit, table_s, report.failures, base=NESTED_ONE
-            ),
-        )
-        for table in tables:
-            report.add(table)
 
 
 def _measure_inline(seconds: float, broker: str, failures: list[str]) -> Table:
@@ -112,13 +86,11 @@ def _others(stack: ExitStack, failures: list[str]) -> list[Case]:
     return cases
 
 
-def _table(
-    title: str, cases: Sequence[Case], seconds: float, failures: list[str], *, base: str = RAW
-) -> Table:
+def _table(title: str, cases: Sequence[Case], seconds: float, failures: list[str]) -> Table:
     _log(f"measuring {title}")
     measured = interleave(cases, seconds=seconds)
     failures += measured.failures
-    return Table(title=title, base=base, series=measured.series, costs={})
+    return Table(title=title, base=RAW, series=measured.series, costs={})
 
 
 def _costs(cases: Sequence[Case], broker: str) -> dict[str, Cost]:

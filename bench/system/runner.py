@@ -9,7 +9,7 @@ from bench.dashboard.tables import FigureTable
 from bench.harness.chunks import CaseFailed
 from bench.harness.machine_info import describe_machine
 from bench.harness.report import Report
-from bench.servers import bench_servers
+from bench.servers import bench_servers, migrate_sqlite
 from bench.system import readings
 from bench.system.mixed import PROCESSES, MixedResult, measure_mixed
 from bench.system.observer_cost import measure_cpu_share, measure_demo, measure_lock_events
@@ -41,6 +41,7 @@ _LOCK_EVENTS = {
 def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start everything, and measure each of the four timed cases for a quarter of `seconds`."""
     with bench_servers(broker) as servers:
+        migrate_sqlite()  # or the observer would keep retrying that store
         report.begin(NOTES, describe_machine(PACKAGES))
         servers.run("observer", [sys.executable, "manage.py", "concord", "observe"])
         report.add(_lock_events(servers))

@@ -33,6 +33,7 @@ COLUMNS = {
     "latency": ("latency ms", ",.1f"),
     "request": ("request ms", ",.1f"),
     "server": ("server ms", ",.2f"),
+    "cycles": ("cycles", ".0f"),
 }
 CYCLES_MIN = 3
 
@@ -77,7 +78,7 @@ def compare(
                 except CaseFailed as error:
                     failures.append(f"{title}, {name}: {error}")
                     del cycles[name]
-    cases = {name: _medians(results) for name, results in cycles.items()}
+    cases = {name: _medians(results) | {"cycles": len(results)} for name, results in cycles.items()}
     columns = {key: COLUMNS[key] for figures in cases.values() for key in figures}
     return FigureTable(title=title, columns=columns, cases=cases)
 

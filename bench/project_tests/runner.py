@@ -9,12 +9,15 @@ from subprocess import CalledProcessError
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from django.db import connection
-
 from bench.harness.column_table import format_table
 from bench.harness.machine_info import describe_machine
 from bench.harness.report import Report
-from bench.project_tests.project import create_project, run_tests
+from bench.project_tests.project import (
+    CONCORD_SETTINGS,
+    create_project,
+    postgresql_settings,
+    run_tests,
+)
 from bench.servers import bench_servers
 
 NOTES = """
@@ -28,7 +31,7 @@ PACKAGES = ("Django", "psycopg")
 BASE = "without Concord"
 CASES = {
     BASE: "",
-    "with Concord": 'INSTALLED_APPS += ["coordination"]\nCOORDINATION = {"NODE": "shop"}\n',
+    "with Concord": CONCORD_SETTINGS,
 }
 _COLUMNS = {
     "one_cpu_s": ("1 test CPU s", ".2f"),
@@ -73,17 +76,11 @@ def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Start the servers, and measure each database for `seconds`. `broker` is not used."""
     with bench_servers("redis"), TemporaryDirectory(prefix="bench-") as folder:
         report.begin(NOTES, describe_machine(PACKAGES))
-        for title, settings in {"SQLite": "", "PostgreSQL": _postgresql_settings()}.items():
+        for title, settings in {"SQLite": "", "PostgreSQL": postgresql_settings()}.items():
             try:
                 report.add(_measure_database(title, settings, Path(folder, title), seconds))
             except CalledProcessError as error:
                 report.failures.append(f"{title}: {error.output}")
-
-
-def _postgresql_settings() -> str:
-    keys = ("ENGINE", "NAME", "HOST", "PORT", "USER", "PASSWORD")
-    database = {key: connection.settings_dict[key] for key in keys}
-    return f'DATABASES["default"] = {database!r}\n'
 
 
 def _measure_database(title: str, settings: str, folder: Path, seconds: float) -> SlowdownTable:

@@ -42,13 +42,18 @@ def table_bytes(using: str = "default") -> dict[str, int]:
 
 
 def vacuumed_bytes() -> int:
-    """Return the size of Concord's tables in the coordinator's database, without dead rows.
+    """Return the size of Concord's tables in the coordinator's database, without dead rows."""
+    return sum(vacuumed_table_bytes("default").values())
+
+
+def vacuumed_table_bytes(using: str) -> dict[str, int]:
+    """Return `table_bytes` without dead rows.
 
     Autovacuum makes their space reusable, but not within the seconds that a benchmark takes.
     """
-    for table in table_bytes():
-        _query(f"VACUUM FULL {table}")
-    return sum(table_bytes().values())
+    for table in table_bytes(using):
+        _query(f"VACUUM FULL {table}", using=using)
+    return table_bytes(using)
 
 
 def redis_bytes() -> int:
@@ -62,6 +67,11 @@ def has_viewer() -> bool:
     from coordination.observing.idle.viewers import HAS_VIEWER
 
     return bool(_query(f"SELECT {HAS_VIEWER}")[0][0])
+
+
+def are_transactions_audited() -> bool:
+    """Return whether the auditor has checked every transaction."""
+    return not _query("SELECT 1 FROM concord_transaction WHERE audited_at IS NULL LIMIT 1")
 
 
 def checked_grants() -> int:

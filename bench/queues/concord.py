@@ -14,6 +14,7 @@ Consume = Callable[[str, str, Progress], None]
 
 def _publisher(name: str, *, using: str) -> Publish:
     bench_queue = queue(name, using=using)
+    bench_queue.stats()  # Connect before the clock starts, as the peers do.
 
     def publish(bodies: Sequence[str]) -> None:
         if len(bodies) == 1:

@@ -240,7 +240,7 @@ def roll_back(reader, example):
 
 
 def check_atomic_example(reader):
-    settings, example, _server_setting = readme_blocks("Concord")  # the test server has it
+    settings, _server_setting, example = readme_blocks("Concord")  # the test server has it
     installation, start = readme_blocks("Install it")
     reader.follow(installation, settings, start)
 

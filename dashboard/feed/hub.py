@@ -182,7 +182,10 @@ class FeedHub:
     async def _process(self, items: Sequence[FeedItem]) -> None:
         new_items = [item for item in items if item.event.seq > self.seq]
         if any(item.epoch != self.epoch for item in new_items):
-            await self._resync("epoch")
+            await self._poll_event_log()
+            # After a restore of the database, the stream is outdated until an observer restarts it.
+            if any(item.epoch != self.epoch for item in new_items):
+                await self._follow_event_log()
             return
         if new_items and new_items[0].event.seq - new_items[0].skipped > self.seq + 1:
             await self._catch_up()

@@ -10,6 +10,8 @@ import pytest
 
 from config.servers import Servers
 from coordination import conf, registry
+from coordination.models import Cursor
+from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.feed import epoch_key, stream_key
 from dashboard.limits import PAGE_ROWS
 from tests.support.dashboard import users
@@ -168,6 +170,19 @@ def test_a_lost_stream_starts_a_new_epoch_and_resyncs_sockets(web: Web, session:
 
         assert again["epoch"] != epoch
         assert {again["rows"][i]["gid"] for i in range(2)} == {first.gid, second.gid}
+
+
+def test_stream_that_is_ahead_of_a_restored_database_is_ignored(web: Web, session: str) -> None:
+    story = Story().committed()
+    observe(story)
+    Cursor.objects.filter(name=FEED_CURSOR).update(seq=0, epoch="restored")
+    with tab(web, session) as client:
+        table = TopicState(client, "transactions", filter="")
+        client.next("hb")
+        client.next("hb")
+
+        assert set(table.rows) == {story.gid}
+        assert [frame for frame in client.frames if frame["t"] == "resync"] == []
 
 
 def test_without_redis_the_list_is_updated_from_the_database(

@@ -6,6 +6,7 @@ import pytest
 from django.db import connection, transaction
 from django.db.migrations.state import ProjectState
 from django.db.utils import ConnectionHandler
+from django.test import TestCase
 
 from coordination.management import pending_migrations
 
@@ -23,7 +24,7 @@ def test_former_store_gets_the_table_that_its_counter_functions_read(settings):
     migration = import_module(f"coordination.migrations.{name}").Migration(name, "coordination")
 
     def has_table_after(change):
-        with connection.schema_editor() as editor:
+        with TestCase.captureOnCommitCallbacks(execute=True), connection.schema_editor() as editor:
             change(ProjectState(), editor)
         return "concord_counter_tombstone" in connection.introspection.table_names()
 

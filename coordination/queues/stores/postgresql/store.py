@@ -64,6 +64,8 @@ CLEANUP_SHARE = 0.01
 
 Each cleanup deletes more rows than the calls in between create.
 """
+PUBLISHED_MESSAGES_PER_CALL = 10
+"""A batch counts as one more call for this many messages, which may be deleted one by one."""
 CALLS_PER_CLEANUP_MAX = 500
 """A batch that stands for more calls than this is followed by several cleanups."""
 
@@ -172,6 +174,8 @@ class PostgreSQLQueues(SqlQueues):
             )
         if joined and saved.partition("\n")[0] not in {"paused", "full"}:
             wake_after_commit(self.wake, queue.name, len(batch), using=self._using)
+        if not joined:
+            self._sometimes_clean_up(calls=len(batch) // PUBLISHED_MESSAGES_PER_CALL)
         return saved
 
     def reserve(
@@ -291,24 +295,32 @@ class PostgreSQLQueues(SqlQueues):
     ) -> str:
         wait_ms = self._wait_ms(transfer.deadline_ms)
         ids = json.dumps(dict(only)) if only else None
-        return self._transfer("concord_queue_bulk_step", transfer, (limit, cursor), wait_ms, ids)
+        result = self._transfer("concord_queue_bulk_step", transfer, (limit, cursor), wait_ms, ids)
+        self._sometimes_clean_up()
+        return result
 
     def _pick(self, transfer: MessageTransfer, message: str) -> str:
-        return self._transfer("concord_queue_pick", transfer, (message,))
+        result = self._transfer("concord_queue_pick", transfer, (message,))
+        # A message is deleted only once, and its publisher has done that share of the cleanup.
+        was_deleted = transfer.to is None and result == "1"
+        if not was_deleted:
+            self._sometimes_clean_up()
+        return result
 
     def _transfer(
         self, function: str, transfer: MessageTransfer, selection: Sequence[Value], *extra: Value
     ) -> str:
         source, to, op, dead_letters_of, metadata, deadline_ms = transfer
-        args = (
-            *(source.name, op, RESULT_TTL_MS, *selection, dead_letters_of or ""),
+        params = (
+            *(self._node, source.name, op, RESULT_TTL_MS, *selection, dead_letters_of or ""),
             text_sanitizer.storable_json(json.dumps(metadata)),
             *(("", None) if to is None else (to.name, to.max_length)),
             *extra,
         )
         queues = (source,) if to is None else (source, to)
+        sql = _function_sql(function, len(params))
         return self._with_redeclare(
-            lambda: self._call(function, *args, deadline_ms=deadline_ms), *queues
+            lambda: first_value(self._rows(sql, params, deadline_ms=deadline_ms)), *queues
         )
 
     def pause(

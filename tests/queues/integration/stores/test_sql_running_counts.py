@@ -151,6 +151,21 @@ def test_publishers_that_always_join_a_transaction_clean_up(
     assert run(q, rows) == [(5,)]
 
 
+@only_postgresql
+def test_deleting_one_message_leaves_the_cleanup_to_publishers(q, monkeypatch):
+    expired = "SELECT count(*) FROM concord_queue_answer WHERE until_us = 0"
+    ids = q.publish_many(range(2))
+    run(q, "UPDATE concord_queue_answer SET until_us = 0")
+    with monkeypatch.context() as patch:
+        patch.setattr(f"{type(q.store).__module__}.CLEANUP_SHARE", 1)
+        assert q.purge(only=ids[0], reason="paid") == 1
+    assert run(q, expired) == [(1,)]
+
+    q.publish_many(range(1_000))
+
+    assert run(q, expired) == [(0,)]
+
+
 @pytest.mark.parametrize("q", ["sqlite"], indirect=True)
 def test_sqlite_stats_and_max_length_cost_the_same_at_any_depth(q: Queue) -> None:
     bounded = queue("b", using=q.store.alias, max_length=10_000)

@@ -5,8 +5,9 @@ CREATE OR REPLACE FUNCTION concord_queue_rows_max() RETURNS int LANGUAGE sql IMM
 $$;
 
 CREATE OR REPLACE FUNCTION concord_queue_lane(p_name text) RETURNS int LANGUAGE sql IMMUTABLE AS $$
-    SELECT CASE p_name WHEN 'ready' THEN 0 WHEN 'arrived' THEN 11 WHEN 'delayed' THEN 12
-        WHEN 'in_flight' THEN 13 WHEN 'expiring' THEN 14 WHEN 'grouped' THEN 15 END
+    SELECT CASE p_name WHEN 'ready' THEN 0 WHEN 'last_ready' THEN 10 WHEN 'arrived' THEN 11
+        WHEN 'delayed' THEN 12 WHEN 'in_flight' THEN 13 WHEN 'expiring' THEN 14
+        WHEN 'grouped' THEN 15 END
 $$;
 
 CREATE OR REPLACE FUNCTION concord_queue_all_lanes() RETURNS int8multirange

@@ -4,7 +4,7 @@ from django.db import models
 
 
 class BlockRow(models.Model):
-    """The table of `bench.rows`."""
+    """The table of `bench.rows`. Like most frequently updated columns, `value` has no index."""
 
     id = models.IntegerField(primary_key=True)
     value = models.IntegerField()

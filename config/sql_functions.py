@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from coordination.migrations._functions import DEFINITION
+from coordination.migrations._functions import read_definitions
 
 PACKAGE: Final = Path(__file__).resolve().parents[1] / "coordination"
 
@@ -18,11 +18,7 @@ def function_files() -> list[Path]:
 
 def current_definitions() -> dict[str, str]:
     """Return the statement that defines each function, by the function's name."""
-    return {
-        name: f"CREATE OR REPLACE {definition}"
-        for path in function_files()
-        for definition, name in DEFINITION.findall(path.read_text())
-    }
+    return read_definitions(function_files())
 
 
 def main(arguments: Sequence[str]) -> None:

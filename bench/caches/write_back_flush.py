@@ -5,11 +5,12 @@ import time
 from collections.abc import Callable
 from typing import Any, ClassVar
 
-from django.db import connections, models
+from django.db import connections
 
 from bench.caches import case_names
 from bench.harness.addresses import redis_url
 from bench.harness.chunks import Chunk
+from bench.orm_rows import BlockRow
 from bench.rows import ROWS
 from coordination.caches import ModelSource, WriteBackCache
 from coordination.caches.client.write_back.flusher import Flusher
@@ -20,24 +21,10 @@ ON CONFLICT (id) DO UPDATE SET value = excluded.value
 """
 
 
-class CachedRow(models.Model):
-    """A row of `bench.rows`. Like most frequently updated columns, `value` has no index."""
-
-    value = models.IntegerField()
-
-    class Meta:
-        app_label = "bench"
-        db_table = "bench_row"
-        managed = False
-
-    def __str__(self) -> str:
-        return str(self.pk)
-
-
 class RowSource(ModelSource):
     """The cache source for all benchmark rows."""
 
-    model: ClassVar = CachedRow
+    model: ClassVar = BlockRow
     key = "row:{id}"
     fields = ("value",)
 

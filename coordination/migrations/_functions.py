@@ -1,6 +1,7 @@
 """The migration operation that installs or replaces Concord's PostgreSQL functions."""
 
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from django.apps.registry import Apps
@@ -41,10 +42,10 @@ class ReplaceFunctions(RunSchemaCode):
 
     def late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
         """Return the statement that drops the functions that no earlier file defines."""
-        new = _definitions(SOURCES / self._source).keys() - self._earlier_definitions().keys()
-        if new and exists(schema_editor, self._requires):
-            return [f"DROP FUNCTION IF EXISTS {', '.join(sorted(new))} CASCADE"]
-        return []
+        if not exists(schema_editor, self._requires):
+            return []
+        new = read_definitions([SOURCES / self._source]).keys() - self._earlier_definitions().keys()
+        return [f"DROP FUNCTION IF EXISTS {', '.join(sorted(new))} CASCADE"] if new else []
 
     def _install(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         if exists(schema_editor, self._requires):
@@ -54,21 +55,24 @@ class ReplaceFunctions(RunSchemaCode):
         if not exists(schema_editor, self._requires):
             return
         earlier = self._earlier_definitions()
-        for name in _definitions(SOURCES / self._source):
+        for name in read_definitions([SOURCES / self._source]):
             if name in earlier:
                 schema_editor.execute(earlier[name], params=None)
         if self._reverse_sql:
             schema_editor.execute(self._reverse_sql, params=None)
 
     def _earlier_definitions(self) -> dict[str, str]:
-        earlier: dict[str, str] = {}
-        for path in sorted(SOURCES.glob("*.sql")):
-            if path.name < self._source and not path.stem.endswith("_reverse"):
-                earlier.update(_definitions(path))
-        return earlier
+        return read_definitions(
+            path
+            for path in sorted(SOURCES.glob("*.sql"))
+            if path.name < self._source and not path.stem.endswith("_reverse")
+        )
 
 
-def _definitions(path: Path) -> dict[str, str]:
-    """Return the statement that defines each function in an SQL file, by the function's name."""
-    found = DEFINITION.findall(path.read_text())
-    return {name: f"CREATE OR REPLACE {definition}" for definition, name in found}
+def read_definitions(paths: Iterable[Path]) -> dict[str, str]:
+    """Return the last statement that defines each function in SQL files, by the function's name."""
+    return {
+        name: f"CREATE OR REPLACE {definition}"
+        for path in paths
+        for definition, name in DEFINITION.findall(path.read_text())
+    }

@@ -181,16 +181,19 @@ class FeedHub:
 
     async def _process(self, items: Sequence[FeedItem]) -> None:
         new_items = [item for item in items if item.event.seq > self.seq]
-        if any(item.epoch != self.epoch for item in new_items):
+        if self._has_other_epoch(new_items):
             await self._poll_event_log()
             # After a restore of the database, the stream is outdated until an observer restarts it.
-            if any(item.epoch != self.epoch for item in new_items):
+            if self._has_other_epoch(new_items):
                 await self._follow_event_log()
             return
         if new_items and new_items[0].event.seq - new_items[0].skipped > self.seq + 1:
             await self._catch_up()
             new_items = [item for item in new_items if item.event.seq > self.seq]
         self._apply(new_items)
+
+    def _has_other_epoch(self, items: Sequence[FeedItem]) -> bool:
+        return any(item.epoch != self.epoch for item in items)
 
     async def _catch_up(self) -> None:
         items = await stream_reader.items_from_event_log(self.seq, epoch=self.epoch)

@@ -64,9 +64,8 @@ class CoordinationRouter:
     COORDINATION["STORES"] names. All other tables exist only in the coordinator's database,
     COORDINATION["TRANSACTIONS"]["USING"].
 
-    Only a project that has routers of its own needs this router. List it before them in
-    DATABASE_ROUTERS. Without any router, `migrate --database=<alias>` creates all the tables that
-    the database supports.
+    If the project has routers of its own, list this one before them in DATABASE_ROUTERS. Without
+    any router, `migrate --database=<alias>` creates all the tables that the database supports.
     """
 
     def allow_migrate(

@@ -30,24 +30,17 @@ class Balance:
 
     acknowledged: int
     database: int
-    """The number of writes that have been flushed to the database.
-
-    A write also counts if a later change of the same key was flushed in its place.
-    """
+    """Writes that were flushed, or replaced by a later flushed change of their key."""
     journal: int
     dead: int
-    """The number of writes that the cache's SOURCE rejected; see `dead_letters`.
-
-    A rejected write no longer counts once a later change of the same key has been flushed.
-    """
+    """Writes that the source rejected, until a later change of their key is flushed."""
     missing: int
-    """The number of acknowledged writes that are not in the database, the journal or a dead letter.
+    """Writes that Redis lost, in a failure that DURABILITY does not cover.
 
-    This is 0 unless Redis lost data in a failure that the DURABILITY setting does not cover. If
-    Redis lost its counts too, only the writes that `concord observe` had seen are included.
+    If Redis lost its counts too, this covers only the writes that the observer had seen.
     """
     oldest_s: float
-    """The age in seconds of the oldest write that is still waiting in the journal to be flushed."""
+    """The age in seconds of the oldest unflushed write."""
 
 
 def balance(cache: WriteBackCache) -> Balance:
@@ -84,7 +77,7 @@ def read_journal(cache: WriteBackCache) -> tuple[JournalState, int]:
 
 
 def dead_letters(cache: WriteBackCache) -> "QuerySet[CacheDeadLetter]":
-    """Return the writes that the cache's backing storage (SOURCE) rejected, with the reasons."""
+    """Return the writes that the cache's SOURCE rejected, with the reasons."""
     return _dead_letters_of(cache, cache.tiers.journal.name())
 
 

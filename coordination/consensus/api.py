@@ -44,14 +44,11 @@ def register(
     This does no I/O.
 
     Args:
-        name: Identifies the register, together with `period` and `opening`. Callers
-            that differ in any of the three use different registers. It may be a str,
-            an int, a UUID or a path.
-        period: A number, chosen by the caller, that groups registers for deletion. It is not a
-            duration: `forget_before(n)` deletes the registers whose `period` is below `n`.
-            By default, the register is never deleted.
-        opening: The fast-path value: the only value that a Paxos quorum can choose in
-            a single round trip. Any other value takes two.
+        name: Identifies the register, together with `period` and `opening`. A str, int, UUID or
+            path.
+        period: A number that groups registers for `forget_before()`. By default, the register is
+            never deleted.
+        opening: The value that a quorum can choose in one round trip instead of two.
         using: "paxos", or the alias of a PostgreSQL or ZooKeeper store. The default is
             "paxos" if COORDINATION["CONSENSUS"] lists acceptors, and otherwise the
             first such store.
@@ -64,11 +61,9 @@ def register(
 
 
 def forget_before(period: int, *, using: str | None = None) -> None:
-    """Delete the write-once registers that were created with a lower `period` than this one.
+    """Delete the registers that have a lower `period`.
 
-    The caller must know that all work that depends on these registers' values has finished
-    everywhere. A later call on one of them raises RegisterForgotten, and never returns a different
-    value.
+    All work that depends on them must have finished. Later calls on them raise RegisterForgotten.
 
     Raises StoreUnavailable or OutcomeUnknown. The call is safe to retry.
     """

@@ -76,8 +76,7 @@ class Counter:
     def add(self, amount: int = 1, *, op_id: Name | None = None) -> int:
         """Add `amount`, which may be negative, and return the new value.
 
-        The call is idempotent per `op_id`: a repeat adds nothing and returns the first call's
-        result.
+        `op_id` makes the call idempotent.
         """
         number = validate_integer(amount, what="amount", name=self.name)
         # This is the hot path, so it builds the change itself instead of calling `_change`.
@@ -157,11 +156,11 @@ class Counter:
     def reset_from(
         self, expected: int | None, *, actor: str, reason: str, op_id: Name | None = None
     ) -> bool:
-        """Reset the counter to its initial value as a manual correction, if its value is
-        `expected`.
+        """Reset the counter as a manual correction, if its value is `expected`. Return whether it
+        was.
 
-        Return whether the counter was reset. `expected=None` matches any value, and is the only
-        choice for a sharded counter. The counter's history records `actor` and `reason`.
+        `expected=None` matches any value, and is required with shards. `actor` and `reason` are as
+        for `adjust`.
         """
         before = {"store": self.store, "value": expected, "op_id": op_id}
         with manual_change(
@@ -181,10 +180,9 @@ class Counter:
     def delete_if(
         self, expected: int | None, *, actor: str, reason: str, op_id: Name | None = None
     ) -> bool:
-        """Delete the counter as an operator's action, if its value is `expected`.
+        """Delete the counter as an operator's action. Otherwise like `reset_from`.
 
-        Return whether the counter was deleted. `expected=None` matches any value. The audit log
-        records `actor` and `reason`. Raises ConflictError like `delete`.
+        Raises ConflictError like `delete`.
         """
         before = {"store": self.store, "value": expected, "op_id": op_id}
         with manual_change(
@@ -394,9 +392,8 @@ class CounterFunction:
     ) -> RateLimit:
         """Return a rate limiter that allows `limit` hits every `per` seconds. Redis only.
 
-        By default, the count restarts at each multiple of `per` on the store's clock. A `sliding`
-        limiter allows at most `limit` hits in any interval of `per` seconds. `name` may be any
-        text, such as a visitor's input. `limit=0` rejects every hit.
+        `name` and `sliding` are as for `window`. A sliding limit holds in any interval of `per`
+        seconds. `limit=0` rejects every hit.
         """
         name, store = self._route_window(name, using)
         return make_rate_limit(name, limit=limit, per=per, sliding=sliding, store=store)

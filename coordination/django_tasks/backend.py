@@ -106,20 +106,13 @@ class QueueBackend(BaseTaskBackend):
 
     @cached_property
     def store(self) -> str:
-        """The alias of the store that holds this backend's task queues.
-
-        Raises InvalidArgument if no store with that alias is configured.
-        """
+        """The alias of the queues' store. Raises InvalidArgument if it is not configured."""
         default_queue = PREFIX + DEFAULT_TASK_QUEUE_NAME
         return registry.route("queue", default_queue, using=self.options.get("USING"))
 
     @cached_property
     def database(self) -> str:
-        """The alias of the database that holds task results.
-
-        This is the queue store's database, or `TRANSACTIONS["USING"]` if the store is not a
-        database.
-        """
+        """The alias of the results' database: the store's, or else `TRANSACTIONS["USING"]`."""
         return queue_store(self.store).database or conf.current().transactions.using
 
     def accepted_nodes(self) -> Sequence[str]:

@@ -64,9 +64,8 @@ class _FencedFormMixin:
 class FencedAdmin:
     """A `ModelAdmin` mixin that lets admin users edit a `FencedModel`, directly or as an inline.
 
-    List it before `ModelAdmin` in the base classes. An admin save leaves the row's fencing token
-    unchanged, so a lock holder can read the admin's change and write again. Submitting a row's
-    change form fails if a displayed value has changed since the page was opened.
+    List it before `ModelAdmin`. A save leaves the row's token unchanged, and a change form is
+    rejected if a displayed value has changed since the page was opened.
     """
 
     def get_form(

@@ -57,8 +57,7 @@ class FencedValue:
     def claim(self, token: Token) -> Any:
         """Block writes by earlier lock holders, then return the current value.
 
-        This stores the fencing token `token` without changing the value. Raises the same errors as
-        `set`, except for ConflictError.
+        Raises the errors of `set`, except ConflictError.
         """
         fence = validate_token(token, what=f"claim() of fenced value {self.name!r}")
         if fence is not UNFENCED:
@@ -71,7 +70,7 @@ class FencedValue:
     ) -> None:
         """Write a JSON value. `token` is a grant, its token number, or UNFENCED.
 
-        The call is idempotent per `op_id`: a repeat writes nothing and has the first call's result.
+        `op_id` makes the call idempotent.
 
         Raises StaleToken if a newer token has written, ConflictError if the value has changed since
         the caller read it, LockLost if the grant is already lost, and InvalidArgument. Nothing is

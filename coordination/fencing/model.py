@@ -32,9 +32,8 @@ from coordination.fencing_versions_base.model_introspection import (
 class FencedModel(GuardedModel):
     """A model whose rows store the newest fencing token that wrote them.
 
-    A process that pauses until its lease has expired still believes that it holds the lock. Each
-    write therefore compares the writer's token with the row's token and fails if it is older, so
-    that process cannot overwrite a later lock holder's write.
+    A write with an older token fails, so a paused lock holder cannot overwrite a later holder's
+    write.
     """
 
     fence_token = models.PositiveBigIntegerField(default=0, db_default=0, editable=False)

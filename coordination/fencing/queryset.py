@@ -48,9 +48,8 @@ class FencedQuerySet(models.QuerySet[M]):
     def claim(self, *args: Any, **kwargs: Any) -> M:
         """Write the fencing token to one row, then `get` that row from the primary database.
 
-        From then on the row rejects writes by earlier lock holders, so none can change it before
-        the caller saves. Raises StaleToken if the row has a newer token, and DoesNotExist or
-        MultipleObjectsReturned.
+        Earlier lock holders can then no longer change the row. Raises StaleToken if the row has a
+        newer token, and DoesNotExist or MultipleObjectsReturned.
         """
         fence = self._fence("claim()")
         rows = self.filter(*args, **kwargs)
@@ -71,7 +70,7 @@ class FencedQuerySet(models.QuerySet[M]):
     claim.alters_data = aclaim.alters_data = True  # type: ignore[attr-defined]
 
     def create(self, **kwargs: Any) -> M:
-        """Insert a row with the fencing token that was passed to `fenced()`."""
+        """Insert a row with the queryset's token."""
         self._fence("create()")
         row = self.model(**kwargs)
         self._for_write = True
@@ -117,10 +116,7 @@ class FencedQuerySet(models.QuerySet[M]):
         update_fields: Any = None,
         unique_fields: Any = None,
     ) -> list[M]:
-        """Insert rows with the fencing token that was passed to `fenced()`.
-
-        `update_conflicts` is not supported.
-        """
+        """Insert rows with the queryset's token. `update_conflicts` is not supported."""
         fence = self._fence("bulk_create()")
         if update_conflicts:
             raise InvalidArgument(
@@ -168,9 +164,8 @@ class FencedQuerySet(models.QuerySet[M]):
     def update(self, **kwargs: Any) -> int:
         """Update all matching rows atomically, and return their number.
 
-        Without `fenced()`, the fencing token comes from the enclosing `cascading(token)` block,
-        because Django itself calls this method for `on_delete=SET_NULL`. If there is no token at
-        all, return 0 if no row matches, and otherwise raise InvalidArgument.
+        Without `fenced()`, the token is that of `cascading()`, because Django calls this for
+        `SET_NULL`. Without either, raises InvalidArgument if a row matches.
         """
         self._for_write = True
         if self._token is None:

@@ -41,10 +41,7 @@ class GuardedModel(models.Model):
     def refresh_from_db(
         self, using: Any = None, fields: Any = None, *args: Any, **kwargs: Any
     ) -> None:
-        """Reload the instance from the database.
-
-        The next save checks for conflicts against the reloaded values.
-        """
+        """Reload the instance, and the values against which the next save checks for conflicts."""
         loaded: list[Any] = []
         last_read_state.apply_outcomes(self)
         reset = _loaded.set(loaded)

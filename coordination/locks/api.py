@@ -57,8 +57,7 @@ class LockFunction:
     ) -> Lock:
         r"""Return a distributed lock. The store is not contacted until the lock is acquired.
 
-        Each duration is a number of seconds, also as a string such as "5", or a timedelta. To lock
-        a whole function, use `@locked`.
+        Each duration is a timedelta or seconds, also as a string such as "5".
 
         Args:
             name: A str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
@@ -105,10 +104,9 @@ class LockFunction:
     ) -> list[int]:
         """Take the lock away from its holders and return their fencing tokens.
 
-        The former holders may keep working until they notice the loss, so the data that the lock
-        protects must check fencing tokens to reject their writes. `actor` and `reason` are recorded
-        in the lock's history and the audit log. `kind` is "lock", "semaphore", "election" or
-        "barrier".
+        The former holders may keep working, and only fenced data rejects their writes. `actor` and
+        `reason` are recorded in the lock's history and the audit log. `kind` is "lock",
+        "semaphore", "election" or "barrier".
         """
         before = _audited_target(kind, name, using)
         with intervention(
@@ -146,8 +144,8 @@ class LockFunction:
         After `grace` seconds their leases can no longer be renewed. A holder sees the request in
         `Grant.revoked_at` after its next renewal.
 
-        A call with an `actor` is an operator's action and is recorded in the audit log. A call
-        without one is not, so that application code keeps working when that log is unavailable.
+        Only a call with an `actor` is recorded in the audit log, so others work while that log is
+        unavailable.
         """
         before = _audited_target(kind, name, using)
         audited = intervention(

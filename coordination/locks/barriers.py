@@ -32,10 +32,7 @@ OPTIONS = ("using", "owner", "metadata")
 
 
 class Barrier:
-    """A named distributed barrier: callers block in `wait()` until `parties` of them have arrived.
-
-    The barrier can be reused as soon as those callers have passed.
-    """
+    """A reusable barrier, at which callers wait until `parties` of them have arrived."""
 
     def __init__(self, name: Name, *, parties: int, **options: Any) -> None:
         self.resource = validate_resource(ResourceKind.BARRIER, name)

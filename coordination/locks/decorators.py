@@ -123,9 +123,8 @@ def locked(  # noqa: PLR0913
     Args:
         name: The lock name. `{fields}` are replaced with the arguments of each call, as in
             `"order:{order_id}"` or `"doc:{self.pk}"`.
-        on_busy: What to do if the lock is busy: "wait" for up to `wait` seconds, "raise"
-            LockTimeout, "skip" the call and return None, or "retry" later without using an
-            attempt, in a Django task, a Celery task or a consumer's handler.
+        on_busy: "wait" for up to `wait` seconds, "raise" LockTimeout, "skip" the call, or "retry"
+            the task or message later.
         pass_as: The keyword argument through which the function receives its grant.
 
     The other options are those of `lock()`. Decorating raises InvalidArgument for bad options. A

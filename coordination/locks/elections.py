@@ -48,10 +48,9 @@ class Election(BaseLock):
     ) -> T | None:
         """Wait to be elected, call `work(term)`, step down, and return the result of `work`.
 
-        `term` is the grant for this term of leadership. Its `token` increases with every term, and
-        `term.ensure_held()` raises LockLost once another process may be the leader. If `work`
-        raises LockLost because leadership was lost, this candidate runs for election again and
-        `work` restarts. Any other exception propagates.
+        `term` is a grant, whose `ensure_held()` raises LockLost once another process may lead. If
+        `work` raises that error, it restarts once this candidate is elected again. Any other
+        exception propagates.
 
         Args:
             work: The function that only the leader runs.

@@ -37,9 +37,8 @@ def semaphore(  # noqa: PLR0913
 ) -> Semaphore:
     """Return a distributed semaphore. The store is not contacted until a permit is acquired.
 
-    Each permit is a lease. The permit of a dead holder is freed when its lease expires, and
-    releasing twice raises an error instead of adding a permit. `permits` applies to this call only:
-    the caller waits until fewer than that many permits are held.
+    Each permit is a lease, and releasing it twice raises an error. `permits` applies to this call
+    only: the caller waits until fewer than that many permits are held.
 
     Args:
         name: As for `lock()`. A lock with the same name is unrelated.

@@ -55,8 +55,7 @@ class _RingWatcher:
 class Membership:
     """Tracks the live members of one hash ring. Thread-safe; create one per ring and keep it.
 
-    `join` makes this process a member. A process that only looks up which member owns a key need
-    not join.
+    A process that only looks up owners need not `join`.
     """
 
     def __init__(self, name: Name, using: str | None = None) -> None:
@@ -108,11 +107,7 @@ class Membership:
         return self._ring
 
     def members(self) -> Mapping[str, Member]:
-        """Return the ring's members by name, with their weights and data.
-
-        As with `ring`, the result is cached. The first call in a process queries the store, and can
-        raise StoreUnavailable or OutcomeUnknown.
-        """
+        """Return the members by name. Caching and errors are as for `ring`."""
         if self._pid != os.getpid():
             self._start()
         return self._members_by_name
@@ -181,10 +176,8 @@ class Membership:
     def watch(self, callback: Callable[[Ring], None]) -> None:
         """Register `callback` to be called with the current ring soon, and again after each change.
 
-        The calls continue as long as this `Membership` exists. The callback runs in the thread that
-        sends all heartbeats of this process, so it must return quickly. Its exceptions are logged.
-        The first use of this object in a process queries the store, and can raise StoreUnavailable
-        or OutcomeUnknown.
+        The calls continue while this object exists. They run in the process's heartbeat thread, so
+        they must return quickly; their exceptions are logged. Raises as `ring` does.
         """
         if self._pid != os.getpid():
             self._start()

@@ -22,7 +22,7 @@ WEIGHT_MAX = 100
 def slot_of(key: Name | bytes) -> int:
     """Return a key's hash slot, from 0 to 16,383. The slot is the same in every Concord version.
 
-    An int, a UUID or a path is hashed as a string, so `7` and `"7"` have the same slot.
+    An int, a UUID or a path is hashed as its string.
     """
     if isinstance(key, str):
         return crc32(key.encode()) % SLOTS
@@ -84,8 +84,7 @@ class Ring:
     def preferences(self, slot: int, n: int) -> Sequence[str]:
         """Return up to `n` member names for a hash slot, starting with the slot's owner.
 
-        The other members follow in the order in which rendezvous hashing ranks them for this slot.
-        Raises NoMembers if the ring is empty, and InvalidArgument for an invalid `slot` or `n`.
+        Rendezvous hashing ranks the others. Raises NoMembers or InvalidArgument.
         """
         if type(n) is not int or n < 1:
             raise InvalidArgument(
@@ -103,15 +102,11 @@ class Ring:
         return [slot for slot, owner in enumerate(self.slots) if owner == member]
 
     def with_member(self, member: Name, *, weight: int = 1) -> "Ring":
-        """Return a new ring with the member added, or with its weight changed.
-
-        The new ring's `epoch` is one higher. Raises InvalidName for an invalid name, and
-        InvalidArgument unless the weight is an integer from 1 to 100.
-        """
+        """Return the next epoch's ring, with the member added or reweighted. Raises like `of`."""
         return Ring.of({**self.members, member: weight}, epoch=self.epoch + 1)
 
     def without_member(self, member: Name) -> "Ring":
-        """Return a new ring without this member, with an `epoch` that is one higher.
+        """Return the next epoch's ring without the member.
 
         Raises InvalidArgument for an unknown member.
         """

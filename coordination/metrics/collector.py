@@ -14,8 +14,8 @@ with PROMETHEUS.needed_by("The metrics collector"):
 class Collector:
     """A Prometheus collector that queries the coordinator's database on each scrape.
 
-    `REGISTRY.register(Collector())` adds Concord's metrics to a project's own. Every process
-    reports the same values, so it is enough to scrape one.
+    `REGISTRY.register(Collector())` adds Concord's metrics to a project's own. Scraping one process
+    is enough.
     """
 
     def describe(self) -> list[Metric]:

@@ -110,8 +110,7 @@ class Queue:
         `op_id`, `group` and `dedup_id` may each be a str, an int, a UUID or a path.
 
         Args:
-            body: a JSON value. It may also hold UUID, Decimal, datetime, date and time values,
-                which the consumer receives with their types.
+            body: a JSON value. UUID, Decimal, datetime, date and time values keep their types.
             op_id: idempotency key. Repeating a call within `OP_ID_TTL` publishes once; reusing
                 the key for a different message raises InvalidArgument.
             within: database alias whose transaction to join, if several are open.
@@ -189,10 +188,9 @@ class Queue:
     ) -> list[Delivery]:
         """Reserve up to `batch` messages, waiting up to `wait` seconds (None: forever).
 
-        Each message is leased to the caller for the queue's visibility timeout, and must be acked,
-        nacked or rejected in that time. Repeating the call with the same `op_id` returns the same
-        messages and renews their leases. If another consumer has meanwhile reserved one of the
-        messages, its `Delivery.lost` is True.
+        Settle each within the queue's visibility timeout. A repeated `op_id` returns the same
+        messages and renews their leases; one that another consumer has reserved meanwhile is
+        `lost`.
 
         A message that cannot be decrypted is nacked and left out. Raises DecryptionFailed if that
         leaves no message.
@@ -223,8 +221,7 @@ class Queue:
     def consume(self, batch: int = 1, wait: Seconds | None = None) -> Iterator[Delivery]:
         """Yield messages, reserving `batch` at a time, until none arrives for `wait` seconds.
 
-        If the loop is left early, messages that were reserved but not yet yielded are released at
-        once, and the attempt is not counted.
+        Leaving the loop releases the messages that were not yet yielded, without using an attempt.
         """
         return consume(
             self,
@@ -246,9 +243,8 @@ class Queue:
     ) -> None:
         """Call `handler` for each message until `stop` is set or SIGTERM or SIGINT arrives.
 
-        The handler may be async. The message is acked if it returns, and retried if it raises. The
-        lease is renewed while it runs. While handlers are fast, messages are reserved and acked in
-        batches. On shutdown, running handlers finish first.
+        The message is acked if the handler, sync or async, returns, and retried if it raises. Its
+        lease is renewed meanwhile. On shutdown, running handlers finish first.
 
         Args:
             handler: a function that takes a `Delivery`.
@@ -259,7 +255,7 @@ class Queue:
             timeout: seconds after which an attempt fails with HandlerTimeout.
             pool: "threads", or "processes" to run the handlers in child processes. Only a process
                 is killed at its `timeout`, and can crash without affecting other messages. On
-                macOS each child imports the handler, so define it at the top level of a module.
+                macOS, the handler must be importable.
 
         Raises InvalidArgument or NotSupportedByStore, and HandlerTimeout if too many threads are
         stuck in handlers that have timed out.
@@ -283,10 +279,7 @@ class Queue:
     def nack(
         self, deliveries: Receipts, *, delay: Seconds | None = None, error: object = ""
     ) -> None:
-        """Report that processing these messages failed, so that they are retried or dead-lettered.
-
-        See `Delivery.nack`. Raises StaleReceipt, which lists the receipts that are no longer valid.
-        """
+        """Retry or dead-letter these messages, as `Delivery.nack` does. Raises as `ack` does."""
         items = _as_list(deliveries)
         failed = acknowledgements.for_nack(
             self.declared, _receipts_of(items), delay=delay, error=error
@@ -296,9 +289,7 @@ class Queue:
         log_dead_receipts(error, self, items, failed)
 
     def reject(self, deliveries: Receipts, *, error: object = "") -> None:
-        """Dead-letter messages without retrying them. Raises StaleReceipt, which lists the receipts
-        that are no longer valid.
-        """
+        """Dead-letter messages without retrying them. Raises as `ack` does."""
         items = _as_list(deliveries)
         rejected = acknowledgements.for_reject(self.declared, _receipts_of(items), error=error)
         capture_failure(error, items, is_rejected=True)
@@ -306,11 +297,7 @@ class Queue:
         log_dead_receipts(error, self, items, rejected)
 
     def extend(self, deliveries: Receipts, *, seconds: Seconds | None = None) -> None:
-        """Extend the leases of these messages to `seconds` from now.
-
-        `seconds` defaults to the visibility timeout. Raises StaleReceipt, which lists the receipts
-        that are no longer valid.
-        """
+        """Extend these messages' leases, as `Delivery.extend` does. Raises as `ack` does."""
         self.require(Capability.EXTEND)
         lease_ms = self.declared.visibility_ms
         if seconds is not None:
@@ -372,9 +359,7 @@ class Queue:
         reason: str = "",
         progress: ProgressCallback | None = None,
     ) -> int:
-        """Move this queue's dead letters back into this queue, reset their attempt counts, and
-        return the number moved. See `move` for the arguments.
-        """
+        """Return this queue's dead letters to it with all their attempts. Otherwise like `move`."""
         if only is not None:
             self.require(Capability.PICK)
         dead_letter = self.declared.dead_letter
@@ -399,9 +384,7 @@ class Queue:
         reason: str = "",
         progress: ProgressCallback | None = None,
     ) -> int:
-        """Delete the ready and delayed messages, but not those in flight, and return the number
-        deleted. See `move` for the arguments.
-        """
+        """Delete the ready and delayed messages. The arguments and result are those of `move`."""
         metadata, store = audit_metadata(actor, reason), self.store
         if only is not None:
             self.require(Capability.PICK)
@@ -429,7 +412,7 @@ class Queue:
     ) -> None:
         """Pause publishing (which then raises QueuePaused), consuming, or both.
 
-        Messages that are already in flight can still be acked, nacked or rejected.
+        Messages in flight can still be settled.
         """
         self.require(Capability.PAUSE)
         metadata = audit_metadata(actor, reason)
@@ -459,9 +442,8 @@ class Queue:
     ) -> Declaration:
         """Change the queue's options for all processes and return the new declaration.
 
-        Options that are left out keep their values. See `queue` for their meaning. None makes an
-        option follow its setting again. An option that the queue's `@consumer` or task backend
-        names keeps that value in every process that has loaded that code.
+        Omitted options keep their values, and None makes one follow its setting. A `@consumer` or
+        task backend takes precedence in each process that has loaded it.
         """
         given = (
             options.without_omitted(
@@ -668,11 +650,10 @@ def queue(
     backoff_max: Seconds | Omitted = OMITTED,
     **unknown: Never,
 ) -> Queue:
-    r"""Return a handle on the named queue, without contacting the store.
+    r"""Return a handle on the named queue.
 
-    Prefer to pass options to `@consumer`, where a deploy can change them and where they take
-    precedence. Those passed here are saved when the queue is first used, and a different value
-    later raises InvalidArgument. An option that has not been set follows its setting.
+    Prefer to pass options to `@consumer`, which takes precedence. Those passed here are saved at
+    the queue's first use, and a different value later raises InvalidArgument.
 
     Args:
         name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.

@@ -73,10 +73,9 @@ def consumer(  # noqa: PLR0913
 ) -> Callable[[F], F]:
     """Declare the decorated function, sync or async, as the handler of the queue `name`.
 
-    Put it in an app's `consumers.py`. `concord run` then runs the consumer, and health reports when
-    it is not running. The function stays as it is. `concurrency`, `atomic`, `timeout` and `pool`
-    are as in `Queue.run()`. The other options are those of `queue()`; here they take precedence,
-    and a deploy can change or remove them.
+    Put it in an app's `consumers.py`, for `concord run`. The function stays as it is.
+    `concurrency`, `atomic`, `timeout` and `pool` are as in `Queue.run()`. The other options are
+    those of `queue()`; here they take precedence, and a deploy can change or remove them.
 
     Raises InvalidName, NotSupportedByStore or InvalidArgument, also if the queue has a consumer.
     """

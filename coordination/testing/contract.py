@@ -63,16 +63,10 @@ class ParticipantContract:
     """The participant's name, as passed to `enlist`."""
 
     patience: ClassVar[float] = 20
-    """Seconds for which the test retries a step that fails or is busy, before the test fails.
-
-    Real workers retry forever. A subclass may set this attribute under the name `retry_timeout`.
-    """
+    """Seconds for which a test retries a failing or busy step. Also named `retry_timeout`."""
 
     def args(self) -> Mapping[str, Any]:
-        """Return the arguments with which the tests enlist the participant.
-
-        Committing with these arguments must change the value that `observe()` returns.
-        """
+        """Return arguments with which a commit changes the result of `observe()`."""
         raise NotImplementedError
 
     def observe(self) -> Any:
@@ -88,10 +82,7 @@ class ParticipantContract:
         return None
 
     def disturb(self) -> None:
-        """Change the data that the participant uses, to check that commit and cancel still succeed.
-
-        Called between prepare and commit or cancel. By default, this does nothing.
-        """
+        """Optionally change the participant's data between prepare and commit or cancel."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)

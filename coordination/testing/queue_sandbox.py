@@ -38,7 +38,7 @@ class PublishedMessage:
     priority: int
     group: str | None
     delay: float
-    """The `delay` that the message was published with, in seconds; 0 if it had none."""
+    """The delay in seconds, or 0."""
 
 
 class Sandbox:
@@ -51,10 +51,7 @@ class Sandbox:
         self._publications: list[Publication] = namespace.publications
 
     def published(self, queue: str | Queue) -> list[Any]:
-        """Return the bodies of the messages that this test has published to `queue`, oldest first.
-
-        See `messages` for which messages are included.
-        """
+        """Return the bodies of `messages(queue)`."""
         return [message.body for message in self.messages(queue)]
 
     def messages(self, queue: str | Queue) -> list[PublishedMessage]:
@@ -83,18 +80,16 @@ class Sandbox:
     ) -> list[Delivery]:
         """Run `handler` in this thread until no message is ready, and return the deliveries.
 
-        As in `Queue.run`, the message is acked if the handler returns. If the handler raises, the
-        attempt fails and the message is ready for a retry at once. This call does not wait for
-        messages that were published with a delay. `Postpone` delays the message, `Reject`
-        dead-letters it, and neither ends the call.
+        Messages are settled as in `Queue.run`, but a failed one is ready again at once, and delayed
+        ones are not awaited. Neither `Postpone` nor `Reject` ends the call.
 
         Args:
             queue: a queue or its name.
             handler: a function that takes a `Delivery`.
             raise_errors: whether an exception of the handler ends the call. If False, the message
                 is retried until it succeeds or goes to the dead-letter queue.
-            limit: the maximum number of deliveries, as a guard against endless loops. If more
-                messages are ready after that, AssertionError is raised.
+            limit: the number of deliveries after which a further ready message raises
+                AssertionError.
         """
         queue = _resolve(queue)
         require_sync_function(handler, what="handler")

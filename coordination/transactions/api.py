@@ -90,32 +90,26 @@ class DistributedTransaction(Enlisting):
     ) -> str:
         """Publish a message if and only if this transaction commits, and return the message's id.
 
-        `options` are those of `Queue.publish`: `headers`, `priority`, `delay`, `eta`, `group`,
-        `dedup_id` and `expires`. Delays and expiry count from the commit. If the queue is full or
-        paused when the branch prepares, the transaction aborts; once prepared, the message is
-        published.
-
-        Raises the same errors as `Queue.publish` for bad input. Nothing is sent before `submit`.
+        `options`, and the errors for bad input, are those of `Queue.publish`. Delays and expiry
+        count from the commit. A queue that is full or paused when the branch prepares aborts the
+        transaction.
         """
         return self._driver.draft.publish(queue, body, options | {"using": using})
 
     def add(self, counter: Name | CounterLike, amount: int = 1, **options: Any) -> None:
         """Add to a counter if and only if this transaction commits. Repeated calls are summed.
 
-        `options` are those of `coordination.counter()`. The transaction aborts if this amount,
-        together with the amounts of other open transactions, could take the counter past its
-        minimum or maximum. Once the counter's branch has prepared, those bounds can no longer
-        reject the amount.
-
-        Raises the same errors as `Counter.add` for bad input. Nothing is sent before `submit`.
+        `options` are those of `coordination.counter()`. The transaction aborts if, when the branch
+        prepares, this amount and those of other open transactions could cross a bound. Bad input
+        raises as in `Counter.add`.
         """
         self._driver.draft.add(counter, amount, options)
 
     def submit(self) -> str:
         """Store and start the transaction, and return its gid without waiting for workers.
 
-        The branches that run in the caller's process (inline) run before this returns. After
-        OutcomeUnknown, a transaction with a `key` can safely be submitted again.
+        Inline branches run before this returns. After OutcomeUnknown, a transaction with a `key`
+        can safely be submitted again.
 
         Raises InvalidArgument inside `atomic()`, if the transaction is empty or closed, or if its
         key was used with other arguments. Raises StoreUnavailable or OutcomeUnknown if the
@@ -127,12 +121,9 @@ class DistributedTransaction(Enlisting):
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
         """Abort the transaction unless it is already decided, and return its outcome.
 
-        Return None if the transaction was not submitted, or if it may be too late to abort.
-
-        Some participants decide the outcome by their own commit: a transaction's only participant,
-        a last resource (a participant that cannot be undone) and a saga's pivot. While the
-        transaction waits for one of these, that commit may already have happened. `cancel` then
-        returns None; call `result` to learn the outcome.
+        Return None if it was not submitted, or is waiting for a participant whose own commit
+        decides: its only participant, a last resource or a pivot. Call `result` to learn that
+        outcome.
         """
         return self._driver.cancel(note_text(reason, what="reason"))
 
@@ -305,10 +296,7 @@ def distributed_transaction(
 
     Args:
         name: the kind of transaction, used to group it in the dashboard and in metrics.
-        protocol: "2pc" (the default); "saga", for ordered steps that commit immediately and
-            are compensated after an abort; "3pc", which adds a pre-commit phase; or "paxos",
-            which stores each vote in the quorum of COORDINATION["CONSENSUS"], so that no
-            single server can block the outcome.
+        protocol: "2pc" (the default), "saga", "3pc" or "paxos".
         deadline: seconds until it aborts unless every participant has voted. The default is
             TRANSACTIONS["DEADLINE"] (10).
         key: an idempotency key: a str, an int, a UUID or a path. The same key and arguments

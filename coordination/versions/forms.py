@@ -104,9 +104,8 @@ class VersionedFormMixin:
             self._add_conflict(self.conflict_message(datetime.now(UTC)))
 
     def conflict_message(self, opened_at: datetime) -> str:
-        """Return the error text for a row that has changed since the form was rendered.
-
-        `opened_at` is the time of that rendering, for use by subclasses.
+        """Return the error text for a row that has changed since the form's rendering at
+        `opened_at`.
         """
         return conflict_message(self.instance)
 

@@ -30,8 +30,8 @@ from coordination.versions.queryset import VersionedManager, VersionedQuerySet
 class VersionedModel(GuardedModel):
     """A model with optimistic locking: each write increments the row's version.
 
-    If two writers read the same version, the first to save wins. The other gets ConflictError and
-    must read the row again. Inside `optimistic(…)` on a database store, that retry is automatic.
+    Of two writers that read the same version, the second gets ConflictError. `optimistic()` on a
+    database store retries it.
     """
 
     version = VersionField(default=1, db_default=1, editable=False)

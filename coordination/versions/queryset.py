@@ -28,9 +28,7 @@ M = TypeVar("M", bound=models.Model)
 class VersionedQuerySet(models.QuerySet[M]):
     """A queryset whose writes increment each row's version.
 
-    Saving an instance that was read before such a write then raises ConflictError. `update` does
-    not check versions itself, because it does not write back values from loaded instances.
-    `bulk_update` does write such values, so it checks each instance's version.
+    Only `bulk_update` also checks versions, because it writes the values of loaded instances.
     """
 
     _bumped = False
@@ -99,19 +97,19 @@ class VersionedQuerySet(models.QuerySet[M]):
         return rows
 
     def get_or_create(self, *args: Any, **kwargs: Any) -> tuple[M, bool]:
-        """Get or create a row. A lost connection raises the same errors as in `save()`."""
+        """Get or create a row, with the connection errors of `save()`."""
         self._for_write = True
         with claim_inner_atomic(self.db):
             return super().get_or_create(*args, **kwargs)
 
     def update_or_create(self, *args: Any, **kwargs: Any) -> tuple[M, bool]:
-        """Update or create a row. A lost connection raises the same errors as in `save()`."""
+        """Update or create a row, with the connection errors of `save()`."""
         self._for_write = True
         with atomic_with_deadline(self.db):
             return super().update_or_create(*args, **kwargs)
 
     def delete(self) -> tuple[int, dict[str, int]]:
-        """Delete the rows. A lost connection raises the same errors as in `save()`."""
+        """Delete the rows, with the connection errors of `save()`."""
         self._for_write = True
         with claim_inner_atomic(self.db):
             return super().delete()

@@ -97,7 +97,7 @@ class VersionedSerializerMixin:
     def save(self, **kwargs: Any) -> Any:
         """Save the instance. Raises VersionConflict (HTTP 409) if the row has changed.
 
-        ConflictError is converted here too, in case the serializer overrides `update()`.
+        That also covers an overridden `update()`.
         """
         own: Any = super()
         with _as_http_conflict():

@@ -45,8 +45,7 @@ SEND_LOCK_TTL_S = 10
 class SharedScheduler(Scheduler):
     """A Celery beat scheduler that lets several beat processes share one `beat_schedule`.
 
-    Each task's last run time is kept in a Concord counter. No task is sent while that counter's
-    store is unreachable, because another beat process may just have sent the task.
+    Each task's last run time is a Concord counter, so no task is sent while its store is down.
     """
 
     outage_errors: ClassVar[tuple[type[Exception], ...]] = (CoordinationError, OperationalError)

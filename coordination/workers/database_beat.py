@@ -46,8 +46,7 @@ class RowEntry(ModelEntry):
 class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
     """A django-celery-beat scheduler that can run in several beat processes at once.
 
-    A task's last run time is saved to its `PeriodicTask` row immediately, so that the other
-    processes see that the task was sent. django-celery-beat's own scheduler saves it minutes later.
+    Unlike django-celery-beat's own, it saves each run at once, so that the other processes see it.
     """
 
     Entry = RowEntry

@@ -10,7 +10,7 @@ from importlib import import_module
 from typing import Any
 
 import coordination
-from docs.generator.conventions import without_conventions
+from docs.generator.conventions import without_conventions, without_explanation
 from docs.generator.definitions import Definition, class_docstring, read_function, read_members
 from docs.generator.markdown import code_list, from_docstring, inline, list_item
 from docs.generator.public_names import CONSTRUCTED, INTERNAL_MEMBERS, public_names
@@ -25,6 +25,10 @@ UNLISTED = """
     signatures started stored_signatures SharedDatabaseScheduler.reserve
     CoherentCache.add CoherentCache.clear CoherentCache.close CoherentCache.delete CoherentCache.get
     CoherentCache.incr CoherentCache.touch incr_version iter_keys persist pttl WriteNotifyCache.ttl
+    FencedQuerySet.create FencedQuerySet.delete VersionedQuerySet.delete
+    VersionedQuerySet.get_or_create VersionedQuerySet.update VersionedQuerySet.update_or_create
+    VersionedSerializerMixin.save VersionedSerializerMixin.update
+    ModelSource.delete ModelSource.load ModelSource.store ModelSource.verify
 """.split()  # noqa: SIM905
 
 
@@ -66,7 +70,7 @@ class ApiReference:
             yield self._members(type(value), prefix=f"{name}.")
 
     def _class(self, cls: type) -> Iterator[str]:
-        yield from_docstring(class_docstring(cls))
+        yield without_explanation(cls.__name__, from_docstring(class_docstring(cls)))
         constructor = read_members(cls).get("__init__")
         if constructor and cls.__name__ in CONSTRUCTED:
             yield from _call(cls.__name__, constructor)
@@ -122,7 +126,7 @@ def _other_bases(error: type) -> list[str]:
 
 def _call(name: str, function: Definition) -> Iterator[str]:
     yield f"`{'async ' if function.is_async else ''}{name}{function.signature}`"
-    yield without_conventions(from_docstring(function.docstring))
+    yield without_explanation(name, without_conventions(from_docstring(function.docstring)))
 
 
 def _member(prefix: str, member: Definition) -> str:

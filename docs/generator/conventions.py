@@ -1,4 +1,4 @@
-"""Leaves out of an entry what the top of the API reference says of all entries."""
+"""Leaves out of an entry what the top of the API reference, or the entry's guide, says."""
 
 import re
 
@@ -14,6 +14,20 @@ SENTENCES = (
     r"(This does|Does) no I/O\.",
     r"The (store is|stores are) not contacted until [^.]+\.",
 )
+#: Their docstrings repeat a guide, for readers in an editor.
+EXPLAINED_IN_GUIDES = """
+    TCC Saga FencedModel FencedQuerySet VersionedModel VersionedAdmin VersionedFormMixin
+    VersionedInline VersionedSerializerMixin WriteNotifyCache Membership Ring Sandbox
+    periodic read_your_writes throttle_logins
+""".split()  # noqa: SIM905
+
+
+def without_explanation(name: str, description: str) -> str:
+    """Return only an entry's summary, arguments and errors, if a guide explains the rest."""
+    if name not in EXPLAINED_IN_GUIDES:
+        return description
+    summary, *others = description.split("\n\n")
+    return "\n\n".join([summary, *(block for block in others if block.startswith("- "))])
 
 
 def without_conventions(description: str) -> str:

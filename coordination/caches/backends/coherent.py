@@ -147,10 +147,7 @@ class CoherentCache(AsyncCacheMethods):
             return await self.in_thread(lambda: self.get(key, default, version))
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        """Return a dict of the keys that have a cached value, in the order of `keys`.
-
-        Keys without a usable copy in this process are read from Redis, 1,000 per round trip.
-        """
+        """Return the cached values by key, in order. A round trip reads 1,000 keys."""
         names = {self._name(key, version): key for key in keys}
         copies = self.tiers.find_many(list(names))
         return {
@@ -207,8 +204,7 @@ class CoherentCache(AsyncCacheMethods):
     ) -> Any:
         """Return the cached value. On a miss, compute it with `default` and store it.
 
-        When several callers miss the same key, only one calls `default`. The others wait up to
-        `LEASE` for its result, or get a value that expired less than `SERVE_STALE_FOR` ago. If
+        Of several callers that miss, one calls `default`, and the others wait up to `LEASE`. If
         `default` raises, the callers that wait in the same process get that exception too. If the
         key is changed or deleted during the computation, the result is returned but not stored.
         """
@@ -258,13 +254,11 @@ class CoherentCache(AsyncCacheMethods):
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
         """Delete values when the current `atomic()` block commits, or now if there is none.
 
-        Call this where you change the rows that the values are computed from. Until the commit,
-        other callers still get the old values, and `get_or_set` in this transaction computes a
-        value without storing it.
+        Until the commit, other callers still get the old values, and `get_or_set` in this
+        transaction computes a value without storing it.
 
-        If this process dies after the commit, `get_or_set` still stops returning the old values
-        within MAX_STALENESS of the commit. However, code that fills the cache with `get` and `set`
-        can then see an old value until `concord sweep` deletes the key.
+        If this process dies after the commit, `get_or_set` drops the old values within
+        MAX_STALENESS, but `get` can return them until `concord sweep` deletes them.
 
         Raises NotSupportedByStore if the database lacks Concord's tables, and InvalidArgument if
         the database connection has autocommit off.
@@ -305,8 +299,7 @@ class CoherentCache(AsyncCacheMethods):
     ) -> AbstractContextManager[SessionTicket]:
         """Set the consistency level of this cache's reads inside a `with` block.
 
-        The block yields a `SessionTicket`, which records the newest changes that were read or
-        written inside the block. A "session" read never returns anything older than those changes.
+        The block yields a `SessionTicket`.
 
         Args:
             level: "bounded", "session" or "linearizable"; see `ReadLevel`.

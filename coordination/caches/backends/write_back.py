@@ -221,9 +221,8 @@ class WriteBackTiers(Tiers):
 class WriteBackCache(CoherentCache):
     """A cache that stores each write in Redis at once, and in the database later.
 
-    A write returns once the value and a journal entry for it are in Redis, with the durability of
-    `OPTIONS["DURABILITY"]`. `manage.py concord flush` then writes the journal's changes to the
-    source, the backing storage that `OPTIONS["SOURCE"]` names.
+    A write returns once it is in the journal, with the cache's DURABILITY. The flusher then passes
+    it to the cache's SOURCE.
 
     If the source has a `load` method, a key that is not in Redis is loaded from the source.
     `timeout` and `clear()` then affect only Redis, while `delete()` also deletes from the source.
@@ -251,8 +250,8 @@ class WriteBackCache(CoherentCache):
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
         """Delete values when the current transaction commits; see `CoherentCache.delete_on_commit`.
 
-        Raises NotSupportedByStore if the cache's SOURCE has a `load` method, because the deletion
-        would also delete the keys' database rows. Call `forget()` after the commit instead.
+        Raises NotSupportedByStore if the source has `load`, because the rows would be deleted too.
+        Call `forget()` after the commit instead.
         """
         if self.tiers.source_adapter.can_load:
             raise NotSupportedByStore(
@@ -266,9 +265,8 @@ class WriteBackCache(CoherentCache):
     def forget(self, *keys: Any) -> None:
         """Evict keys from the cache, so that the next read loads them from the cache's SOURCE.
 
-        Call this after changing the keys' database rows directly, bypassing the cache. If a key has
-        a cache write that is not flushed yet, reads still return that write instead of the row.
-        Raises NotSupportedByStore if the source has no `load` method.
+        Call this after changing their rows directly. Reads still return an unflushed write. Raises
+        NotSupportedByStore if the source has no `load` method.
         """
         self.tiers.evict_many([self._name(key, None) for key in keys])
 
@@ -280,8 +278,7 @@ class WriteBackCache(CoherentCache):
         """Write the cache's pending changes to the database. Return whether that finished in time.
 
         Args:
-            keys: flush only the shards (partitions of the journal) that contain these
-                keys. None flushes the whole journal.
+            keys: flush only the journal's shards that contain these keys.
             wait: how long to wait for the database or for other flushers, in seconds or
                 as a timedelta. The default is JOURNAL["WAIT"].
         """
@@ -320,11 +317,7 @@ class WriteBackCache(CoherentCache):
         return -(-wait_ms // self.tiers.values.deadline_ms)
 
     def get_entry(self, key: Any, version: int | None = None) -> CacheEntry | None:
-        """Return the value with its metadata, or None on a miss; see `CoherentCache.get_entry`.
-
-        The entry's `durability` is the cache's DURABILITY setting while the key's latest change is
-        waiting to be flushed, and "db" otherwise.
-        """
+        """Return the value with its metadata, including its `durability`, or None on a miss."""
         entry = super().get_entry(key, version)
         if entry is None:
             return None

@@ -13,9 +13,8 @@ from coordination.caches.core.types import LocalCopy
 class WriteMigrateCache(CoherentCache):
     """A Redis cache in which a process can own a key, and then reads it from its own memory.
 
-    Only the owner may change a key, so its local copy is always current. Another process that
-    writes the key first waits for the owner to release it. `OPTIONS["OWNER"]` chooses the owner of
-    an unowned key. A write is in Redis before it returns, so no data is lost if an owner dies.
+    Another writer first waits for the owner to release the key, so the owner's copy is current. A
+    write is in Redis before it returns, so no data is lost if an owner dies.
     """
 
     tiers_class: ClassVar[type[Tiers]] = WriteMigrateTiers
@@ -31,17 +30,16 @@ class WriteMigrateCache(CoherentCache):
 
     @property
     def node(self) -> str:
-        """This process's unique node name, which identifies it as the owner of cache keys."""
+        """This process's unique name as an owner of keys."""
         runtime.check_fork()
         return self.tiers.ownership.node
 
     def owner(self, key: Any, version: int | None = None) -> str | None:
-        """Return the name of the process (node) that owns a key, or None if the key is unowned."""
+        """Return the node that owns a key, or None."""
         return self.tiers.values.owner(self._name(key, version))
 
     def migrate(self, key: Any, to: str, version: int | None = None) -> bool:
-        """Make the process (node) named `to` the owner of a key, and load the value into its
-        memory.
+        """Make the node `to` the owner of a key, and load the value into its memory.
 
         Return False if the key has no value. Raises InvalidArgument if `to` is not one of
         `nodes()`, and StoreUnavailable if the current owner does not release the key. After either
@@ -50,11 +48,11 @@ class WriteMigrateCache(CoherentCache):
         return self.tiers.values.transfer(self._name(key, version), to)
 
     def nodes(self) -> list[str]:
-        """Return the names of the live processes (nodes) that can own keys."""
+        """Return the live nodes that can own keys."""
         return self.tiers.values.live_nodes()
 
     def drain(self, node: str | None = None) -> None:
-        """Make a process (node) give up its keys, and own no others for as long as it runs.
+        """Make a node give up its keys, and own no others for as long as it runs.
 
         `node` is a name from `nodes()` and defaults to this process. The process can still read and
         write the cache. Raises InvalidArgument if the node is not live, and OutcomeUnknown if it

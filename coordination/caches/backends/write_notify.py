@@ -131,8 +131,7 @@ class WriteNotifyCache(CoherentCache):
     ) -> bool:
         """Write a value and return whether it was written.
 
-        With `nx=True`, write only if the key does not exist. With `xx=True`, write only if the key
-        already exists.
+        `nx` writes only a new key, and `xx` only an existing one.
         """
         reject_client(client)
         if nx and xx:

@@ -10,19 +10,10 @@ from coordination.kernel.suggestions import unknown_message
 
 
 class SessionTicket:
-    """The record of the newest cache changes that one reader has seen, for "session" consistency.
-
-    A session is a series of cache calls, such as those in a `cache.reading()` block, that must
-    never read a value older than one it has already read or written. Each shard (group of keys)
-    numbers its changes, and the ticket holds the highest number seen in each shard.
-    """
+    """The newest changes that a session has read or written. Its reads return nothing older."""
 
     def __init__(self, numbers: Mapping[int, int] | None = None) -> None:
-        """Start a new session, or continue one from `numbers`.
-
-        `numbers` maps each shard (group of keys) to the sequence number of the newest change that
-        the session has read or written there.
-        """
+        """Start a session, or continue one from `numbers`: each shard's newest change."""
         self.numbers = dict(numbers or {})
 
     def see(self, shard: int, number: int) -> None:

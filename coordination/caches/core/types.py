@@ -86,11 +86,9 @@ class CacheEntry:
     read_at: float
     """The time of the read on this process's monotonic clock."""
     durability: str | None = None
-    """For write-back caches, how durable the value is: "db" once it is saved in the database, and
-    until then the value of the cache's DURABILITY option.
-    """
+    """In a write-back cache: "db" once the value is flushed, and until then its DURABILITY."""
     owner: str | None = None
-    """For write-migrate caches, in which one node at a time owns a key: the owning node, if any."""
+    """In a write-migrate cache: the owning node, if any."""
 
 
 NEVER = float("-inf")

@@ -6,7 +6,7 @@ from coordination.kernel.durations import Seconds, to_ms
 
 
 class WriteOnce:
-    """A thread-safe write-once register: a named value that only the first writer can set.
+    """A thread-safe register. Create one with `register()`.
 
     Each method returns or raises within `deadline` seconds. It can raise RegisterForgotten (the
     register was deleted), StoreUnavailable (nothing was written) or OutcomeUnknown.
@@ -24,16 +24,15 @@ class WriteOnce:
     def decide(self, value: str) -> str:
         """Write `value` unless the register already has a value. Return the value that it holds.
 
-        After OutcomeUnknown, `value` may still be written later. To find out what the register
-        holds, call `read`, or call `decide` again with any value.
+        After OutcomeUnknown, `value` may still be written later. Call `decide` again to settle
+        that.
         """
         return self._registers.decide(self._register, value, deadline_ms=self._deadline_ms)
 
     def read(self) -> str | None:
         """Return the register's value, or None if it is empty.
 
-        With a Paxos quorum, a read may also write: if it finds a value that an interrupted write
-        left on only some acceptors, it first completes that write.
+        In a quorum, this first completes an interrupted write that it finds.
         """
         return self._registers.read(self._register, deadline_ms=self._deadline_ms)
 

@@ -19,11 +19,10 @@ BATCH_MAX = 1_000
 
 
 class RegisterGroup:
-    """A set of write-once registers that are addressed by key, and read or written in batches.
+    """A set of registers, addressed by key.
 
-    It is thread-safe and fork-safe, and every call has a deadline. Each key gets its own result:
-    Chosen (has a value), Unchosen (empty), Unknown (could not be determined) or Forgotten (deleted
-    after its retention period). Server failures are returned as results, not raised.
+    It is thread-safe and fork-safe, and every call has a deadline. Each key gets a
+    `RegisterResult`, even if a server fails.
 
     A key may be a str, an int, a UUID or a path. Results are keyed by its string form. Bad input
     raises InvalidName or InvalidArgument before any I/O.
@@ -40,8 +39,7 @@ class RegisterGroup:
     ) -> dict[str, RegisterResult]:
         """Propose a value for each key. A key that already has a value keeps it.
 
-        With Paxos, writing the value that was passed to `register_group` as `opening` takes one
-        round trip for all keys. Any other value takes two.
+        In a quorum, the keys share their round trips.
         """
         check_batch_size(len(values))
         proposals: dict[Register, str | None] = {}
@@ -51,10 +49,7 @@ class RegisterGroup:
         return self._by_key(self._registers.decide_many(proposals, deadline_ms=deadline_ms))
 
     def propose(self, key: Name, value: str, *, deadline_ms: int | None = None) -> RegisterResult:
-        """Write `value` to the register `key` unless it already has a value, and return the result.
-
-        The result is the same as that of `write_many` for this key.
-        """
+        """Call `write_many` for one key, and return its result."""
         return self.write_many({key: value}, deadline_ms=deadline_ms)[check_not_reserved(key)]
 
     def read_many(
@@ -71,11 +66,7 @@ class RegisterGroup:
     def peek_many(
         self, keys: Iterable[Name], *, deadline_ms: int | None = None
     ) -> dict[str, RegisterResult]:
-        """Read each key's register like `read_many`, but never write.
-
-        If an interrupted write left a value on only some of the Paxos acceptors, `read_many` may
-        complete that write. This method reports the key as Unknown instead.
-        """
+        """Like `read_many`, but report an interrupted write as Unknown instead of completing it."""
         registers = list(dict.fromkeys(map(self._register, keys)))
         check_batch_size(len(registers))
         return self._by_key(self._registers.peek_many(registers, deadline_ms=deadline_ms))
@@ -95,9 +86,7 @@ def register_group(
 ) -> RegisterGroup:
     """Return a group of write-once registers, to read or write in batches. This does no I/O.
 
-    `period` labels the registers for deletion: `forget_before(n)` deletes those whose `period` is
-    below n. `opening` is the fast-path value: Paxos can write it in one round trip, and needs two
-    for any other value. `using` is "paxos" or a store alias. See `register` for details.
+    The arguments are those of `register()`.
 
     Raises InvalidArgument, InvalidName or NotSupportedByStore.
     """

@@ -17,7 +17,7 @@ from coordination.exceptions import (
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """The result for a register (a write-once value) that is set: it holds `value` permanently."""
+    """The register holds `value` permanently."""
 
     value: str
 
@@ -33,10 +33,7 @@ class Unknown:
 
     reason: str
     offered: bool = False
-    """Whether the caller's value was sent to the acceptors, and so may still be written.
-
-    If False, this call will never write that value.
-    """
+    """Whether the caller's value was sent to the acceptors. Only then may it still be written."""
 
 
 RegisterResult = Chosen | Unchosen | Unknown | Forgotten

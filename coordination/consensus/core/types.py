@@ -195,10 +195,7 @@ class ViewMismatchReply:
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """The result for a write-once register that has been deleted because it is old.
-
-    Registers are grouped into numbered time periods, and all periods below `floor` are deleted.
-    """
+    """The register was deleted, with all periods below `floor`."""
 
     floor: int
 

@@ -34,7 +34,7 @@ class Window:
         return self._count(_at_least(1, amount, self.name), INTEGER_MAX, op_id).counted
 
     def get(self) -> int:
-        """Return the sum of the amounts that were added within the current time window."""
+        """Return the window's current total."""
         return self._windows.count(self._span, 0, limit=INTEGER_MAX, id_="").counted
 
     async def aadd(self, amount: int = 1, *, op_id: Name | None = None) -> int:
@@ -89,7 +89,7 @@ class RateLimit(Window):
     def hit(self, amount: int = 1, *, op_id: Name | None = None) -> Admission:
         """Count `amount` hits if the limit allows them, and return whether they were allowed.
 
-        A retry with the same `op_id` counts nothing and returns the first call's result.
+        `op_id` makes the call idempotent.
         """
         if type(amount) is int and amount > INTEGER_MAX:
             amount = INTEGER_MAX + 1  # above every limit, and still exact in Redis

@@ -60,8 +60,7 @@ class BaseLock:
     def acquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> Grant | None:
         """Acquire the lock and return the grant, or None if it is still busy after `wait` seconds.
 
-        `wait=None` waits forever and `wait=0` does not wait. The default is the `wait` that this
-        object was created with.
+        `wait` replaces the value that this object was created with.
 
         Raises InvalidArgument if this object already holds the lock, and StoreUnavailable or
         OutcomeUnknown if the store fails. A lock that was granted despite the error is released in
@@ -136,9 +135,7 @@ class BaseLock:
             del self._acquiring[request.id]
 
     def renew(self) -> None:
-        """Restart the lease. Raises NotOwner if no grant is held, or the errors of
-        `Grant.renew()`.
-        """
+        """Call `Grant.renew()`. Raises NotOwner if no grant is held."""
         self._require_grant().renew()
 
     async def arenew(self) -> None:
@@ -146,9 +143,7 @@ class BaseLock:
         await self._require_grant().arenew()
 
     def release(self) -> None:
-        """Release the lock. Raises NotOwner if no grant is held, or the errors of
-        `Grant.release()`.
-        """
+        """Call `Grant.release()`. Raises NotOwner if no grant is held."""
         grant = self._require_grant()
         grant.release()
         self._clear_grant(grant)

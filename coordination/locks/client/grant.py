@@ -133,10 +133,7 @@ class Grant:
 
     @property
     def revoked_at(self) -> datetime | None:
-        """The time after which the lease cannot be renewed, because an operator revoked the lock.
-
-        None unless this grant has learned of a `request_revoke()` call.
-        """
+        """When renewals stop, or None unless this grant has learned of a `request_revoke()`."""
         revoked_us = self._lease.revoked_at_us
         return None if revoked_us is None else from_us(revoked_us)
 
@@ -256,8 +253,8 @@ class Grant:
     def when_lost(self, call: Callable[[str], None]) -> None:
         """Register a callback that receives the reason as soon as the lock is known to be lost.
 
-        If the lock is already lost, the callback runs immediately. It runs in the thread that
-        notices the loss, so it must return quickly. Its exceptions are logged.
+        It runs in the thread that notices the loss, or now if that has happened, and must return
+        quickly. Its exceptions are logged.
         """
         with self._mutex:
             self._lost_callbacks.append(call)

@@ -44,10 +44,7 @@ class Resource:
 
 
 class LockMode(StrEnum):
-    """How a lock is held: alone, shared, as a semaphore's permit or as a party of a barrier.
-
-    The mode decides which requests can hold the lock together. See `grant_rules`.
-    """
+    """How a lock is held: alone, shared, as a semaphore's permit or as a party of a barrier."""
 
     EXCLUSIVE = "exclusive"
     """A single holder."""

@@ -6,16 +6,14 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """A process that has joined a ring, a group that shares keys by consistent hashing."""
+    """A process that has joined a ring."""
 
     name: str
     weight: int
     data: Mapping[str, object]
     """The data that the member passed to `join`, such as its address."""
     id: str
-    """An id that is unique to one join. Another process that later joins under the same name gets a
-    different id.
-    """
+    """An id that is new for each process that joins under this name."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,9 +21,7 @@ _DECODE_ERRORS = (ValueError, RecursionError)
 
 
 class Delivery:
-    """One delivery of a message. The consumer holds the message until it acks, nacks or rejects it,
-    or until the lease ends at `trusted_until`.
-    """
+    """A message that a consumer holds until it is settled or its lease ends at `trusted_until`."""
 
     def __init__(
         self, queue: QueueHandle, message: ReservedMessage, *, trusted_until: float
@@ -71,11 +69,7 @@ class Delivery:
 
     @property
     def body(self) -> Any:
-        """The message's decoded body.
-
-        If another program published a body to RabbitMQ that is not JSON, this is the raw str or
-        bytes.
-        """
+        """The decoded body, or the raw str or bytes of a RabbitMQ message that is not JSON."""
         # Not a cached_property, whose lock would cost more than the decoding.
         if self._body is _NOT_DECODED:
             self._body = typed_values.unwrap(decode_body(self._message.body))
@@ -93,15 +87,12 @@ class Delivery:
 
     @property
     def group(self) -> str | None:
-        """The message's group. Messages of a group are delivered one at a time, in order."""
+        """The group that the message was published in."""
         return self._message.group or None
 
     @property
     def suspect(self) -> bool:
-        """Whether the previous delivery's lease expired without an ack, nack or reject.
-
-        The message may have crashed its consumer, so it is kept apart from other messages.
-        """
+        """Whether the previous lease expired, so the message may have crashed its consumer."""
         return self._message.suspect
 
     @property

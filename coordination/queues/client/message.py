@@ -38,9 +38,7 @@ DELAY_MS_MAX = 366 * 86_400_000
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A message body and its publishing options, for `publish_many`. See `Queue.publish` for the
-    options.
-    """
+    """A body with the options of `Queue.publish`, for `publish_many`."""
 
     body: Any
     headers: Mapping[str, Any] | None = None

@@ -78,12 +78,12 @@ class SavedOptions:
 class Declaration:
     """The options that apply to a queue.
 
-    The field names are saved in the queue's store, so they must not be renamed.
+    Its field names are a stored format.
     """
 
     name: str
     visibility_ms: int
-    """How long a reserved message is leased to its consumer, unless the lease is extended."""
+    """The length of a reserved message's lease."""
     max_attempts: int
     """The number of failed attempts after which a message is dead-lettered."""
     dead_letter: str | None
@@ -286,7 +286,7 @@ class QueueTotals:
     moved_out: int = 0
     redriven: int = 0
     delivered: int = 0
-    """The number of times that a message was delivered to a consumer, including redeliveries."""
+    """Deliveries, including repeated ones."""
     lapsed: int = 0
     """Deliveries whose lease expired without an ack, nack or reject."""
 
@@ -299,17 +299,11 @@ class QueueStats:
     store: str
     at: datetime
     ready: int
-    """The number of messages that are due and not reserved.
-
-    This includes messages that must still wait for an earlier message of their group.
-    """
+    """Messages that are due and not reserved, including the `grouped` ones."""
     delayed: int
     in_flight: int
     dead: int
-    """The number of messages in this queue's dead-letter queue, or 0 if it has no such queue.
-
-    If several queues share the dead-letter queue, the dead letters of all of them are counted.
-    """
+    """Messages in the dead-letter queue, including those of other queues that share it."""
     grouped: int = 0
     """How many of the `ready` messages are waiting for an earlier message of their group."""
     oldest_age: float | None = None

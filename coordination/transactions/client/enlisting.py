@@ -87,13 +87,11 @@ class Enlisting(ABC):
         `participant` is a name, a `@participant` function, or a TCC or Saga class. An earlier step,
         or an item of it, may stand anywhere in `args`. It runs first and is replaced by its result.
 
-        Besides JSON values, `args` may hold UUID, Decimal, datetime, date and time values. Every
-        step receives them with their types, but an HTTP participant receives strings.
+        UUID, Decimal, datetime, date and time values keep their types, except for an HTTP
+        participant.
 
-        In a saga the branch is a step. `after` lists the steps that it depends on, as returned by
-        `enlist`: by default the previous step, and none with `[]`. `pivot` marks the point of no
-        return. The pivot runs when every step that does not depend on it is done, its yes vote
-        commits the saga, and the steps after it are retried until they succeed.
+        In a saga, `after` lists the steps that this one depends on: by default the previous step,
+        and none with `[]`. `pivot` marks the step whose yes vote commits the saga.
 
         Raises InvalidArgument or UnknownParticipant before anything is sent.
         """

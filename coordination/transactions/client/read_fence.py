@@ -40,8 +40,7 @@ ORDER BY t.gid"""
 def read_fence(*using: str, wait: durations.Seconds = 10) -> None:
     """Wait until every transaction that was decided before this call is applied.
 
-    Call it before reading, and outside any database transaction that has already read, because that
-    transaction keeps its old snapshot.
+    Call it before a database transaction's first read, which may fix its snapshot.
 
     Args:
         using: the aliases of the databases that will be read; by default, all of them.

@@ -103,11 +103,10 @@ class Context:
     def after_commit(self, signature: "Signature[Any] | Task[..., Any]") -> None:
         """Send a Celery signature at least once after this branch has committed.
 
-        The signature is stored with the branch's work, because another process may finish the
-        branch. That is why a plain function is not accepted.
+        A plain function is not accepted, because another process may finish the branch.
 
-        Raises InvalidArgument for any other value, for arguments that the task does not accept, and
-        if it is called from confirm, cancel or compensate.
+        Raises InvalidArgument for that, for arguments that the task does not accept, and in
+        confirm, cancel or compensate.
         """
         if self.remaining_ms is None and not self.after_decision:
             raise InvalidArgument(

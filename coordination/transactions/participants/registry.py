@@ -137,17 +137,15 @@ def participant(
     Args:
         name: the name to pass to `enlist`.
         using: the Django database alias in which the body works.
-        mode: "xa" runs the body in a PostgreSQL prepared transaction. "last" is for a database
-            that cannot prepare: the body commits after all other participants have voted yes,
-            and that commit decides the outcome. A transaction may have one such participant.
-            For several steps, subclass `TCC` or `Saga` instead.
+        mode: "xa" runs the body in a PostgreSQL prepared transaction. "last" makes it the
+            transaction's one last resource, for a database that cannot prepare.
         autonomous: other aliases that the body may write to. Those writes commit at once,
             whatever the outcome, and are repeated if the body runs again. A write to any
             other database is a no vote.
         retry_on: the exception classes after which the attempt is rolled back and repeated, with
             backoff, until the transaction's deadline.
 
-    Raises InvalidArgument for any other mode, or for a name that is already registered.
+    Raises InvalidArgument for another mode or a duplicate name.
     """
     choice = fold_choice(mode)
     if choice not in (Mode.XA, LAST):
@@ -182,13 +180,10 @@ class TCC:
 
     Subclass it with `name`, optionally `using`, and the three methods, each `(self, ctx, **args)`.
     `reserve` must set aside everything that `confirm` needs, because confirm and cancel cannot vote
-    no: they are retried until they succeed. Each step takes effect at most once, because it runs in
-    one database transaction with a row that records the step. For work that must wait for the
-    decision, use `ctx.after_commit`, not `on_commit`.
+    no: they are retried until they succeed. Each step takes effect at most once in its database.
+    For work that must wait for the decision, use `ctx.after_commit`, not `on_commit`.
 
-    Set `external = True` if the steps reach beyond their database, for example to a payment
-    provider. An abort then calls `cancel` whenever `reserve` may have started. Such steps may run
-    more than once, so pass `ctx.branch` to the service as an idempotency key.
+    Set `external = True` if the steps reach beyond their database, as for a `Saga`.
     """
 
     name: ClassVar[str]
@@ -229,10 +224,9 @@ class Saga:
     """A saga step: `action` commits immediately, and `compensate` undoes it after an abort.
 
     Subclass it with `name`, optionally `using`, and the two methods, each `(self, ctx, **args)`.
-    Each method takes effect at most once, because it runs in one database transaction with a row
-    that records the call. `compensate` cannot vote no: it is retried until it succeeds. The pivot
-    (the step whose commit decides the saga) and the steps after it need no `compensate`. For work
-    that must wait for the decision, use `ctx.after_commit`, not `on_commit`.
+    Each method takes effect at most once in its database. `compensate` cannot vote no: it is
+    retried until it succeeds. The pivot and later steps need no `compensate`. For work that must
+    wait for the decision, use `ctx.after_commit`, not `on_commit`.
 
     Set `external = True` if the step reaches beyond its database, for example to a payment
     provider. An abort then calls `compensate` whenever `action` may have started. An external pivot

@@ -40,9 +40,8 @@ class WriteBackSource(Protocol):
     def store(self, batch: Mapping[str, Any]) -> None:
         """Write the latest value of each key.
 
-        An implementation should raise ConflictError if another writer changed a row after the cache
-        read it. The rejected change is then saved as a dead letter, and the next cache read loads
-        the row again.
+        Raise ConflictError if another writer has changed a row. The change then becomes a dead
+        letter, and the next read loads the row.
         """
 
     def delete(self, batch: Sequence[str]) -> None:
@@ -57,8 +56,7 @@ class ModelSource:
             key = "product:{id}"
             fields = ("name", "price")
 
-    The value of "product:7" is then `{"name": …, "price": …}` from the row whose `id` is 7. If
-    `fields` is a single name, not a tuple, the value is that field's value, and `incr` works on it.
+    If `fields` is a single name, the value is that field's instead of a dict, and `incr` works.
     Missing rows are created with the defaults of their other fields.
     """
 

@@ -22,6 +22,7 @@ if BENCH_FOLDER := os.environ.get("BENCH_FOLDER"):
     DATABASES["bench_sqlite"] = {
         "ENGINE": "django.db.backends.sqlite3",
         "NAME": f"{BENCH_FOLDER}/bench.sqlite3",
+        "OPTIONS": {"transaction_mode": "IMMEDIATE"},
     }
     COORDINATION["STORES"]["sqlite"] = {"BACKEND": "database", "USING": "bench_sqlite"}
 if URLS := os.environ.get("BENCH_ACCEPTORS"):

@@ -31,6 +31,7 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).resolve().parents[2]
+GIT_URL = f"git+file://localhost{ROOT}"
 DATABASES = ("tutorial_shop", "tutorial_bank")
 README_DATABASES = ("shop", "billing")
 CONCORD_RUN = "python manage.py concord run"
@@ -45,10 +46,17 @@ def build_wheel(folder):
     return wheel
 
 
-@pytest.fixture(scope="module")
-def environment(tmp_path_factory):
-    """Return a shell's variables, with the test servers in place of the reader's own."""
+@pytest.fixture(scope="module", params=["wheel", pytest.param("git", marks=pytest.mark.soak)])
+def package_url(request, tmp_path_factory):
+    if request.param == "git":
+        return GIT_URL
     wheel = WHEEL or build_wheel(tmp_path_factory.mktemp("wheel"))
+    return Path(wheel).absolute().as_uri()
+
+
+@pytest.fixture(scope="module")
+def environment(package_url):
+    """Return a shell's variables, with the test servers in place of the reader's own."""
     database = urlsplit(os.environ["DATABASE_URL"])
     # pip's configuration may be in the environment, but the checkout and its settings must not be.
     inherited = {
@@ -57,7 +65,7 @@ def environment(tmp_path_factory):
         if not name.startswith(("DJANGO_", "PYTHON", "PYTEST_", "CELERY_", "VIRTUAL_ENV"))
     }
     return inherited | {
-        "CONCORD": Path(wheel).absolute().as_uri(),
+        "CONCORD": package_url,
         "PATH": os.pathsep.join(
             [str(Path(sys.executable).resolve().parent), str(binaries.postgresql()), os.defpath]
         ),
@@ -346,9 +354,7 @@ def test_tutorial_works_in_a_project_with_its_own_dashboard_app(reader, chromium
 def test_readme_installs_from_a_git_url(installed, tmp_path):
     readme = README.read_text()
     (command,) = re.findall(r"^\$ (pip install .*CONCORD.*)$", readme, re.MULTILINE)
-    reader = TutorialReader(
-        tmp_path, installed.environment | {"CONCORD": f"git+file://localhost{ROOT}"}
-    )
+    reader = TutorialReader(tmp_path, installed.environment | {"CONCORD": GIT_URL})
     reader.activation = f". {installed.folder}/venv/bin/activate; "
 
     reader.follow(CodeBlock("console", f"$ {command} --no-deps --target from-git"))

@@ -224,6 +224,7 @@ def task_responses():
     call("counter.add", -3, minimum=0)
     call("counter.get")
     call("counter.compare_and_set", 2, 3)
+    call("counter.delete")
     for operation in ("ack", "nack"):
         call("queue.publish", {"a": 1})
         messages = call("queue.reserve").get("messages", ())
@@ -282,7 +283,9 @@ def routes():
 
 def check_ids():
     for path in Path(coordination.__file__).parent.rglob("*.py"):
-        yield from ((it, "") for it in re.findall(r'"(?:concord\.)?([EW]\d{3})"', path.read_text()))
+        yield from (
+            (it, "") for it in re.findall(r'"(?:concord\.)?([EWI]\d{3})"', path.read_text())
+        )
 
 
 def permissions():

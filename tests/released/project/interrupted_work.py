@@ -1,14 +1,19 @@
-"""Scenarios for external steps, deleted counters and paused schedules, which 0.5.0 added."""
+"""Scenarios for the work that 0.5.0 can leave interrupted, deleted, paused or abandoned."""
+
+import re
+from pathlib import Path
 
 import crashes
+import pytest
 from django.db.models.functions import Now
 from open_transactions import progress
-from scenarios import LONG, Scenario, eventually, expect, steps
+from scenarios import LONG, Scenario, eventually, expect, manage, steps
+from security import configured
 from shop import tasks
 
 from coordination import counter, distributed_transaction
 from coordination.django_tasks import pause_schedule, resume_schedule
-from coordination.models import ScheduleRow, Transaction
+from coordination.models import Branch, ScheduleRow, Transaction
 
 
 class ExternalStep(Scenario):
@@ -38,6 +43,54 @@ class ExternalStep(Scenario):
         else:
             eventually(lambda: progress(saved), ("aborted", True))
             expect(steps(self.name, "shop"), ["recall", "refund", "ship"])
+
+
+class WaitingRetry(Scenario):
+    """A step has failed, and only its row says when the sweeper must request the next attempt."""
+
+    def write(self):
+        with pytest.MonkeyPatch.context() as patch:
+            # A real worker would also take the messages that other scenarios leave in the broker.
+            patch.setattr("coordination.transactions.branches.retries.is_worker_job", lambda: True)
+            with distributed_transaction("retry", protocol="saga", wait=False) as tx:
+                tx.enlist("caller.ship", scenario="retry")
+                tx.enlist("caller.notify", scenario="retry")
+        return tx.gid
+
+    def read(self, saved):
+        branch = Branch.objects.get(transaction=saved, participant="caller.notify")
+        assert branch.next_at is not None
+        assert "FileNotFoundError" in branch.last_error
+        expect((progress(saved), steps("retry", "shop")), ((None, False), ["ship"]))
+        Path("provider-is-back").touch()
+
+    def recover(self, saved):
+        eventually(lambda: progress(saved), ("committed", True))
+        expect(steps("retry", "shop"), ["notify", "ship"])
+
+
+class AbandonedCounter(Scenario):
+    """Another node has removed a route. Only its stored layout shows where the counter was."""
+
+    def open_moves(self):
+        listing = manage("concord", "losses", statuses=(0, 1))
+        return re.findall(r"--acknowledge postgresql (move-\S+)", listing)
+
+    def write(self):
+        with configured(NODE="moved", ROUTES=[("counter", "abandoned", "postgresql")]):
+            counter("abandoned").add(1)
+            expect(self.open_moves(), [])
+        with configured(NODE="moved"):
+            manage("migrate")  # otherwise this process counts as older than the route
+            (move,) = self.open_moves()
+        return move
+
+    def read(self, saved):
+        with configured(NODE="moved"):
+            expect(self.open_moves(), [saved])
+            options = ("--acknowledge", "postgresql", saved, "--reason", "after the upgrade")
+            manage("concord", "losses", *options, statuses=(0, 1))
+            expect(self.open_moves(), [])
 
 
 class DeletedCounter(Scenario):

@@ -523,8 +523,9 @@ class History(Scenario):
         return {f"{sample.name}{sorted(sample.labels)}" for sample in samples}
 
     def write(self):
-        # This series ends when the sweeper has made up the runs of `Schedule`.
-        return sorted(self.series() - {"concord_schedule_overdue['task']"})
+        until_made_up = {"concord_schedule_overdue['task']"}
+        while_workers_run = {"concord_task_slots[]", "concord_tasks_running[]"}
+        return sorted(self.series() - until_made_up - while_workers_run)
 
     def recover(self, saved):
         expect(set(saved) - self.series(), set())

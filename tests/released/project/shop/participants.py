@@ -1,6 +1,7 @@
 """Participants named `caller.*` run in the calling process, and `worker.*` in a Celery worker."""
 
 from decimal import Decimal
+from pathlib import Path
 
 from celery import signature
 
@@ -82,6 +83,19 @@ class Pay(Saga):
 
     def compensate(self, ctx, scenario):
         record("shop", scenario, "refund")
+
+
+class Notify(Saga):
+    name = "caller.notify"
+    using = "shop"
+    retry_on = (FileNotFoundError,)
+
+    def action(self, ctx, scenario):
+        record("shop", scenario, "notify")
+        Path("provider-is-back").stat()
+
+    def compensate(self, ctx, scenario):
+        record("shop", scenario, "retract")
 
 
 class Decline(Saga):

@@ -32,7 +32,7 @@ _LATENCY = {"p50_ms": ("p50 ms", ",.2f"), "p99_ms": ("p99 ms", ",.2f")}
 _LOCK_EVENTS = {
     "client": ("client", ",.0f"),
     "observer": ("observer", ",.0f"),
-    "with_postgresql": ("with its DB", ",.0f"),
+    "with_postgresql": ("with DB", ",.0f"),
     "ratio": ("x client", ",.2f"),
     "bytes": ("B/cycle", ",.0f"),
 }

@@ -64,7 +64,7 @@ CLEANUP_SHARE = 0.01
 
 Each cleanup deletes more rows than the calls in between create.
 """
-PUBLISHED_MESSAGES_PER_CALL = 10
+MESSAGES_PER_CLEANUP_SHARE = 10
 """A batch counts as one more call for this many messages, which may be deleted one by one."""
 CALLS_PER_CLEANUP_MAX = 500
 """A batch that stands for more calls than this is followed by several cleanups."""
@@ -172,10 +172,11 @@ class PostgreSQLQueues(SqlQueues):
             raise self._stale_snapshot(
                 queue, "has a max_length, and other messages may have been published"
             )
-        if joined and saved.partition("\n")[0] not in {"paused", "full"}:
-            wake_after_commit(self.wake, queue.name, len(batch), using=self._using)
+        accepted = 0 if saved.partition("\n")[0] in {"paused", "full"} else len(batch)
         if not joined:
-            self._sometimes_clean_up(calls=len(batch) // PUBLISHED_MESSAGES_PER_CALL)
+            self._sometimes_clean_up(calls=1 + accepted // MESSAGES_PER_CLEANUP_SHARE)
+        elif accepted:
+            wake_after_commit(self.wake, queue.name, accepted, using=self._using)
         return saved
 
     def reserve(
@@ -252,9 +253,8 @@ class PostgreSQLQueues(SqlQueues):
             params.append(companion.argument)
             sql += f" FROM {companion.function}(%s)"
         digits = self._with_redeclare(lambda: self._run_operation(sql, params, deadline_ms), queue)
-        if any(actions):
-            # Unless all are acked, each message leaves as many rows to merge as a call does.
-            self._sometimes_clean_up(calls=len(batch) - 1)
+        # Unless all are acked, each message leaves as many rows to merge as a call does.
+        self._sometimes_clean_up(calls=len(batch) if any(actions) else 1)
         return receipt_batch.decode_results(digits)
 
     def extend(
@@ -311,16 +311,15 @@ class PostgreSQLQueues(SqlQueues):
         self, function: str, transfer: MessageTransfer, selection: Sequence[Value], *extra: Value
     ) -> str:
         source, to, op, dead_letters_of, metadata, deadline_ms = transfer
-        params = (
-            *(self._node, source.name, op, RESULT_TTL_MS, *selection, dead_letters_of or ""),
+        args = (
+            *(source.name, op, RESULT_TTL_MS, *selection, dead_letters_of or ""),
             text_sanitizer.storable_json(json.dumps(metadata)),
             *(("", None) if to is None else (to.name, to.max_length)),
             *extra,
         )
         queues = (source,) if to is None else (source, to)
-        sql = _function_sql(function, len(params))
         return self._with_redeclare(
-            lambda: first_value(self._rows(sql, params, deadline_ms=deadline_ms)), *queues
+            lambda: self._call(function, *args, deadline_ms=deadline_ms), *queues
         )
 
     def pause(
@@ -442,7 +441,6 @@ class PostgreSQLQueues(SqlQueues):
 
     def _run_operation(self, sql: str, params: Sequence[Value], deadline_ms: int | None) -> str:
         result: str = first_value(self._rows(sql, params, deadline_ms=deadline_ms))
-        self._sometimes_clean_up()
         return result
 
     def _sometimes_clean_up(self, calls: int = 1) -> None:

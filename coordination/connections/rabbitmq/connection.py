@@ -12,7 +12,7 @@ import os
 import socket
 import ssl
 import struct
-from typing import Any
+from typing import Any, TypeVar
 
 import amqp
 
@@ -34,6 +34,8 @@ _PROPERTIES_AT, _NO_PROPERTIES = 12, b"\0\0"
 _UNREADABLE = (ValueError, OverflowError, OSError, IndexError, struct.error, amqp.AMQPError)
 _CONNECTION_ERRORS = (OSError, amqp.AMQPError, ssl.SSLError, UnicodeError)
 
+T = TypeVar("T")
+
 
 class RabbitMQConnection:
     """A connection to RabbitMQ. Only the I/O thread of its `RabbitMQStore` may use it."""
@@ -50,6 +52,8 @@ class RabbitMQConnection:
         self._confirm_channel: Channel | None = None
         self._browse_channel: Channel | None = None
         self._spare: list[Channel] = []
+        self._running_calls = 0
+        self._is_closed = False
         self.declared: set[object] = set()
         """Identifies the queues and exchanges that were already declared on this connection."""
         self._outgoing, self._incoming = bytearray(), bytearray()
@@ -88,11 +92,21 @@ class RabbitMQConnection:
 
     @property
     def idle(self) -> bool:
-        """Whether no channel expects a reply, confirm or delivery."""
-        return not any(channel.busy for channel in self._channels.values())
+        """Whether no call is running, and no channel expects a reply, confirm or delivery."""
+        return not (self._running_calls or any(each.busy for each in self._channels.values()))
+
+    def in_use_by(self, steps: Steps[T]) -> Steps[T]:
+        """Run a call, which needs this connection even while it waits for another one's channel."""
+        self._running_calls += 1
+        try:
+            return (yield from steps)
+        finally:
+            self._running_calls -= 1
 
     def channel(self) -> Steps[Channel]:
-        """Open a new channel. Raises RabbitMQLost if the server allows no more."""
+        """Open a new channel. Raises RabbitMQLost if the connection is closed or has none left."""
+        if self._is_closed:
+            raise RabbitMQLost("the connection is closed")
         channel_max = min(self._connection.channel_max, self._channel_max)
         number = next(
             (each for each in range(1, channel_max + 1) if each not in self._channels), None
@@ -250,6 +264,7 @@ class RabbitMQConnection:
 
     def close(self, error: Exception) -> None:
         """Close the connection, and fail all pending requests with `error`."""
+        self._is_closed = True
         for channel in list(self._channels.values()):
             channel.fail(error)
         with contextlib.suppress(Exception):

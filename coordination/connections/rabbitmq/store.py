@@ -164,7 +164,8 @@ class RabbitMQStore:
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
         if (timeout_ms := deadlines.cap_ms(limit_ms)) <= 0:
             raise self._connection_error("the deadline has passed", queue, started=False)
-        call, dedicated = RabbitMQCall(steps), ConnectionKey(role, queue)
+        call: RabbitMQCall[T] = RabbitMQCall(lambda current: current.in_use_by(steps(current)))
+        dedicated = ConnectionKey(role, queue)
         key = dedicated if dedicated in self._suspect_queues else ConnectionKey(role)
         connection = self._connections.get(key)
         received = -1 if connection is None else connection.frames_received

@@ -12,9 +12,11 @@ import pytest
 
 from coordination import queue, registry
 from coordination.connections.rabbitmq.store import (
+    AmqpReply,
     ConnectionKey,
     ConnectionRole,
     RabbitMQConnection,
+    RabbitMQLost,
     Steps,
 )
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
@@ -183,3 +185,33 @@ def test_publishing_to_a_frozen_queue_delays_others_only_once(node: Node, q: Que
                 failing.result()
     q.publish("after")
     assert one(q).body == "x"
+
+
+def open_channel_after(q, pause):
+    """Open a channel on the queue's own connection, after a reply that comes from elsewhere.
+
+    `stats()` does so: it first asks the consumer's channel, which may be on the shared connection.
+    """
+    store = registry.rabbitmq_store("rabbitmq")
+    key = ConnectionKey(ConnectionRole.CONSUME, q.name)
+    store._suspect_queues.add(key)
+
+    def steps(current):
+        reply = AmqpReply()
+        store.call_soon(lambda: pause(store, key))
+        store.call_soon(reply.resolve)
+        yield reply
+        return (yield from current.channel()).open
+
+    return store.run(steps, role=key.role, queue=q.name, mutates=False, deadline_ms=10_000)
+
+
+def test_dedicated_connection_is_closed_only_after_its_call_has_ended(q):
+    assert open_channel_after(q, lambda store, _: store._drop_idle())
+
+    until(lambda: not any(key.queue for key in [*registry.rabbitmq_store("rabbitmq")._connections]))
+
+
+def test_call_that_goes_on_after_its_connection_was_lost_reports_the_loss(q):
+    with pytest.raises(StoreUnavailable, match="the connection is closed"):
+        open_channel_after(q, lambda store, key: store._drop(key, RabbitMQLost("a test")))

@@ -5,9 +5,11 @@ is killed, and the process resumes. One server crash thus covers many processes 
 failpoints.
 """
 
+import faulthandler
 import json
 import os
 import signal
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -196,6 +198,8 @@ def _start(work: Work, folder: Path) -> int:
     connections.close_all()
 
     def child() -> bool:
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)  # in place of pytest-timeout's handler
+        faulthandler.register(signal.SIGALRM, sys.__stderr__, chain=True)  # shows where it hung
         signal.alarm(LIMIT_S)
         failpoints._directory = str(folder)
         work()

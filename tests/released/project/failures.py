@@ -92,39 +92,40 @@ class Traceback(Scenario):
         assert "int(CARD)" in texts["traceback"]
 
 
+def open_losses(store):
+    listing = manage("concord", "losses", statuses=(0, 1))
+    return re.findall(rf"--acknowledge {store} (\S+)", listing)
+
+
+def acknowledge(store, loss, reason):
+    manage("concord", "losses", "--acknowledge", store, loss, "--reason", reason, statuses=(0, 1))
+
+
 class Loss(Scenario):
     """The release's observer found a store emptied twice. Only the first loss is acknowledged."""
-
-    def open_losses(self):
-        listing = manage("concord", "losses", statuses=(0, 1))
-        return re.findall(r"--acknowledge emptied (\S+)", listing)
 
     def lose_data(self):
         with redis_client(4) as client:
             assert client.dbsize(), "the observer has written no mark"
             client.flushdb()
         manage("concord", "observe", "--once")
-        (loss,) = self.open_losses()
+        (loss,) = open_losses("emptied")
         return loss
-
-    def acknowledge(self, loss, reason):
-        options = ("--acknowledge", "emptied", loss, "--reason", reason)
-        manage("concord", "losses", *options, statuses=(0, 1))
 
     def write(self):
         manage("concord", "observe", "--once")
-        self.acknowledge(self.lose_data(), "before the upgrade")
+        acknowledge("emptied", self.lose_data(), "before the upgrade")
         return self.lose_data()
 
     def read(self, saved):
-        expect(self.open_losses(), [saved])
-        self.acknowledge(saved, "after the upgrade")
+        expect(open_losses("emptied"), [saved])
+        acknowledge("emptied", saved, "after the upgrade")
         reports = LossReport.objects.filter(store="emptied").order_by("id")
         reasons = [report.acknowledged_reason for report in reports]
         expect(reasons, ["before the upgrade", "after the upgrade"])
 
     def overlap(self, saved):
-        expect(self.open_losses(), [])
+        expect(open_losses("emptied"), [])
 
 
 class StoreMarks(Scenario):

@@ -1,11 +1,11 @@
 """Scenarios for the work that 0.5.0 can leave interrupted, deleted, paused or abandoned."""
 
-import re
 from pathlib import Path
 
 import crashes
 import pytest
 from django.db.models.functions import Now
+from failures import acknowledge, open_losses
 from open_transactions import progress
 from scenarios import LONG, Scenario, eventually, expect, manage, steps
 from security import configured
@@ -73,8 +73,7 @@ class AbandonedCounter(Scenario):
     """Another node has removed a route. Only its stored layout shows where the counter was."""
 
     def open_moves(self):
-        listing = manage("concord", "losses", statuses=(0, 1))
-        return re.findall(r"--acknowledge postgresql (move-\S+)", listing)
+        return [loss for loss in open_losses("postgresql") if loss.startswith("move-")]
 
     def write(self):
         with configured(NODE="moved", ROUTES=[("counter", "abandoned", "postgresql")]):
@@ -88,8 +87,7 @@ class AbandonedCounter(Scenario):
     def read(self, saved):
         with configured(NODE="moved"):
             expect(self.open_moves(), [saved])
-            options = ("--acknowledge", "postgresql", saved, "--reason", "after the upgrade")
-            manage("concord", "losses", *options, statuses=(0, 1))
+            acknowledge("postgresql", saved, "after the upgrade")
             expect(self.open_moves(), [])
 
 

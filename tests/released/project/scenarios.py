@@ -524,11 +524,11 @@ class History(Scenario):
 
     def write(self):
         until_made_up = {"concord_schedule_overdue['task']"}
-        while_workers_run = {"concord_task_slots[]", "concord_tasks_running[]"}
-        return sorted(self.series() - until_made_up - while_workers_run)
+        return sorted(self.series() - until_made_up)
 
     def recover(self, saved):
-        expect(set(saved) - self.series(), set())
+        with task_worker("default"):  # some series exist only while one runs
+            eventually(lambda: set(saved) - self.series(), set())
         report = json.loads(manage("concord", "verify", "--json"))
         assert report["judged"] >= len(Transaction.PARTICIPANTS)
         expect((report["judged"], report["findings"]), (TransactionRow.objects.count(), []))

@@ -14,17 +14,32 @@ from coordination import runtime
 _hook_lock = runtime.mutex()
 
 
+def unwrap(raw: Any) -> Any:
+    """Return psycopg's own connection object, even if `raw` is an APM agent's proxy for it.
+
+    A proxy forwards attribute reads, but may have its own type, `__dict__` and method signatures.
+    """
+    # psycopg's property returns `self`, so this passes any number of proxies of any library.
+    return raw.connection
+
+
+def original_wait(raw: Any, *args: Any, **kwargs: Any) -> Any:
+    """Call psycopg's own `wait`, even while `replace_wait` is in effect."""
+    unwrapped = unwrap(raw)
+    return type(unwrapped).wait(unwrapped, *args, **kwargs)
+
+
 def replace_wait(raw: Any, wait: Callable[..., Any]) -> None:
     """Make a connection wait for the server with `wait`, until `restore_wait`.
 
     psycopg's own method has no timeout.
     """
-    raw.wait = wait
+    unwrap(raw).wait = wait
 
 
 def restore_wait(raw: Any, *, only_if: object = None) -> None:
     """Undo `replace_wait`, if it is in effect. With `only_if`, remove no other function."""
-    attributes = vars(raw)
+    attributes = vars(unwrap(raw))
     if only_if is None or attributes.get("wait") is only_if:
         attributes.pop("wait", None)
 
@@ -38,7 +53,7 @@ def detach_pgconn(raw: Any) -> None:
     """Make a connection object look closed, so that it can neither use nor end its session."""
     closed = pq.PGconn.connect_start(b"=")  # invalid, so nothing is opened
     closed.finish()
-    raw.pgconn = closed
+    unwrap(raw).pgconn = closed
 
 
 def hook_pool(pool: Any, *, getconn: Callable[..., Any], check: Callable[..., None]) -> None:

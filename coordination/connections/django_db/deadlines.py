@@ -175,9 +175,10 @@ def _claim_transaction(connection: BaseDatabaseWrapper, setup: tuple[str, ...]) 
     if connection.vendor == "postgresql":
         claim = lost_sessions.claim_transaction(connection.alias, deadlines.cap_ms(STATEMENT_MS))
         connection.ensure_connection()
+        raw = psycopg_patches.unwrap(connection.connection)
         # Django's cursor might prepare the text, which fails for several statements.
         with connection.wrap_database_errors:
-            connection.connection.execute(";".join((*setup, *claim)), prepare=False).close()
+            raw.execute(";".join((*setup, *claim)), prepare=False).close()
 
 
 @contextmanager
@@ -403,7 +404,7 @@ def _wait(
     """Run psycopg's I/O generator as `Connection.wait` does, within the connection's limit."""
     limit = _limit_of(connection)
     if limit is None or connection.connection is not raw:  # `raw` has gone back to its pool
-        return type(raw).wait(raw, generator, *args, **kwargs)
+        return psycopg_patches.original_wait(raw, generator, *args, **kwargs)
     try:
         if deadlines.is_over():
             raw.pgconn.finish()  # which rolls back an open transaction
@@ -417,7 +418,7 @@ def _wait(
             if psycopg.__version__.startswith("3.2."):
                 # The C wait of early releases resumes a generator only once its socket is ready.
                 return wait_poll(limited, raw.pgconn.socket, interval=0.1)
-            return type(raw).wait(raw, limited, *args, **kwargs)
+            return psycopg_patches.original_wait(raw, limited, *args, **kwargs)
         except BaseException:
             _cancel_statement(raw)  # or Django could not roll the transaction back
             raise

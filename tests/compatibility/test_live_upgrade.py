@@ -164,6 +164,29 @@ def site(tmp_path):
         yield LiveSite(servers.primary, tmp_path, stack)
 
 
+def test_upgrade_from_0_5_and_the_way_back(site):
+    old = site.install("0.5.0")
+    new = Deployment(site)
+    old.start_roles()
+    old.start_traffic()
+
+    new.migrate()
+    new.start_roles()
+    new.start_traffic()
+    site.wait_for_audit()
+    old.stop()
+    new.serve()
+
+    old.start_roles()
+    old.start_traffic()
+    new.stop()
+    new.migrate("coordination", "0074")
+    old.serve(50)
+
+    site.check_outcome(old)
+    old.stop()
+
+
 def test_upgrade_from_0_4_and_the_way_back(site):
     old = site.install("0.4.0")
     new = Deployment(site)

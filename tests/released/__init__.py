@@ -5,7 +5,13 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = {"0.1.0": "f86c745", "0.2.0": "dd8430b3", "0.3.0": "5b93d6b7", "0.4.0": "3f024c0e"}
+RELEASES = {
+    "0.1.0": "f86c745",
+    "0.2.0": "dd8430b3",
+    "0.3.0": "5b93d6b7",
+    "0.4.0": "3f024c0e",
+    "0.5.0": "f4894f43",
+}
 """The commit of each version, oldest first."""
 
 

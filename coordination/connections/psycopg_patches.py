@@ -44,6 +44,14 @@ def restore_wait(raw: Any, *, only_if: object = None) -> None:
         attributes.pop("wait", None)
 
 
+def switch_autocommit(raw: Any, *, is_on: bool) -> None:
+    """Switch the autocommit mode of an idle connection.
+
+    psycopg's own method sends nothing either, but calls `wait`, which a passed deadline would fail.
+    """
+    unwrap(raw)._autocommit = is_on
+
+
 def copy_adapters(raw: Any, adapters: AdaptersMap) -> None:
     """Give a connection that Concord opened its adapters, as `psycopg.connect()` would."""
     raw._adapters = AdaptersMap(adapters)

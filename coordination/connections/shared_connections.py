@@ -8,7 +8,7 @@ apply. A thread that sends no query to a database borrows nothing there.
 import atexit
 import math
 import select
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -25,6 +25,7 @@ from coordination import runtime
 from coordination.connections import fork_resets
 from coordination.connections.bounded_pool import BoundedPool, Loan, PoolExhausted
 from coordination.connections.django_db import patches
+from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.errors import discard, is_read_only
 from coordination.connections.django_db.lifecycle import expire_if_read_only, is_pooled
 from coordination.connections.postgresql import process_pool
@@ -37,8 +38,6 @@ WAIT_MAX_S = 10.0
 READ_ONLY_S = 30.0
 """How long a session with a standby is reused. Its address may lead to the primary by then."""
 
-_LOAN = "concord_loan"
-
 
 @dataclass(slots=True, eq=False)
 class _SharedSession:
@@ -48,6 +47,7 @@ class _SharedSession:
     opened_at: float
     state: dict[str, Any] = field(default_factory=dict)
     """What its last connection object knew about it."""
+    pipeline: Any = None
 
     def usable(self) -> bool:
         if self.raw.closed:
@@ -67,6 +67,13 @@ class _SessionLoan(Loan[_SharedSession]):
     """One block's use of one database."""
 
     pool: BoundedPool[_SharedSession] | None = None
+
+    def connect(self, proceed: Proceed, connection: Any) -> None:
+        """Adopt an idle session instead of connecting, if there is one."""
+        if connection.vendor != "postgresql" or is_pooled(connection):
+            proceed()
+        else:
+            _borrow(proceed, connection, self)
 
 
 _pools: dict[tuple[str, ...], BoundedPool[_SharedSession]] = {}
@@ -97,16 +104,15 @@ def borrowed_sessions(*borrowers: Any, urgent: bool) -> Iterator[None]:
     """Like `shared_connections`, for the given connection objects."""
     loans: list[tuple[Any, _SessionLoan]] = []
     for connection in borrowers:
-        if getattr(connection, _LOAN, None) is None and not connection.in_atomic_block:
-            if connection.vendor == "postgresql":
-                patches.hook_backend_methods(type(connection), _HOOKS, attribute=_LOAN)
+        state = patches.state_of(connection)
+        if state.loan is None and not connection.in_atomic_block:
             loans.append((connection, loan := _SessionLoan(urgent)))
-            setattr(connection, _LOAN, loan)
+            state.loan = loan
     try:
         yield
     finally:
         for connection, loan in loans:
-            setattr(connection, _LOAN, None)
+            patches.state_of(connection).loan = None
             _return_session(connection, loan)
 
 
@@ -118,14 +124,10 @@ def close_idle(using: str | None = None) -> None:
             pool.drop()
 
 
-def _connect(connect: Callable[[Any], None], connection: Any, loan: _SessionLoan) -> None:
-    if is_pooled(connection):
-        connect(connection)
-        return
-
+def _borrow(connect: Proceed, connection: Any, loan: _SessionLoan) -> None:
     def open_session() -> _SharedSession:
         try:
-            connect(connection)
+            connect()
         except BaseException:
             discard(connection)  # the session may be set up only in part
             raise
@@ -147,6 +149,7 @@ def _connect(connect: Callable[[Any], None], connection: Any, loan: _SessionLoan
         raise
     if connection.connection is not session.raw:
         patches.attach_session(connection, session.raw, session.state)
+        patches.state_of(connection).pipeline = session.pipeline
         fork_resets.note_connection(connection=connection)
 
 
@@ -167,15 +170,18 @@ def _new_pool(using: str) -> BoundedPool[_SharedSession]:
 def _return_session(connection: Any, loan: _SessionLoan) -> None:
     raw = connection.connection
     session = loan.connection
+    state = patches.state_of(connection)
     is_detached = False
     with suppress(django.db.Error):  # the session is gone then
-        if (pipeline := vars(connection).get("concord_pipeline")) is not None:
-            pipeline.drain()
+        if state.pipeline is not None:
+            state.pipeline.drain()
         if connection.errors_occurred or session is None:  # shared ones expire in their pool
             expire_if_read_only(connection)
         _drop_others_if_lost(loan)
         if session is not None and raw is session.raw and _is_reusable(connection, raw):
             session.state = patches.detach_session(connection)
+            session.pipeline = state.pipeline
+            state.pipeline = None
             is_detached = True
         elif raw is not None and (loan.pool or connection.errors_occurred or is_pooled(connection)):
             connection.close()
@@ -209,7 +215,6 @@ def _close_before_test_database_is_dropped(*, connection: Any, **_: Any) -> None
         close_idle()
 
 
-_HOOKS = {"connect": _connect}
 atexit.register(close_idle)
 runtime.register(after_fork=_reset_after_fork, before_patch=close_idle, after_patch=_pools.clear)
 connection_created.connect(_close_before_test_database_is_dropped, dispatch_uid=__name__)

@@ -56,7 +56,8 @@ PRIVATE = {
             "_close _commit self._thread_ident self.atomic_blocks self.run_on_commit "
             "self.needs_rollback _rollback _savepoint _savepoint_commit _savepoint_rollback "
             "self.savepoint_ids self.savepoint_state self.run_commit_hooks_on_set_autocommit_on "
-            "run_and_clear_commit_hooks validate_no_broken_transaction"
+            "run_and_clear_commit_hooks validate_no_broken_transaction self.rollback_exc "
+            "self.queries_log self.commit_on_exit"
         ),
         "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools _set_autocommit",
         "django.db.backends.utils:CursorWrapper": "_execute_with_wrappers",
@@ -69,6 +70,7 @@ PRIVATE = {
         "django.http:StreamingHttpResponse": "self._resource_closers",
         "django.test:SimpleTestCase": "_callSetUp",
         "django.test.runner": "_worker_id",
+        "django.test.testcases:_DatabaseFailure": "self.wrapped",
         "django.test.utils": "_TestState",
         "django.utils.connection:BaseConnectionHandler": "self._connections",
     },
@@ -90,7 +92,7 @@ PRIVATE = {
         "kombu.transport.redis:QoS": "restore_visible",
     },
     "psycopg": {
-        "psycopg:Connection": "wait self.lock self._adapters",
+        "psycopg:Connection": "wait self.lock self._adapters self._autocommit",
         "psycopg.errors": "error_from_result",
         "psycopg.generators": "fetch_many",
         "psycopg.waiting": "Ready Wait",

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from typing import Any
 
 from django.db import DatabaseError, Error, connections, models
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -10,6 +10,7 @@ from django.db.transaction import TransactionManagementError
 from psycopg import ClientCursor
 from psycopg.pq import TransactionStatus
 
+from coordination.connections import psycopg_patches
 from coordination.connections.django_db import patches, tenants, testcase
 from coordination.connections.django_db.database import close_if_in_transaction, in_transaction
 from coordination.connections.django_db.deadlines import (
@@ -20,10 +21,6 @@ from coordination.connections.django_db.deadlines import (
 from coordination.connections.django_db.lifecycle import settings_without_pool, without_pool
 from coordination.connections.django_db.transaction_events import has_failed
 
-_SPARE: Final = "concord_spare"
-"""The attribute of a Django connection that caches a second, not yet opened connection to the same
-database. The second one is used while the first has a transaction open.
-"""
 # A write to a foreign table gets no transaction id, but takes a lock.
 _HAS_WRITTEN = """
 SELECT pg_current_xact_id_if_assigned() IS NOT NULL OR EXISTS (
@@ -119,10 +116,10 @@ def swap_in_spare(other: BaseDatabaseWrapper) -> BaseDatabaseWrapper:
     which connects on first use.
     """
     # Creating a connection object takes about 30 µs and it is seldom used, so it is cached.
-    spare = getattr(other, _SPARE, None) or without_pool(other.alias)
+    spare: BaseDatabaseWrapper = patches.state_of(other).spare or without_pool(other.alias)
     spare.settings_dict = settings_without_pool(other)  # a password may have been rotated since
     if other.alias in tenants.aliases():
-        spare.set_tenant(other.tenant, other.include_public_schema)  # type: ignore[attr-defined,union-attr]
+        spare.set_tenant(other.tenant, other.include_public_schema)  # type: ignore[attr-defined]
     patches.set_connection(other.alias, spare)
     return spare
 
@@ -131,23 +128,25 @@ def swap_back(other: BaseDatabaseWrapper, substitute: BaseDatabaseWrapper) -> No
     """Undo `swap_in_spare`."""
     patches.set_connection(other.alias, other)
     if substitute.connection is None:
-        setattr(other, _SPARE, substitute)  # never connected, so it can be reused
+        patches.state_of(other).spare = substitute  # never connected, so it can be reused
     else:
-        setattr(other, _SPARE, None)
+        patches.state_of(other).spare = None
         substitute.close()
 
 
 def has_begun(connection: BaseDatabaseWrapper) -> bool:
     """Return whether a PostgreSQL session has sent a statement since `atomic()` was entered."""
-    raw = connection.connection
+    raw = patches.session_of(connection)
     return raw is not None and raw.pgconn.transaction_status != TransactionStatus.IDLE
 
 
 def is_idle_in_transaction(connection: BaseDatabaseWrapper) -> bool:
     """Return whether this is a PostgreSQL session whose open transaction can take a statement."""
-    if connection.vendor != "postgresql" or connection.connection is None:
+    if connection.vendor != "postgresql" or patches.session_of(connection) is None:
         return False
-    return bool(connection.connection.pgconn.transaction_status == TransactionStatus.INTRANS)
+    raw = connection.connection
+    is_busy = raw.lock.locked() or raw.pgconn.pipeline_status
+    return not is_busy and raw.pgconn.transaction_status == TransactionStatus.INTRANS
 
 
 def run_unobserved(connection: BaseDatabaseWrapper, sql: str, *params: object) -> tuple[Any, ...]:
@@ -156,7 +155,8 @@ def run_unobserved(connection: BaseDatabaseWrapper, sql: str, *params: object) -
     They have the time limit and the errors of the project's own queries, but are not logged.
     """
     connection.ensure_connection()
-    with connection.wrap_database_errors, ClientCursor(connection.connection) as cursor:
+    raw = psycopg_patches.unwrap(connection.connection)
+    with connection.wrap_database_errors, ClientCursor(raw) as cursor:
         cursor.execute(sql, params)
         while cursor.nextset():
             pass

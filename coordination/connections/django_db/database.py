@@ -18,6 +18,7 @@ from django.db import InterfaceError, OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
+from coordination.connections import psycopg_patches
 from coordination.connections.django_db import (
     lazy_transaction,
     patches,
@@ -148,10 +149,9 @@ def drain() -> None:
     """
     until = clock.monotonic() + deadlines.CLEANUP_S
     for connection in connections.all(initialized_only=True):
-        owner = connection.connection if holds_pooled(connection) else connection
-        pipeline = vars(owner).get("concord_pipeline")
-        if pipeline is not None and pipeline.is_in_use:
-            deadlines.run(pipeline.drain, until=until)
+        state = patches.existing_state(connection)
+        if state is not None and state.pending is not None:
+            deadlines.run(state.pending.drain, until=until)
 
 
 def wait_for(batch: StatementBatch) -> StatementBatch:
@@ -203,13 +203,21 @@ def _pipeline(connection: BaseDatabaseWrapper, deadline: float) -> Pipeline:
         raise _no_postgresql(connection)
     runtime.check_fork()
     raw = _open(connection, deadline)
-    # Prepared statements belong to the session, which Django's pool passes from thread to thread,
-    # so the pipeline is stored on the session. Without a pool, that reference cycle would keep it
-    # open.
-    owner = raw if holds_pooled(connection) else connection
-    pipeline: Pipeline | None = owner.__dict__.get("concord_pipeline")
-    if pipeline is None or pipeline.raw is not raw:
-        pipeline = owner.__dict__["concord_pipeline"] = Pipeline(raw)
+    state = patches.state_of(connection)
+    if state.member is not None:
+        state.member.watch_statement(None)
+    pipeline: Pipeline | None
+    if holds_pooled(connection):
+        # Prepared statements belong to the session, which Django's pool passes from thread to
+        # thread. Without a pool, this reference cycle would keep the session open.
+        attributes = vars(psycopg_patches.unwrap(raw))
+        pipeline = attributes.get("concord_pipeline")
+        if pipeline is None or pipeline.raw is not raw:
+            pipeline = attributes["concord_pipeline"] = Pipeline(raw)
+    else:
+        pipeline = state.pipeline
+        if pipeline is None or pipeline.raw is not raw:
+            pipeline = state.pipeline = Pipeline(raw)
     return pipeline
 
 
@@ -221,7 +229,6 @@ def _open(connection: BaseDatabaseWrapper, deadline: float) -> psycopg.Connectio
         )
     if lazy_transaction.is_waiting(connection) or connection.connection is None:
         try:
-            # Call the class's method: a pending pipeline has replaced the instance's attribute.
             connect_by(connection, deadline, type(connection).ensure_connection)
         except (OperationalError, InterfaceError) as error:
             raise StoreUnavailable(

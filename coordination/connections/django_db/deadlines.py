@@ -25,6 +25,7 @@ from coordination.connections import psycopg_patches
 from coordination.connections.database_errors import ErrorKind, classify, ends_session
 from coordination.connections.django_db import lazy_transaction, lost_sessions, patches
 from coordination.connections.django_db.connecting import cancel_within, connect_by
+from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.database import (
     close_if_in_transaction,
     in_transaction,
@@ -232,22 +233,26 @@ def set_block_limit(
     *,
     until: float,
     overrides: bool,
+    while_busy: Callable[[], None],
 ) -> None:
     """Like `custom_deadline`, until `clear_block_limit`. It need not nest with other limits.
 
-    A limit that is in effect now takes precedence, unless `overrides`.
+    A limit that is in effect now takes precedence, unless `overrides`. Whichever applies,
+    `while_busy` is called as each request begins, and about ten times a second until it ends.
     """
     if connection.vendor == "postgresql":
         innermost = _innermost_limit(connection)
-        limit = _Limit(limit_s, on_slow, until, innermost if overrides else None)
-        vars(connection)["concord_block_limit"] = limit
+        limit = _Limit(limit_s, on_slow, until, innermost if overrides else None, while_busy)
+        patches.state_of(connection).block_limit = limit
         _apply(connection, innermost)
 
 
 def clear_block_limit(connection: BaseDatabaseWrapper) -> None:
     """Undo `set_block_limit`, if it is in effect."""
-    if vars(connection).pop("concord_block_limit", None) is not None:
-        _apply(connection, _innermost_limit(connection))
+    state = patches.state_of(connection)
+    if state.block_limit is not None:
+        state.block_limit = None
+        _apply(connection, state.call_limit)
 
 
 @contextmanager
@@ -268,11 +273,20 @@ class _Limit:
     on_slow: Callable[[], object] | None
     until: float
     outer: "_Limit | None"
+    while_busy: Callable[[], None] | None = None
     timed_out: bool = False
 
     def next_deadline(self) -> float:
         limit_s = STATEMENT_MS / 1000 if self.custom_s is None else self.custom_s
         return deadlines.cap(clock.monotonic() + limit_s)
+
+    def connect(self, proceed: Proceed, connection: BaseDatabaseWrapper) -> None:
+        """Connect within the limit. Django reconnects by itself, as after a failed rollback."""
+        if self.timed_out:  # reconnecting would double the wait
+            raise StatementTimeout("the database sent no answer within the deadline")
+        until = min(self.next_deadline(), clock.monotonic() + STATEMENT_MS / 1000)
+        connect_by(connection, until, lambda _: proceed())
+        _apply(connection, _innermost_limit(connection))
 
 
 @contextmanager
@@ -286,7 +300,7 @@ def _limited(
         yield
         return
     outer = _innermost_limit(connection)
-    if custom_s is None and (inherited := _limit_of(connection)) is not None:
+    if custom_s is None and (inherited := patches.state_of(connection).limit) is not None:
         custom_s = inherited.custom_s
         on_slow = inherited.on_slow
         until = inherited.until
@@ -306,37 +320,23 @@ def _limited(
 
 
 def _innermost_limit(connection: BaseDatabaseWrapper) -> _Limit | None:
-    return vars(connection).get("concord_limit")
-
-
-def _limit_of(connection: BaseDatabaseWrapper) -> _Limit | None:
-    """Return the limit that is in effect."""
-    innermost = _innermost_limit(connection)
-    of_block: _Limit | None = vars(connection).get("concord_block_limit")
-    if of_block is not None and (innermost is None or innermost is of_block.outer):
-        return of_block
-    return innermost
+    limit: _Limit | None = patches.state_of(connection).call_limit
+    return limit
 
 
 def _apply(connection: BaseDatabaseWrapper, innermost: _Limit | None) -> None:
     """Apply a limit to the connection's current session, and to those that it opens later."""
-    vars(connection)["concord_limit"] = innermost
-    limit = _limit_of(connection)
-    patches.intercept_connect(connection, partial(_connect, connection, limit) if limit else None)
+    state = patches.state_of(connection)
+    limit = state.call_limit = innermost
+    if state.block_limit is not None and (limit is None or limit is state.block_limit.outer):
+        limit = state.block_limit
+    state.limit = limit
     if (raw := patches.session_of(connection)) is None:
         return
     if limit is None:
         psycopg_patches.restore_wait(raw)
     else:
         psycopg_patches.replace_wait(raw, partial(_wait, connection, raw))
-
-
-def _connect(connection: BaseDatabaseWrapper, limit: _Limit) -> None:
-    if limit.timed_out:  # `atomic()` reconnects after a failure, which would double the wait
-        raise StatementTimeout("the database sent no answer within the deadline")
-    until = min(limit.next_deadline(), clock.monotonic() + STATEMENT_MS / 1000)
-    connect_by(connection, until, type(connection).connect)
-    _apply(connection, _innermost_limit(connection))
 
 
 def cancel_running_statement(connection: BaseDatabaseWrapper) -> None:
@@ -346,8 +346,8 @@ def cancel_running_statement(connection: BaseDatabaseWrapper) -> None:
     cancelled leaves the connection unusable. It also keeps running on the server and holds its
     locks, even after the connection is closed.
     """
-    if connection.vendor == "postgresql" and connection.connection is not None:
-        _cancel_statement(connection.connection)
+    if connection.vendor == "postgresql" and (raw := patches.session_of(connection)) is not None:
+        _cancel_statement(raw)
 
 
 def close_if_streaming(connection: BaseDatabaseWrapper) -> bool:
@@ -402,19 +402,23 @@ def _wait(
     **kwargs: Any,
 ) -> Any:
     """Run psycopg's I/O generator as `Connection.wait` does, within the connection's limit."""
-    limit = _limit_of(connection)
-    if limit is None or connection.connection is not raw:  # `raw` has gone back to its pool
+    state = patches.state_of(connection)
+    limit = state.limit
+    if limit is None or patches.session_of(connection) is not raw:  # it has gone back to its pool
         return psycopg_patches.original_wait(raw, generator, *args, **kwargs)
     try:
         if deadlines.is_over():
             raw.pgconn.finish()  # which rolls back an open transaction
             raise StatementTimeout(NO_TIME_LEFT)
+        while_busy = state.block_limit and state.block_limit.while_busy
+        if while_busy is not None:
+            while_busy()
         if limit.custom_s is None:
             return wait_until(raw, limit.next_deadline(), generator)
         # A cancelled COMMIT would report success without waiting for the synchronous standby.
         until = limit.until if connection.in_atomic_block else math.inf
         try:
-            limited = _with_limit(raw, generator, limit, until)
+            limited = _with_limit(raw, generator, limit, until, while_busy)
             if psycopg.__version__.startswith("3.2."):
                 # The C wait of early releases resumes a generator only once its socket is ready.
                 return wait_poll(limited, raw.pgconn.socket, interval=0.1)
@@ -437,6 +441,7 @@ def _with_limit(
     generator: Generator[Wait, Ready | int, Any],
     limit: _Limit,
     until: float,
+    while_busy: Callable[[], None] | None,
 ) -> Generator[Wait, Ready | int, Any]:
     """Wrap psycopg's I/O generator to enforce the limit and call `on_slow` during a long wait.
 
@@ -447,6 +452,8 @@ def _with_limit(
         awaited = next(generator)
         while True:
             ready = yield awaited
+            if while_busy is not None:
+                while_busy()
             if not ready:
                 now = clock.monotonic()
                 if now >= deadline:

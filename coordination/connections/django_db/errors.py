@@ -7,6 +7,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from coordination.connections import sqlstates
 from coordination.connections.database_errors import StatementError as StatementError  # noqa: PLC0414
 from coordination.connections.database_errors import ends_session, sqlstate_of
+from coordination.connections.django_db import patches
 from coordination.exceptions import (
     CoordinationError,
     NotSupportedByStore,
@@ -92,8 +93,8 @@ def close_if_standby(connection: BaseDatabaseWrapper) -> bool:
 
 def discard(connection: BaseDatabaseWrapper) -> None:
     """Close a PostgreSQL connection for good: `close()` alone would return it to Django's pool."""
-    if connection.connection is not None:
-        connection.connection.close()
+    if (raw := patches.session_of(connection)) is not None:
+        raw.close()
     connection.close()
 
 

@@ -1,10 +1,12 @@
 """Finds the databases that a project writes to, and Concord's tables in them."""
 
 from contextlib import suppress
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
+from coordination.connections.django_db import patches
 from coordination.connections.django_db.deadlines import statement_deadline
 
 _existing_tables: set[tuple[str, str, str]] = set()
@@ -25,13 +27,17 @@ def has_table(using: str, table: str) -> bool:
     cache_key = (using, str(connections[using].settings_dict["NAME"]), table)
     if cache_key not in _existing_tables:
         connection = connections[using]
-        with statement_deadline(using), connection.cursor() as cursor:
-            if connection.vendor == "postgresql":
-                # The introspection of django-tenants lists only the current tenant's schema.
-                cursor.execute("SELECT to_regclass(%s) IS NOT NULL", [table])
-                exists = cursor.fetchone()[0]
-            else:
-                exists = table in connection.introspection.table_names(cursor)
+        with statement_deadline(using):
+            exists = patches.run_unlogged(connection, _find_table, connection, table)
         if exists:
             _existing_tables.add(cache_key)
     return cache_key in _existing_tables
+
+
+def _find_table(connection: Any, table: str) -> bool:
+    with connection.cursor() as cursor:
+        if connection.vendor != "postgresql":
+            return table in connection.introspection.table_names(cursor)
+        # The introspection of django-tenants lists only the current tenant's schema.
+        cursor.execute("SELECT to_regclass(%s) IS NOT NULL", [table])
+        return bool(cursor.fetchone()[0])

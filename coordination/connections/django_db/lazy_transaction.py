@@ -5,6 +5,7 @@ transaction and creates the savepoints that are open by then.
 """
 
 import os
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -13,40 +14,51 @@ from typing import Any
 from django.db.transaction import TransactionManagementError
 from psycopg.pq import TransactionStatus
 
+from coordination.connections import psycopg_patches
 from coordination.connections.django_db import patches
-from coordination.runtime import deadlines
-
-_WAITING = "concord_waiting_transaction"
-_SAVEPOINTS = "concord_unsent_savepoints"
-
-Method = Callable[..., Any]
+from coordination.connections.django_db.connection_state import Proceed
 
 
 class LazyTransaction:
     """Postpones the statements of one connection's `atomic()` blocks.
 
+    `on_begin` is called once the transaction is open, and `on_failure` if it must then begin again.
     With `is_nested`, the connection already has a transaction, and only savepoints are postponed.
     """
 
-    def __init__(self, connection: Any, on_begin: Callable[[], None], *, is_nested: bool) -> None:
+    def __init__(
+        self,
+        connection: Any,
+        on_begin: Callable[[], None],
+        on_failure: Callable[[], None],
+        *,
+        is_nested: bool,
+    ) -> None:
         self._connection = connection
+        self._state = patches.state_of(connection)
         self._on_begin = on_begin
+        self._on_failure = on_failure
         self._pid = os.getpid()
         self._guarded_session: Any = None
         self._is_waiting = False
+        self._unsent_savepoints: list[str] = []
+        self._unlogged_savepoints: set[str] = set()
         self.is_nested = is_nested
-        self.unsent_savepoints: list[str] = []
-        if patches.session_of(connection) is None:
+        self.is_use_expected = False
+        """Whether merely reading `connection.connection` connects."""
+        self.logs_transaction = True
+        """Whether BEGIN and COMMIT count as the project's queries."""
+        self.logs_savepoints = True
+        """Whether the savepoints that are created now count as the project's queries."""
+        if connection.closed_in_transaction and patches.session_of(connection) is None:
             # Only `connect()` clears this flag, with which `atomic()` ends without running hooks.
             connection.closed_in_transaction = False
-        patches.hook_backend_methods(type(connection), _SAVEPOINT_HOOKS, attribute=_SAVEPOINTS)
-        patches.hook_backend_methods(type(connection), _WAITING_HOOKS, attribute=_WAITING)
-        setattr(connection, _SAVEPOINTS, self)
+        self._state.lazy = self
         self._set_waiting(is_waiting=True)
 
     def is_waiting(self) -> bool:
         """Return whether the connection is still unused."""
-        if self._is_waiting and self._is_bypassed():
+        if self._guarded_session is not None and self._is_waiting and self._is_bypassed():
             self.begin()
         return self._is_waiting
 
@@ -59,7 +71,7 @@ class LazyTransaction:
         is_postgresql = session is not None and self._connection.vendor == "postgresql"
         if is_postgresql and session.pgconn.transaction_status == TransactionStatus.IDLE:
             self._guarded_session = session
-            _switch_autocommit(session, is_on=False)
+            psycopg_patches.switch_autocommit(session, is_on=False)
 
     def begin(self) -> None:
         """Send what was postponed. After an error, the next use tries again."""
@@ -82,8 +94,8 @@ class LazyTransaction:
 
     def stop(self) -> None:
         """Stop postponing, and discard what was postponed."""
-        if getattr(self._connection, _SAVEPOINTS) is self:
-            setattr(self._connection, _SAVEPOINTS, None)
+        if self._state.lazy is self:
+            self._state.lazy = None
             self._set_waiting(is_waiting=False)
             self._release_session()
 
@@ -91,6 +103,7 @@ class LazyTransaction:
     def paused(self) -> Iterator[None]:
         """Show the connection as it really is: outside the postponed blocks."""
         connection = self._connection
+        self.is_use_expected = False  # or reading would repeat a failed attempt to connect
         self._set_waiting(is_waiting=False)
         self._release_session()
         state = patches.take_atomic_state(connection)
@@ -105,21 +118,35 @@ class LazyTransaction:
     def _send(self) -> None:
         connection = self._connection
         if not self.is_nested:
-            connection.set_autocommit(False, force_begin_transaction_with_broken_autocommit=True)
+            begin = partial(
+                connection.set_autocommit, force_begin_transaction_with_broken_autocommit=True
+            )
+            self._run(begin, False, is_logged=self.logs_transaction)
         try:
             self._on_begin()  # before the savepoints, so that no rollback undoes its statements
-            for sid in self.unsent_savepoints:
+            for sid in self._unsent_savepoints:
                 connection._savepoint(sid)
         except BaseException:
+            self._on_failure()
             if not self.is_nested:
                 connection.close()
             raise
-        self.unsent_savepoints.clear()
+        self._unsent_savepoints.clear()
 
     def _set_waiting(self, *, is_waiting: bool) -> None:
         self._is_waiting = is_waiting
-        setattr(self._connection, _WAITING, self if is_waiting else None)
-        patches.restore_session_attribute(self._connection)
+        if is_waiting:
+            self._state.waiting = self
+            patches.connect_on_session_access(self._connection)
+        else:
+            self._state.waiting = None
+            patches.restore_session_attribute(self._connection)
+
+    def _run(self, call: Callable[..., None], *args: object, is_logged: bool) -> None:
+        if is_logged:
+            call(*args)
+        else:
+            patches.run_unlogged(self._connection, call, *args)
 
     def _is_bypassed(self) -> bool:
         session = self._guarded_session
@@ -128,101 +155,135 @@ class LazyTransaction:
     def _needs_only_the_guard(self) -> bool:
         """Return whether `guard_session` has done all that `set_autocommit(False)` would do."""
         connection = self._connection
-        if self._guarded_session is None or self.unsent_savepoints or connection.queries_logged:
+        if self._guarded_session is None or self._unsent_savepoints or connection.queries_logged:
             return False
         return bool(connection.health_check_done or not connection.health_check_enabled)
 
     def _release_session(self) -> None:
         if self._guarded_session is not None and not self._is_bypassed():
-            _switch_autocommit(self._guarded_session, is_on=True)
+            psycopg_patches.switch_autocommit(self._guarded_session, is_on=True)
         self._guarded_session = None
+
+    # Shortcuts for an unused connection, whose `Atomic` would change only these attributes
+
+    def enter_unused(self, level: Any) -> bool:
+        """Do what `level.__enter__()` does. Return False if that method itself must be called."""
+        connection = self._connection
+        if not self._is_untouched():
+            return False
+        if not connection.in_atomic_block:
+            connection.commit_on_exit = True
+            connection.autocommit = False
+            self.guard_session()
+            connection.in_atomic_block = True
+        elif level.savepoint and connection.features.uses_savepoints:
+            connection.savepoint_state += 1
+            sid = f"s{abs(threading.get_ident())}_x{connection.savepoint_state}"
+            self._unsent_savepoints.append(sid)
+            if not self.logs_savepoints:
+                self._unlogged_savepoints.add(sid)
+            connection.savepoint_ids.append(sid)
+        else:
+            connection.savepoint_ids.append(None)
+        connection.atomic_blocks.append(level)
+        return True
+
+    def exit_unused(self, *, has_failed: bool) -> bool:
+        """Do what the innermost level's `__exit__` does. Return False if it must be called."""
+        connection = self._connection
+        if not self._is_untouched() or connection.run_on_commit:
+            return False
+        connection.atomic_blocks.pop()
+        if not connection.savepoint_ids:
+            connection.in_atomic_block = False
+            connection.autocommit = True
+        elif (sid := connection.savepoint_ids.pop()) is None:
+            connection.needs_rollback = has_failed
+        else:
+            connection._savepoint_commit(sid)
+        return True
+
+    def _is_untouched(self) -> bool:
+        events = self._state.events
+        if events is not None and (events.tracker is not None or events.end_callbacks):
+            return False
+        return not self._connection.needs_rollback and self.is_waiting()
+
+    # Hooks until the first use
+
+    def begin_first(self, proceed: Proceed, _connection: Any) -> None:
+        """Begin the transaction, because the connection is about to be used."""
+        self.begin()
+        proceed()
+
+    def skip(self, proceed: Proceed, _connection: Any) -> None:
+        """Leave out a call that an unused connection does not need."""
+        if not self.is_waiting():
+            proceed()
+
+    def get_autocommit(self, _proceed: Proceed, connection: Any) -> bool:
+        """Answer without connecting."""
+        return not connection.in_atomic_block
+
+    def set_autocommit(
+        self, _proceed: Proceed, connection: Any, autocommit: bool, **_: bool
+    ) -> None:
+        """Begin or end the outermost level without connecting."""
+        connection.validate_no_atomic_block()
+        connection.autocommit = autocommit
+        if not autocommit:
+            self.guard_session()
+            return
+        self.stop()
+        if connection.run_commit_hooks_on_set_autocommit_on:
+            connection.run_commit_hooks_on_set_autocommit_on = False
+            connection.run_and_clear_commit_hooks()
+
+    def close(self, proceed: Proceed, _connection: Any) -> None:
+        """Close an unused session. No work is lost, so the block can still commit."""
+        if self.is_nested or not self.is_waiting():
+            proceed()
+            return
+        with self.paused():
+            proceed()
+
+    # Hooks until the block ends
+
+    def end(self, proceed: Proceed, _connection: Any) -> None:
+        """Commit or roll back, if the transaction has begun."""
+        if not self.is_waiting():
+            self._run(proceed, is_logged=self.logs_transaction)
+
+    def savepoint(self, proceed: Proceed, _connection: Any, sid: str) -> None:
+        """Create a savepoint, or postpone it."""
+        if not self.logs_savepoints:
+            self._unlogged_savepoints.add(sid)
+        if self.is_waiting():
+            self._unsent_savepoints.append(sid)
+        else:
+            self._run(proceed, sid, is_logged=sid not in self._unlogged_savepoints)
+
+    def savepoint_commit(self, proceed: Proceed, _connection: Any, sid: str) -> None:
+        """Release a savepoint, which may be postponed."""
+        unsent = self._unsent_savepoints
+        if sid in unsent:
+            del unsent[unsent.index(sid) :]
+        else:
+            self._run(proceed, sid, is_logged=sid not in self._unlogged_savepoints)
+        self._unlogged_savepoints.discard(sid)
+
+    def savepoint_rollback(self, proceed: Proceed, connection: Any, sid: str) -> None:
+        """Roll back to a savepoint, which may be postponed."""
+        unsent = self._unsent_savepoints
+        if sid not in unsent:
+            self._run(proceed, sid, is_logged=sid not in self._unlogged_savepoints)
+            return
+        del unsent[unsent.index(sid) + 1 :]
+        if not self.is_waiting():
+            connection._rollback()
 
 
 def is_waiting(connection: Any) -> bool:
     """Return whether the connection is inside a block that has not used it yet."""
-    lazy: LazyTransaction | None = getattr(connection, _WAITING, None)
-    return lazy is not None and lazy.is_waiting()
-
-
-def _switch_autocommit(session: Any, *, is_on: bool) -> None:
-    # This sends nothing, but goes through psycopg's `wait`, which a passed deadline would fail.
-    deadlines.run_unlimited(partial(session.set_autocommit, is_on))
-
-
-def _begin_first(method: Method, connection: Any, lazy: LazyTransaction) -> None:
-    lazy.begin()
-    method(connection)
-
-
-def _skip(method: Method, connection: Any, lazy: LazyTransaction) -> None:
-    if not lazy.is_waiting():
-        method(connection)
-
-
-def _get_autocommit(_method: Method, connection: Any, _lazy: LazyTransaction) -> bool:
-    return not connection.in_atomic_block
-
-
-def _set_autocommit(
-    _method: Method, connection: Any, lazy: LazyTransaction, autocommit: bool, **_: bool
-) -> None:
-    connection.validate_no_atomic_block()
-    connection.autocommit = autocommit
-    if not autocommit:
-        lazy.guard_session()
-        return
-    lazy.stop()
-    if connection.run_commit_hooks_on_set_autocommit_on:
-        connection.run_commit_hooks_on_set_autocommit_on = False
-        connection.run_and_clear_commit_hooks()
-
-
-def _close(close: Method, connection: Any, lazy: LazyTransaction) -> None:
-    if lazy.is_nested or not lazy.is_waiting():
-        close(connection)
-        return
-    with lazy.paused():  # no work is lost, so the block can still commit
-        close(connection)
-
-
-def _savepoint(method: Method, connection: Any, lazy: LazyTransaction, sid: str) -> None:
-    if lazy.is_waiting():
-        lazy.unsent_savepoints.append(sid)
-    else:
-        method(connection, sid)
-
-
-def _savepoint_commit(method: Method, connection: Any, lazy: LazyTransaction, sid: str) -> None:
-    unsent = lazy.unsent_savepoints
-    if sid in unsent:
-        del unsent[unsent.index(sid) :]
-    else:
-        method(connection, sid)
-
-
-def _savepoint_rollback(method: Method, connection: Any, lazy: LazyTransaction, sid: str) -> None:
-    unsent = lazy.unsent_savepoints
-    if sid not in unsent:
-        method(connection, sid)
-        return
-    del unsent[unsent.index(sid) + 1 :]
-    if not lazy.is_waiting():
-        connection._rollback()
-
-
-_WAITING_HOOKS: dict[str, Method] = {
-    "ensure_connection": _begin_first,
-    # A cursor from before the block calls only this method.
-    "validate_no_broken_transaction": _begin_first,
-    "close_if_health_check_failed": _skip,
-    "_commit": _skip,
-    "_rollback": _skip,
-    "get_autocommit": _get_autocommit,
-    "set_autocommit": _set_autocommit,
-    "close": _close,
-}
-_SAVEPOINT_HOOKS: dict[str, Method] = {
-    "_savepoint": _savepoint,
-    "_savepoint_commit": _savepoint_commit,
-    "_savepoint_rollback": _savepoint_rollback,
-}
+    state = patches.existing_state(connection)
+    return state is not None and state.waiting is not None and state.waiting.is_waiting()

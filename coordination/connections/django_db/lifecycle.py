@@ -54,13 +54,14 @@ def reuse_connections() -> None:
     server has ended is closed, so that keeping it fails no handler.
     """
     for connection in connections.all(initialized_only=True):
-        if connection.connection is None or is_pooled(connection):
+        if patches.session_of(connection) is None or is_pooled(connection):
             continue
         options, close_at = connection.settings_dict, connection.close_at
         # Without autocommit, closing is what rolls back a handler's uncommitted writes.
         is_default = options["CONN_MAX_AGE"] == 0 and options["AUTOCOMMIT"]
-        if is_default and close_at not in (None, vars(connection).get("concord_close_at")):
-            vars(connection)["concord_close_at"] = connection.close_at = (close_at or 0) + KEEP_S
+        state = patches.state_of(connection)
+        if is_default and close_at not in (None, state.extended_close_at):
+            state.extended_close_at = connection.close_at = (close_at or 0) + KEEP_S
             vars(connection)["health_check_enabled"] |= connection.vendor != "postgresql"
         if connection.vendor == "postgresql" and _has_unexpected_input(connection.connection):
             connection.errors_occurred = True  # Django then tests it
@@ -83,12 +84,12 @@ def release_connections() -> None:
     call.
     """
     for connection in connections.all(initialized_only=True):
-        if connection.connection is not None and connection.vendor != "sqlite":
+        if patches.session_of(connection) is not None and connection.vendor != "sqlite":
             # The call has its result, and an error here means that the connection is gone anyway.
             with suppress(django.db.Error):
                 expire_if_read_only(connection)
                 connection.close_if_unusable_or_obsolete()
-            if connection.connection is not None and testmode.active():
+            if patches.session_of(connection) is not None and testmode.active():
                 _persistent.add(connection)
 
 

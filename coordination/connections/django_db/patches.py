@@ -7,24 +7,101 @@ private names used here still exist.
 
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable, Container, Mapping
 from contextlib import ContextDecorator
 from functools import cache, partial, wraps
 from pkgutil import resolve_name
+from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from asgiref.local import Local
 from django.apps import apps
 from django.core.management.commands import shell
-from django.db import connections, router
+from django.db import connections, router, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
-from django.db.backends.utils import CursorWrapper
+from django.db.backends.utils import CursorWrapper, debug_transaction
 from django.db.transaction import Atomic
+from django.db.utils import DatabaseErrorWrapper
+from django.utils.functional import SimpleLazyObject
 
 from coordination import runtime
 from coordination.connections import psycopg_patches
+from coordination.connections.django_db.connection_state import (
+    HOOKS,
+    ConnectionState,
+    Replacement,
+    TransactionStart,
+)
 
-# Commits and rollbacks
+# The hooks of a connection
+
+_hooked_backends: set[type] = set()
+_hook_lock = runtime.mutex()
+
+
+def state_of(connection: Any) -> ConnectionState:
+    """Return the connection's state. The first call creates it, and installs the hooks."""
+    state: ConnectionState | None = getattr(connection, "concord_state", None)
+    if state is None:
+        state = ConnectionState(connection.__class__)
+        if connection.vendor != "postgresql":
+            state.start = TransactionStart()
+        hook_backend(state.backend)
+        _rebind_saved_methods(connection)
+        connection.concord_state = state
+    return state
+
+
+def existing_state(connection: Any) -> ConnectionState | None:
+    """Return the connection's state if it has one, without installing anything."""
+    return getattr(connection, "concord_state", None)
+
+
+def hook_backend(backend: type) -> None:
+    """Wrap the methods in `HOOKS` on a database backend's class, once and permanently.
+
+    Django has no hook for a rollback, a savepoint, a reconnect or the first use of a transaction.
+    """
+    if backend in _hooked_backends:
+        return
+    with _hook_lock:
+        if backend not in _hooked_backends:
+            for name in HOOKS:
+                setattr(backend, name, _with_hooks(backend, name))
+            _hooked_backends.add(backend)
+
+
+def _with_hooks(backend: type[Any], name: str) -> Callable[..., Any]:
+    own_method = vars(backend).get(name)
+    innermost_first = [hook.split(".") for hook in reversed(HOOKS[name])]
+
+    @wraps(getattr(backend, name))
+    def wrapper(connection: Any, *args: Any, **kwargs: Any) -> Any:
+        if own_method is None:  # a test or a tracer may patch the base class later
+            proceed = getattr(super(backend, connection), name)
+        else:
+            proceed = MethodType(own_method, connection)
+        state = getattr(connection, "concord_state", None) or state_of(connection)
+        if state.backend is backend:  # a subclass, such as that of PostGIS, has its own wrapper
+            for layer_name, hook in innermost_first:
+                if (layer := getattr(state, layer_name)) is not None:
+                    proceed = partial(getattr(layer, hook), proceed, connection)
+        return proceed(*args, **kwargs)
+
+    return wrapper
+
+
+def _rebind_saved_methods(connection: Any) -> None:
+    """Renew the bound methods that Django's test cases save, and later leave on the instance."""
+    for name in HOOKS.keys() & vars(connection).keys():
+        found = vars(connection)[name]
+        saved = getattr(found, "wrapped", found)
+        if isinstance(saved, MethodType) and saved.__func__ is getattr(BaseDatabaseWrapper, name):
+            if saved is found:
+                delattr(connection, name)
+            else:
+                found.wrapped = MethodType(getattr(type(connection), name), connection)
 
 
 def intercept_commit(connection: BaseDatabaseWrapper, commit: Callable[[], None]) -> None:
@@ -34,82 +111,57 @@ def intercept_commit(connection: BaseDatabaseWrapper, commit: Callable[[], None]
     PREPARE TRANSACTION or with a COMMIT that Concord sends itself. Django cannot leave the block
     without committing.
     """
-    connection._commit = commit  # type: ignore[attr-defined]
+    state_of(connection).own_commit = Replacement(commit)
 
 
 def restore_commit(connection: BaseDatabaseWrapper) -> None:
     """Undo `intercept_commit`. Does nothing if the commit is not intercepted."""
-    connection.__dict__.pop("_commit", None)
+    state_of(connection).own_commit = None
 
 
 def commit_is_intercepted(using: str) -> bool:
-    """Return whether `intercept_commit` is in effect, so that `atomic()` will not send COMMIT.
+    """Return whether `intercept_commit` is in effect, so that `atomic()` will not send COMMIT."""
+    return state_of(connections[using]).own_commit is not None
 
-    That is the case while the block runs this database's part (branch) of a distributed
-    transaction.
+
+# Statements
+
+
+def run_unlogged(connection: Any, call: Callable[..., Any], *args: Any) -> Any:
+    """Run `call`, and keep its statements out of `connection.queries` and `assertNumQueries`."""
+    log = connection.queries_log
+    try:
+        connection.queries_log = deque(maxlen=log.maxlen)
+        return call(*args)
+    finally:
+        connection.queries_log = log
+
+
+def log_statement(connection: Any, sql: str) -> None:
+    """Add a statement that `atomic()` would have sent to `connection.queries`."""
+    with debug_transaction(connection, sql):
+        pass
+
+
+@cache
+def after_each_error(note: Callable[[Any, Exception], None]) -> None:
+    """Call `note(connection, error)` for each error that Django translates, permanently.
+
+    `execute_wrapper()` sees neither a failure to connect nor one while rows are fetched.
     """
-    return "_commit" in connections[using].__dict__
+    translate: Any = DatabaseErrorWrapper.__exit__
 
+    @wraps(translate)
+    def noting(self: Any, exc_type: Any, exc_value: Any, traceback: Any) -> None:
+        if exc_type is None:
+            return
+        try:
+            translate(self, exc_type, exc_value, traceback)
+        except Exception as error:
+            note(self.wrapper, error)
+            raise
 
-def intercept_on_commit(connection: BaseDatabaseWrapper, on_commit: Callable[..., None]) -> None:
-    """Replace the connection's `on_commit()`, until `restore_on_commit`.
-
-    On a connection without an open transaction, Django runs the callback at once. That is too early
-    when a participant in a distributed transaction registers a callback on a database other than
-    its own, because the distributed transaction may still abort.
-    """
-    connection.on_commit = on_commit  # type: ignore[method-assign]
-
-
-def restore_on_commit(connection: BaseDatabaseWrapper) -> None:
-    """Undo `intercept_on_commit`."""
-    # Not `__dict__.pop`: reading an instance's `__dict__` slows down all its attributes.
-    del connection.on_commit
-
-
-_hooked_classes: set[tuple[type, str]] = set()
-_hook_lock = runtime.mutex()
-
-
-def hook_backend_methods(
-    backend: type, hooks: Mapping[str, Callable[..., Any]], *, attribute: str
-) -> None:
-    """Wrap methods of a database backend's class, once and permanently.
-
-    Locks, and models that check a fencing token or a version, must learn of rollbacks, for which
-    Django has no hook.
-
-    `hooks` maps method names to replacements, and `attribute` names the connection attribute that
-    switches them on. If that attribute is missing or None, the original method runs. Otherwise
-    `hook(method, connection, value, *args, **kwargs)` runs instead, where `value` is the
-    attribute's value.
-    """
-    if (backend, attribute) in _hooked_classes:
-        return
-    with _hook_lock:
-        if (backend, attribute) not in _hooked_classes:
-            for name, hook in hooks.items():
-                setattr(backend, name, _with_hook(backend, name, hook, attribute))
-            _hooked_classes.add((backend, attribute))
-
-
-def _with_hook(
-    backend: type[Any], name: str, hook: Callable[..., Any], attribute: str
-) -> Callable[..., Any]:
-    def inherited(connection: Any, *args: Any, **kwargs: Any) -> Any:
-        # Looked up at each call, because a test or a tracer may patch the base class later.
-        return getattr(super(backend, connection), name)(*args, **kwargs)
-
-    method = vars(backend).get(name, inherited)
-
-    @wraps(getattr(backend, name))
-    def wrapper(connection: Any, *args: Any, **kwargs: Any) -> Any:
-        value = getattr(connection, attribute, None)
-        if value is None:
-            return method(connection, *args, **kwargs)
-        return hook(method, connection, value, *args, **kwargs)
-
-    return wrapper
+    DatabaseErrorWrapper.__exit__ = noting  # type: ignore[method-assign]
 
 
 @cache
@@ -138,6 +190,9 @@ class AtomicMethods(NamedTuple):
     exit: Callable[..., None]
 
 
+_sole_wrappers: list[AtomicMethods] = []
+
+
 def wrap_atomic(enter: Callable[..., None], leave: Callable[..., None]) -> None:
     """Replace the methods of `Atomic`, permanently. Each replacement first gets `AtomicMethods`.
 
@@ -155,28 +210,35 @@ def wrap_atomic(enter: Callable[..., None], leave: Callable[..., None]) -> None:
 
     Atomic.__enter__ = enter_atomic  # type: ignore[method-assign]
     Atomic.__exit__ = exit_atomic  # type: ignore[method-assign]
+    if all(type(each) is FunctionType and each.__globals__ is vars(transaction) for each in inner):
+        _sole_wrappers.append(AtomicMethods(enter_atomic, exit_atomic))
 
 
-def intercept_commit_hooks(connection: Any, after_commit: Callable[..., None]) -> None:
-    """Call `after_commit(run_hooks)` once, where Django would run the next commit's hooks."""
-    hooks = {"run_and_clear_commit_hooks": _call_after_commit}
-    hook_backend_methods(type(connection), hooks, attribute="concord_after_commit")
+def is_atomic_observed() -> bool:
+    """Return whether another library, such as an ORM cache, wraps the methods of `Atomic`."""
+    for own in _sole_wrappers:
+        if Atomic.__enter__ is own.enter and Atomic.__exit__ is own.exit:
+            return False
+    return True
+
+
+def intercept_commit_hooks(connection: Any, after_commit: Callable[[], None]) -> None:
+    """Call `after_commit` once, where Django would run the next commit's hooks."""
+    state = state_of(connection)
+
+    def call_once() -> None:
+        state.after_commit = None
+        after_commit()
+
     # Django leaves this set while a hook runs, and after one has raised. A failed COMMIT would then
     # reach `after_commit` too.
     connection.run_commit_hooks_on_set_autocommit_on = False
-    connection.concord_after_commit = after_commit
+    state.after_commit = Replacement(call_once)
 
 
 def restore_commit_hooks(connection: Any) -> None:
     """Undo `intercept_commit_hooks`, if it is in effect."""
-    connection.concord_after_commit = None
-
-
-def _call_after_commit(
-    method: Callable[[Any], None], connection: Any, after_commit: Callable[..., None]
-) -> None:
-    restore_commit_hooks(connection)
-    after_commit(partial(method, connection))
+    state_of(connection).after_commit = None
 
 
 @cache
@@ -216,15 +278,15 @@ def around_schema_changes(context: Callable[[], ContextDecorator]) -> None:
             setattr(owner, name, context()(getattr(owner, name)))
 
 
-_own_atomic_state: dict[str, None] = {}
+class AtomicState(NamedTuple):
+    """Django's record of a connection's `atomic()` blocks, and the layers that belong to them."""
+
+    attributes: dict[str, Any]
+    levels: Any
+    events: Any
 
 
-def add_atomic_state(attribute: str) -> None:
-    """Let `take_atomic_state` cover one of Concord's attributes, which is None by default."""
-    _own_atomic_state[attribute] = None
-
-
-def take_atomic_state(connection: Any) -> dict[str, Any]:
+def take_atomic_state(connection: Any) -> AtomicState:
     """Make a connection forget its `atomic()` blocks. Return them for `restore_atomic_state`.
 
     Django refuses to connect, begin or commit inside a block.
@@ -235,17 +297,29 @@ def take_atomic_state(connection: Any) -> dict[str, Any]:
         "atomic_blocks": [],
         "savepoint_ids": [],
         "run_on_commit": [],
-        **_own_atomic_state,
     }
     attributes = vars(connection)
-    state = {name: attributes.get(name) for name in outside}
+    state = state_of(connection)
+    taken = AtomicState({name: attributes[name] for name in outside}, state.levels, state.events)
+    state.levels = None
+    state.events = None
     attributes.update(outside)
-    return state
+    return taken
 
 
-def restore_atomic_state(connection: Any, state: Mapping[str, Any]) -> None:
+def restore_atomic_state(connection: Any, taken: AtomicState) -> None:
     """Undo `take_atomic_state`."""
-    vars(connection).update(state, autocommit=False)
+    state = state_of(connection)
+    state.levels = taken.levels
+    state.events = taken.events
+    vars(connection).update(taken.attributes, autocommit=False)
+
+
+class _FutureSession(SimpleLazyObject):  # type: ignore[type-arg]
+    """A driver's connection that is opened by its first use."""
+
+    def __bool__(self) -> bool:
+        return True
 
 
 class _SessionOnAccess:
@@ -254,17 +328,26 @@ class _SessionOnAccess:
     def __get__(self, connection: Any, owner: type) -> Any:
         if connection is None:
             return None
-        restore_session_attribute(connection)
-        connection.ensure_connection()
-        return connection.connection
+        waiting = state_of(connection).waiting
+        if waiting is None:
+            return None
+        if waiting.is_use_expected:
+            return _open_session(connection)
+        return _FutureSession(partial(_open_session, connection))
+
+
+def _open_session(connection: Any) -> Any:
+    connection.ensure_connection()
+    return connection.connection
 
 
 def connect_on_session_access(connection: Any) -> None:
-    """Connect when `connection.connection` is read, until `restore_session_attribute`.
+    """Connect when `connection.connection` is used, until `restore_session_attribute`.
 
-    Inside `atomic()`, code may expect the driver's connection there without having sent a query.
+    Inside `atomic()`, code may expect the driver's connection there without having sent a query,
+    or take None to mean that no transaction is open.
     """
-    if session_of(connection) is None:
+    if vars(connection).get("connection") is None:
         if "connection" not in vars(BaseDatabaseWrapper):
             BaseDatabaseWrapper.connection = _SessionOnAccess()
         vars(connection).pop("connection", None)
@@ -280,38 +363,20 @@ def session_of(connection: Any) -> Any:
     return vars(connection).get("connection")
 
 
-# Connections in pipeline mode
-
-
-def intercept_use(connection: BaseDatabaseWrapper, ensure_connection: Callable[[], None]) -> None:
-    """Replace the connection's `ensure_connection()`, until `restore_use` is called.
-
-    Django calls that method before every use of the connection. The replacement can thus wait for
-    Concord's pending replies first, because Django's cursors fail in libpq's pipeline mode.
-    """
-    connection.ensure_connection = ensure_connection  # type: ignore[method-assign]
-
-
-def intercept_close(connection: BaseDatabaseWrapper, close: Callable[[], None]) -> None:
-    """Replace the connection's `close()`, until `restore_close`.
-
-    This lets Concord wait for pending replies first: a pool discards a connection that is still
-    busy.
-    """
-    connection.close = close  # type: ignore[method-assign]
-
-
-def restore_use(connection: BaseDatabaseWrapper) -> None:
-    """Undo `intercept_use`, if it is in effect."""
-    connection.__dict__.pop("ensure_connection", None)
-
-
-def restore_close(connection: BaseDatabaseWrapper) -> None:
-    """Undo `intercept_close`, if it is in effect."""
-    connection.__dict__.pop("close", None)
-
-
 # Additional connections
+
+
+def skip_ensure_connection(connection: BaseDatabaseWrapper) -> None:
+    """Disable `ensure_connection()` on a connection object that Concord created and opens itself.
+
+    Test runners block that method, but leases are still renewed between tests.
+    """
+    connection.ensure_connection = lambda: None  # type: ignore[method-assign]
+
+
+def restore_ensure_connection(connection: BaseDatabaseWrapper) -> None:
+    """Undo `skip_ensure_connection`."""
+    del connection.ensure_connection
 
 
 def set_connection(alias: str, connection: BaseDatabaseWrapper) -> None:
@@ -335,7 +400,6 @@ def detach_session(connection: Any) -> dict[str, Any]:
         "autocommit": connection.autocommit,
         "isolation_level": getattr(connection, "isolation_level", None),
         "pg_version": connection.connection.info.server_version,
-        "concord_pipeline": vars(connection).pop("concord_pipeline", None),
     }
     psycopg_patches.restore_wait(connection.connection)  # this thread's deadline
     drop_session(connection)
@@ -373,17 +437,6 @@ def set_driver(connection: BaseDatabaseWrapper, driver: object) -> None:
 def restore_driver(connection: BaseDatabaseWrapper) -> None:
     """Undo `set_driver`, if it is in effect."""
     connection.__dict__.pop("Database", None)
-
-
-def intercept_connect(connection: BaseDatabaseWrapper, connect: Callable[[], None] | None) -> None:
-    """Replace the connection's `connect()`, or restore it if `connect` is None.
-
-    Django reconnects by itself, as after a failed rollback, and a deadline must cover that too.
-    """
-    if connect is None:
-        connection.__dict__.pop("connect", None)
-    else:
-        connection.connect = connect  # type: ignore[method-assign]
 
 
 # Migrations

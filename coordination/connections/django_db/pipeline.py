@@ -15,7 +15,6 @@ import select
 from collections import deque
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
 import psycopg
@@ -27,6 +26,7 @@ from psycopg.pq.abc import PGresult
 
 from coordination.connections import sqlstates
 from coordination.connections.django_db import isolation, lost_sessions, patches
+from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.errors import ConnectionLost, discard, translate_error
 from coordination.connections.django_db.lifecycle import is_pooled
 from coordination.connections.django_db.polling import poll_until
@@ -40,6 +40,10 @@ PREPARED_MAX = 100
 IN_BLOCK = (TransactionStatus.INTRANS, TransactionStatus.INERROR)
 STANDALONE = ("COMMIT PREPARED", "ROLLBACK PREPARED")
 """Commands that PostgreSQL rejects after another statement in the same transaction."""
+
+REACH_TABLES = """
+CASE WHEN to_regclass('concord_witness') IS NULL THEN set_config('search_path', NULL, true) END"""
+"""An SQL expression that resets for one transaction a `search_path` that hides Concord's tables."""
 
 PreparedKey = tuple[bytes, tuple[int, ...]]
 """The identity of a prepared statement: its text and its parameter types."""
@@ -86,11 +90,11 @@ class StatementBatch:
         return self.results
 
 
-_LIMIT_LOCK_WAITS: PreparedKey = (
-    lost_sessions.marked(b"SELECT set_config('lock_timeout', $1, true)"),
+_SET_UP: PreparedKey = (
+    lost_sessions.marked(f"SELECT set_config('lock_timeout', $1, true), {REACH_TABLES}".encode()),
     (psycopg.postgres.types["text"].oid,),
 )
-"""`lost_sessions.limit_lock_waits` with a parameter, so that it can be prepared."""
+"""`lost_sessions.limit_lock_waits` with a parameter, so that it can be prepared, and the path."""
 
 
 class Pipeline:
@@ -114,11 +118,6 @@ class Pipeline:
         # Set only while a batch is pending. A permanent reference cycle with Django's wrapper would
         # keep a finished thread's connection open until the next garbage collection.
         self._connection: BaseDatabaseWrapper | None = None
-
-    @property
-    def is_in_use(self) -> bool:
-        """Return whether a batch may be pending."""
-        return self._connection is not None
 
     def send(
         self,
@@ -183,12 +182,10 @@ class Pipeline:
             self.abort(error)
             raise
 
-    def finish(self) -> None:
-        """Wait for all pending batches, so that other code can use the connection."""
-        connection = self._connection
-        assert connection is not None
+    def drain_first(self, proceed: Proceed, _connection: BaseDatabaseWrapper) -> None:
+        """Wait for all pending batches, because Django's cursors fail in pipeline mode."""
         self.drain()
-        connection.ensure_connection()
+        proceed()
 
     def drain(self) -> None:
         """Wait for all pending batches. If they fail, the connection is closed and not reopened."""
@@ -211,15 +208,11 @@ class Pipeline:
             discard(connection)
         self._fail_pending(lost)
 
-    def _finish_and_close(self, connection: BaseDatabaseWrapper) -> None:
-        """Wait for the results of all pending batches, then close the Django connection.
-
-        The wait is needed because a pool discards a connection that is returned while still busy.
-        """
-        patches.restore_close(connection)
-        if self._pending and not self.raw.closed:
+    def close(self, proceed: Proceed, connection: BaseDatabaseWrapper) -> None:
+        """Wait for all pending batches first if there is a pool, which discards a busy session."""
+        if self._pending and not self.raw.closed and is_pooled(connection):
             wait(self._pending[-1])
-        connection.close()
+        proceed()
 
     def _set_up_transaction(self, batch: StatementBatch, using: str) -> None:
         """Send the statements that precede a batch which is its own transaction."""
@@ -231,7 +224,7 @@ class Pipeline:
             self._pgconn.send_query_params(isolation.SHOW_DEFAULT.encode(), None)
         left_ms = max(0, int((deadlines.cap(batch.deadline) - clock.monotonic()) * 1000))
         limit = b"%d" % lost_sessions.lock_timeout_ms(left_ms)
-        self._send(batch, _LIMIT_LOCK_WAITS, [limit], keeps_result=False)
+        self._send(batch, _SET_UP, [limit], keeps_result=False)
         for sql in lost_sessions.end_if_due(using):
             batch.expected.append(False)
             self._pgconn.send_query_params(lost_sessions.marked(sql.encode()), None)
@@ -241,10 +234,7 @@ class Pipeline:
         if len(self._pending) > 1:
             return True
         self._in_block = self._pgconn.transaction_status != TransactionStatus.IDLE
-        # Every other user of the connection, including Django's cursors, calls this first.
-        patches.intercept_use(connection, self.finish)
-        if is_pooled(connection):
-            patches.intercept_close(connection, partial(self._finish_and_close, connection))
+        patches.state_of(connection).pending = self
         self._pgconn.enter_pipeline_mode()
         return not self._in_block
 
@@ -320,8 +310,11 @@ class Pipeline:
             self._pending.popleft().fail(lost)
         self.deadline = math.inf
         if self._connection is not None:
-            patches.restore_use(self._connection)
-            patches.restore_close(self._connection)
+            state = patches.state_of(self._connection)
+            if state.pending is self:
+                state.pending = None
+            if lost is not None and state.member is not None:
+                state.member.note_error(lost)
             self._connection = None
 
     def _read_result(self, result: PGresult, status: int) -> StatementResult:

@@ -5,11 +5,9 @@ snapshot of its first query. The start of the transaction is a lower bound for t
 """
 
 import math
-from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from typing import Any
-from weakref import WeakKeyDictionary
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -23,8 +21,6 @@ from coordination.runtime import clock
 
 _SNAPSHOT_LEVELS = ("repeatable read", "serializable")
 _AGE = "SELECT extract(epoch FROM clock_timestamp() - transaction_timestamp())"
-
-_started_at: WeakKeyDictionary[BaseDatabaseWrapper, float] = WeakKeyDictionary()
 
 
 def track_transactions() -> None:
@@ -55,16 +51,7 @@ def _track_engine(engine: str) -> None:
     with suppress(ImproperlyConfigured):  # an unused alias may lack its driver
         backend = load_backend(engine).DatabaseWrapper
         if backend.vendor != "postgresql":
-            # Every connection has that attribute, so the hook is always on.
-            patches.hook_backend_methods(backend, {"set_autocommit": _record}, attribute="vendor")
-
-
-def _record(
-    method: Callable[..., None], connection: Any, _: str, *args: Any, **kwargs: Any
-) -> None:
-    if connection.autocommit or connection.connection is None:
-        _started_at[connection] = clock.monotonic()
-    method(connection, *args, **kwargs)
+            patches.hook_backend(backend)
 
 
 def _snapshot_of(connection: Any) -> float | None:
@@ -75,7 +62,8 @@ def _snapshot_of(connection: Any) -> float | None:
         has_snapshot = _query(connection, "PRAGMA journal_mode") == "wal"
     else:
         has_snapshot = getattr(connection, "isolation_level", None) != "read committed"
-    return _started_at.get(connection, -math.inf) if has_snapshot else None
+    start = patches.state_of(connection).start
+    return start.at if has_snapshot and start is not None else None
 
 
 def _postgresql_snapshot(connection: BaseDatabaseWrapper) -> float | None:

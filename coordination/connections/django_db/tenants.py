@@ -18,6 +18,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.utils import load_backend
 
+from coordination.connections.django_db import patches
 from coordination.connections.django_db.async_connection_thread import (
     blocks_orm_thread,
     is_in_request,
@@ -65,7 +66,7 @@ def reach_public_schema(connection: Any) -> None:
     shared and may still have another thread's path.
     """
     # django-tenants sets the path for each cursor. Until then only "public" is on it.
-    is_shared = getattr(connection, "concord_loan", None) is not None
+    is_shared = patches.state_of(connection).loan is not None
     if not connection.search_path_set_schemas and (is_shared or public_schema() != "public"):
         connection.cursor().close()
 

@@ -26,6 +26,11 @@ def wraps(connection: BaseDatabaseWrapper) -> bool:
     return bool(blocks) and getattr(blocks[0], "_from_testcase", False)
 
 
+def forbids(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether the running test has left this database out of its `databases`."""
+    return type(connection.connect).__name__ == "_DatabaseFailure"
+
+
 def is_innermost(using: str) -> bool:
     """Return whether a `TestCase` has a transaction open and the code under test has none."""
     return wraps_directly(connections[using])

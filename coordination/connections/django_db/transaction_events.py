@@ -2,7 +2,7 @@
 
 `on_commit()` alone is not enough. Django has no hook for a rollback or for the moment before a
 commit, skips the remaining callbacks if one raises, and runs none under manual transaction
-management. This module therefore wraps the methods of a backend, on its first use.
+management. `TransactionEvents` is therefore a layer of the connection's hooks.
 """
 
 import logging
@@ -15,11 +15,9 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.pq import TransactionStatus
 
 from coordination.connections.django_db import lazy_transaction, patches
+from coordination.connections.django_db.connection_state import Proceed
 
 logger = logging.getLogger("django.db.backends.base")  # where Django reports a failed hook
-
-_EVENTS = "concord_transaction_events"
-patches.add_atomic_state(_EVENTS)
 
 CommitHook = tuple[set[str], Callable[[], object], bool]
 """Django's record of an `on_commit()` call: the open savepoints, the callback and `robust`."""
@@ -101,20 +99,99 @@ class TransactionEvents:
         self.end_callbacks = []
         return callbacks
 
+    # Hooks
+
+    def commit(self, proceed: Proceed, connection: Any) -> None:
+        """Announce the commit, and report its result to the tracker."""
+        if connection.in_atomic_block:
+            proceed()  # which Django refuses
+            return
+        committed = False
+        try:
+            announce_commit(connection)
+            will_roll_back = self.tracker is not None and has_failed(connection)
+            proceed()
+            committed = not will_roll_back
+        finally:
+            # An unknown outcome counts as a rollback. At worst, the next save raises a needless
+            # conflict.
+            self._finish_tracker(committed=committed)
+        self._end_if_manual(connection)
+
+    def rollback(self, proceed: Proceed, connection: Any) -> None:
+        """Report the rollback to the tracker."""
+        if not connection.in_atomic_block:
+            self._finish_tracker(committed=False)
+        proceed()
+        self._end_if_manual(connection)
+
+    def set_autocommit(self, proceed: Proceed, connection: Any, *args: Any, **kwargs: Any) -> None:
+        """Run the end callbacks. The outermost `atomic()` calls this last, and runs hooks in it."""
+        turns_on = args[0] if args else kwargs.get("autocommit")
+        if connection.in_atomic_block or not turns_on:
+            proceed(*args, **kwargs)
+            return
+        callbacks = self.end_callbacks
+        try:
+            self.end_callbacks = []  # an `on_commit` callback may begin a transaction
+            proceed(*args, **kwargs)
+        finally:
+            _run(callbacks)
+
+    def close(self, proceed: Proceed, connection: Any) -> None:
+        """Run the end callbacks if closing has ended a transaction."""
+        try:
+            proceed()
+        finally:
+            # Django does not close an in-memory SQLite database.
+            is_closed = patches.session_of(connection) is None or connection.closed_in_transaction
+            if is_closed and not lazy_transaction.is_waiting(connection):
+                _run(self.take_end_callbacks())
+
+    def end_session(self, proceed: Proceed, _connection: Any) -> Any:
+        """Report to the tracker that its session is gone."""
+        self._finish_tracker(committed=False)
+        return proceed()
+
+    def savepoint(self, proceed: Proceed, _connection: Any) -> Any:
+        """Report the savepoint to the tracker."""
+        sid = proceed()
+        if self.tracker is not None:
+            self.tracker.savepoint(sid)
+        return sid
+
+    def savepoint_rollback(self, proceed: Proceed, _connection: Any, sid: str) -> None:
+        """Run the end callbacks that were registered inside the savepoint."""
+        if self.tracker is not None:
+            self.tracker.roll_back_to(sid)
+        proceed(sid)
+        callbacks = self.end_callbacks
+        _run([callback for callback in callbacks if sid in callback.savepoints])
+        callbacks[:] = [callback for callback in callbacks if sid not in callback.savepoints]
+
+    def _end_if_manual(self, connection: Any) -> None:
+        # If autocommit is off, no call of `set_autocommit` follows.
+        if not connection.commit_on_exit:
+            _run(self.take_end_callbacks())
+
+    def _finish_tracker(self, *, committed: bool) -> None:
+        if (tracker := self.take_tracker()) is not None:
+            tracker.finish(committed=committed)
+
 
 def of(connection: BaseDatabaseWrapper) -> TransactionEvents:
     """Return the connection's subscribers, and start listening if this is the first call."""
-    events: TransactionEvents | None = getattr(connection, _EVENTS, None)
-    if events is None:
-        patches.hook_backend_methods(type(connection), _HOOKS, attribute=_EVENTS)
-        events = TransactionEvents()
-        setattr(connection, _EVENTS, events)
+    state = patches.state_of(connection)
+    if state.events is None:
+        state.events = TransactionEvents()
+    events: TransactionEvents = state.events
     return events
 
 
 def group_of(connection: BaseDatabaseWrapper) -> CommitGroup | None:
     """Return the block that has the connection, or None."""
-    events: TransactionEvents | None = getattr(connection, _EVENTS, None)
+    state = patches.existing_state(connection)
+    events: TransactionEvents | None = None if state is None else state.events
     return None if events is None else events.group
 
 
@@ -173,26 +250,6 @@ class DetachedCallbacks:
             _run(self.end_callbacks)
 
 
-Method = Callable[..., Any]
-
-
-def _commit(commit: Method, connection: Any, events: TransactionEvents) -> None:
-    if connection.in_atomic_block:
-        commit(connection)  # which Django refuses
-        return
-    committed = False
-    try:
-        announce_commit(connection)
-        will_roll_back = events.tracker is not None and has_failed(connection)
-        commit(connection)
-        committed = not will_roll_back
-    finally:
-        # An unknown outcome counts as a rollback. At worst, the next save raises a needless
-        # conflict.
-        _finish_tracker(events, committed=committed)
-    _end_if_manual(connection, events)
-
-
 def has_failed(connection: Any) -> bool:
     """Return whether PostgreSQL will answer COMMIT with a rollback, which it does silently."""
     raw = patches.session_of(connection)
@@ -201,88 +258,8 @@ def has_failed(connection: Any) -> bool:
     return bool(raw.pgconn.transaction_status == TransactionStatus.INERROR)
 
 
-def _rollback(rollback: Method, connection: Any, events: TransactionEvents) -> None:
-    if not connection.in_atomic_block:
-        _finish_tracker(events, committed=False)
-    rollback(connection)
-    _end_if_manual(connection, events)
-
-
-def _end_if_manual(connection: Any, events: TransactionEvents) -> None:
-    # If autocommit is off, no call of `set_autocommit` follows.
-    if not connection.commit_on_exit:
-        _run(events.take_end_callbacks())
-
-
-def _set_autocommit(
-    method: Method, connection: Any, events: TransactionEvents, *args: Any, **kwargs: Any
-) -> None:
-    """Django calls this last in the outermost `atomic()`, and runs `on_commit` callbacks in it."""
-    turns_on = args[0] if args else kwargs.get("autocommit")
-    if connection.in_atomic_block or not turns_on:
-        method(connection, *args, **kwargs)
-        return
-    callbacks = events.end_callbacks
-    try:
-        events.end_callbacks = []  # an `on_commit` callback may begin a transaction
-        method(connection, *args, **kwargs)
-    finally:
-        _run(callbacks)
-
-
-def _close(close: Method, connection: Any, events: TransactionEvents) -> None:
-    try:
-        close(connection)
-    finally:
-        # Django does not close an in-memory SQLite database.
-        is_closed = connection.connection is None or connection.closed_in_transaction
-        if is_closed and not lazy_transaction.is_waiting(connection):
-            _run(events.take_end_callbacks())
-
-
-def _end_session(method: Method, connection: Any, events: TransactionEvents) -> Any:
-    _finish_tracker(events, committed=False)
-    return method(connection)
-
-
-def _savepoint(savepoint: Method, connection: Any, events: TransactionEvents) -> Any:
-    sid = savepoint(connection)
-    if events.tracker is not None:
-        events.tracker.savepoint(sid)
-    return sid
-
-
-def _savepoint_rollback(
-    roll_back: Method, connection: Any, events: TransactionEvents, sid: str
-) -> None:
-    if events.tracker is not None:
-        events.tracker.roll_back_to(sid)
-    roll_back(connection, sid)
-    callbacks = events.end_callbacks
-    _run([callback for callback in callbacks if sid in callback.savepoints])
-    callbacks[:] = [callback for callback in callbacks if sid not in callback.savepoints]
-
-
-def _finish_tracker(events: TransactionEvents, *, committed: bool) -> None:
-    tracker = events.take_tracker()
-    if tracker is not None:
-        tracker.finish(committed=committed)
-
-
 def _run(callbacks: Sequence[EndCallback]) -> None:
     if callbacks:
         with ExitStack() as stack:  # runs them all, even if one raises
             for callback in reversed(callbacks):
                 stack.callback(callback)
-
-
-_HOOKS: dict[str, Method] = {
-    "commit": _commit,
-    "rollback": _rollback,
-    "set_autocommit": _set_autocommit,
-    "close": _close,
-    "_close": _end_session,
-    "connect": _end_session,
-    "savepoint": _savepoint,
-    "savepoint_rollback": _savepoint_rollback,
-}

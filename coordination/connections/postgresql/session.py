@@ -114,8 +114,7 @@ def _private_wrapper(alias: str, driver: DeadlineDriver) -> Iterator[Any]:
     # psycopg_pool rotates passwords through a custom connection class.
     driver.connection_class = pool.get("connection_class") if isinstance(pool, dict) else None
     patches.set_driver(wrapper, driver)
-    # Test runners block `ensure_connection`, but leases are still renewed between tests.
-    patches.intercept_use(wrapper, lambda: None)
+    patches.skip_ensure_connection(wrapper)
     previous = [each for each in connections.all(initialized_only=True) if each.alias == alias]
     patches.set_connection(alias, wrapper)  # receivers often use `django.db.connection`
     try:
@@ -125,5 +124,5 @@ def _private_wrapper(alias: str, driver: DeadlineDriver) -> Iterator[Any]:
             patches.set_connection(alias, previous[0])
         else:
             patches.unset_connection(alias)
-        patches.restore_use(wrapper)
+        patches.restore_ensure_connection(wrapper)
         wrapper.close()

@@ -20,7 +20,7 @@ from django.db import connections
 
 from coordination import runtime
 from coordination.connections.database_errors import ErrorKind, classify
-from coordination.connections.django_db import database
+from coordination.connections.django_db import database, patches
 from coordination.connections.sqlite.sidecar import (
     file_identity,
     is_in_memory,
@@ -208,9 +208,10 @@ def close_replaced_files() -> None:
             name = str(connection.settings_dict["NAME"])
             path = unquote(urlsplit(name).path) if name.startswith("file:") else name
             identity = file_identity(Path(path))
-            if connection.__dict__.get("concord_file") != identity:
+            state = patches.state_of(connection)
+            if state.file_identity != identity:
                 connection.close()
-            connection.__dict__["concord_file"] = identity
+            state.file_identity = identity
 
 
 def _execute_waiting(raw: sqlite3.Connection, statement: str, wait_ms: int) -> None:

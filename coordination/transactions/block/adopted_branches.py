@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import django.db
 
-from coordination.connections.django_db import lost_sessions
+from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import is_connection_error
@@ -71,6 +71,13 @@ def commit_last_resource(work: BranchWork, member: BlockDatabase) -> BranchBallo
 
     Raises BranchBusy or InDoubt if the result of the commit is unknown.
     """
+    ballot: BranchBallot = patches.run_unlogged(
+        member.connection, _commit_with_barrier, work, member
+    )
+    return ballot
+
+
+def _commit_with_barrier(work: BranchWork, member: BlockDatabase) -> BranchBallot:
     member.resume()
     limit_ms = max(1, work.remaining_ms)
     try:

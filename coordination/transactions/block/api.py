@@ -75,9 +75,7 @@ class DistributedAtomic:
             name = self.name or labels.of_caller(sys._getframe(1))
             block = OpenBlock(name=name, deadline_ms=self.deadline_ms)
         elif self.durable:
-            raise RuntimeError(
-                "A durable atomic block cannot be nested within another atomic block."
-            )
+            raise block.nested_durable_error()
         handle = block.handle
         block.enter(self.aliases, savepoint=self.savepoint)
         return handle
@@ -88,9 +86,10 @@ class DistributedAtomic:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        block = open_block.of(connections[self.aliases[0]])
+        connection = connections[self.aliases[0]]
+        block = open_block.of(connection)
         if block is not None:  # a child that was forked inside the block has new connections
-            block.exit(error)
+            block.exit(connection.alias, error)
 
 
 def distributed_atomic(

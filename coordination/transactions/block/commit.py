@@ -31,7 +31,8 @@ from coordination.kernel.names import Name
 from coordination.runtime import clock, deadlines
 from coordination.transactions.block import adopted_branches, in_place
 from coordination.transactions.block.adopted_branches import AdoptedAttempt
-from coordination.transactions.block.databases import BlockDatabase, WriteStatus
+from coordination.transactions.block.databases import BlockDatabase
+from coordination.transactions.block.inspection import WriteStatus
 from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.client.driver import TransactionDriver
 from coordination.transactions.client.enlistment_rules import EnlistmentRules

@@ -1,73 +1,52 @@
 """One database of an open block: its `atomic()` levels, and whether it was written."""
 
-import re
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import dataclass
-from functools import lru_cache
-from typing import Any
-from weakref import WeakKeyDictionary
+from functools import cached_property, partial
+from typing import Any, Protocol
 
 import django.db
 from django.db import connections, transaction
 
-from coordination.connections.database_errors import ErrorKind, classify
-from coordination.connections.django_db import atomic_blocks, database, patches, testcase
+from coordination.connections import sqlstates
+from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
+from coordination.connections.django_db import (
+    atomic_blocks,
+    database,
+    patches,
+    testcase,
+    transaction_events,
+)
 from coordination.connections.django_db.deadlines import (
-    cancel_running_statement,
     clear_block_limit,
     statement_deadline,
-    translate_timeouts,
 )
-from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.lazy_transaction import LazyTransaction
 from coordination.connections.django_db.lifecycle import expire_if_read_only
-from coordination.connections.django_db.pending_query import PendingQuery, quote
-from coordination.connections.django_db.transaction_events import CommitHook
+from coordination.connections.django_db.transaction_events import CommitGroup, CommitHook
 from coordination.connections.shared_connections import borrowed_sessions
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
+from coordination.transactions.block.inspection import Inspector
 from coordination.transactions.branches.xa_attempt import MustRollBack
-
-# Only the role that prepares a branch may finish it, so that must be the session's usual role.
-_SETS_ROLE = re.compile(r"\s*(SET\s+(LOCAL\s+)?ROLE|SELECT\s+set_config)", re.IGNORECASE)
-# Deferred triggers belong to the project, so they run before its settings are reset. A setting is
-# reset, for this transaction, only if it would hide Concord's tables or weaken the commit.
-_INSPECT = f"""
-SET CONSTRAINTS ALL IMMEDIATE;
-SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
-    current_setting('max_prepared_transactions') <> '0',
-    current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
-    EXISTS (SELECT FROM pg_foreign_table), pg_backend_pid(),
-    CASE WHEN to_regclass('concord_witness') IS NULL THEN set_config('search_path', NULL, true) END,
-    CASE WHEN {{resets_role}}
-        OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
-        THEN set_config('role', {{role}}, true) END,
-    {MAKE_DURABLE}"""  # noqa: S608
-# A write to a foreign table assigns no transaction id. Only its lock shows it, as in the SQL
-# function `concord_reject_foreign_writes`, whose error would also stop a commit of one database.
-_FIND_FOREIGN_WRITE = """
-SELECT c.oid::regclass::text FROM pg_locks l
-    JOIN pg_foreign_table f ON f.ftrelid = l.relation JOIN pg_class c ON c.oid = l.relation
-WHERE l.pid = pg_backend_pid() AND (l.mode = 'RowExclusiveLock'
-    OR l.mode = 'AccessExclusiveLock' AND age(c.xmin) > 0 AND age(f.xmin) > 0) LIMIT 1"""
-_CAN_PREPARE = "SELECT current_setting('max_prepared_transactions') <> '0'"
-
-# The setting changes only with a restart.
-_can_prepare_by_session: WeakKeyDictionary[Any, bool] = WeakKeyDictionary()
+from coordination.transactions.core.block_states import (
+    ENDED,
+    JOINED,
+    RELEASED,
+    REOPENED,
+    SUSPENDED,
+    UNUSED,
+    DatabaseState,
+    move,
+)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WriteStatus:
-    """What the commit needs to know about a database's open transaction."""
+class Block(Protocol):
+    """What a database reports to its block."""
 
-    is_written: bool
-    can_prepare: bool = False
-    is_read_committed: bool = False
-    foreign_table: str | None = None
-    """A foreign table that the transaction has written to."""
-    session_pid: int | None = None
-    """The server's process for this session, unless a pooler hides it."""
+    def on_join(self, member: "BlockDatabase") -> None: ...
+
+    def on_statement(self, member: "BlockDatabase") -> None: ...
 
 
 class BlockDatabase:
@@ -75,23 +54,24 @@ class BlockDatabase:
 
     Django's `atomic()` levels are open from the block's start to its end. The real transaction may
     be shorter: it begins with the first use, and a shared commit ends it before they are left.
+    `core.block_states` has the states.
     """
 
     def __init__(
-        self,
-        connection: Any,
-        *,
-        is_listed: bool,
-        is_lazy: bool,
-        on_join: Callable[["BlockDatabase"], None],
+        self, connection: Any, block: Block, *, is_listed: bool, is_lazy: bool, is_follower: bool
     ) -> None:
         self.alias: str = connection.alias
         self.connection = connection
+        self.state: DatabaseState = UNUSED
+        self._layers = patches.state_of(connection)
+        self.events = self._layers.events or transaction_events.of(connection)
         self.is_listed = is_listed
         """Whether ATOMIC_DATABASES has the database."""
+        self.is_follower = is_follower
+        """Whether only that setting has put the database into the block."""
         self.is_in_test_case = testcase.wraps(connection)
-        self.has_seen_write = False
-        """Whether the text of a statement showed a write. PostgreSQL itself knows of more."""
+        self.written_depth = 0
+        """The deepest open level in which the text of a statement showed a write."""
         self.has_messages = False
         """Whether the block's messages and tasks are here. Known only when the block ends."""
         self.may_be_durable = False
@@ -99,28 +79,59 @@ class BlockDatabase:
         self.refusal: Exception | None = None
         """The error with which the database refused that statement."""
         self.statement_started = 0.0
-        self.inspection: PendingQuery | None = None
-        self.was_ended = False
-        """Whether the transaction has ended before Django's outermost level."""
         self.hooks: list[CommitHook] = []
         """The hooks of a transaction that is ending. Django forgets them if the session is lost."""
         self.entry_hooks: list[CommitHook] = []
         """The hooks that wrappers of `Atomic` registered when the outermost level was entered."""
-        self._first_role: str | None = None
+        self._block: Block | None = block
+        self._error: BaseException | None = None
+        self._older_rollback_error = connection.rollback_exc
         self._first_row_changes = 0
         self._first_needs_rollback = connection.needs_rollback
         self._exits: list[Callable[..., object]] = []
-        self._atomic_state: dict[str, Any] | None = None
+        self._hidden_level: patches.AtomicState | None = None
+        self._unlogged_end: str | None = None
         self._spare: ExitStack | None = None
-        self._on_join: Callable[[BlockDatabase], None] | None = on_join
         self._lazy: LazyTransaction | None = None
         if is_lazy:
             self._postpone()
 
+    def attach(self, group: CommitGroup, levels: object) -> None:
+        """Route the connection's hooks, statements and errors to the block."""
+        self.events.group = group
+        self.events.is_follower = self.is_follower
+        self._layers.levels = levels
+        self._layers.member = self
+
+    def detach(self) -> None:
+        """Let the connection act by itself again."""
+        self.events.group = None
+        self.events.is_follower = False
+        self._layers.levels = None
+        self._layers.member = None
+        self._block = None
+
+    @cached_property
+    def inspector(self) -> Inspector:
+        """The queries about the transaction."""
+        return Inspector(self.connection)
+
     @property
     def has_joined(self) -> bool:
         """Return whether the real transaction is open."""
-        return not self.was_ended and (self._lazy is None or not self._lazy.is_waiting())
+        if self.state is UNUSED and self._lazy is not None:
+            self._lazy.is_waiting()  # which notices a statement that has bypassed Django
+        return self.state in (JOINED, SUSPENDED)
+
+    @property
+    def was_ended(self) -> bool:
+        """Return whether the real transaction has ended."""
+        return self.state in (ENDED, REOPENED, RELEASED)
+
+    @property
+    def has_seen_write(self) -> bool:
+        """Return whether the text of a statement showed a write. PostgreSQL knows of more."""
+        return self.written_depth > 0
 
     @property
     def is_used(self) -> bool:
@@ -143,13 +154,14 @@ class BlockDatabase:
             return
         if not self.is_listed or self.is_in_test_case or self.connection.vendor == "sqlite":
             self._lazy.begin()  # SQLite's BEGIN IMMEDIATE also serves as a lock
-        elif not self.has_joined:
-            patches.connect_on_session_access(self.connection)
+        else:
+            self._lazy.is_use_expected = True
 
     def _postpone(self) -> None:
         self._lazy = LazyTransaction(
-            self.connection, self._note_join, is_nested=self.is_in_test_case
+            self.connection, self._note_join, self._undo_join, is_nested=self.is_in_test_case
         )
+        self._lazy.logs_transaction = not self.is_follower
 
     def _stop_postponing(self) -> None:
         if self._lazy is not None:
@@ -157,9 +169,17 @@ class BlockDatabase:
             self._lazy = None
 
     def _note_join(self) -> None:
+        if self.state is not UNUSED:  # a library's hook uses a reopened level
+            return
+        self.state = move(self.state, JOINED)
+        self._error = None
         self._first_row_changes = self._row_changes
-        if self._on_join is not None:
-            self._on_join(self)
+        if self._block is not None:
+            self._block.on_join(self)
+
+    def _undo_join(self) -> None:
+        if self.state is JOINED:
+            self.state = move(self.state, UNUSED)
 
     @property
     def _row_changes(self) -> int:
@@ -169,64 +189,40 @@ class BlockDatabase:
     def watch_statement(self, sql: object) -> None:
         """Note what a statement may change, before it runs."""
         self.statement_started = clock.monotonic()
-        may_set_role = self._first_role is None and isinstance(sql, str) and _SETS_ROLE.match(sql)
-        if may_set_role and self.connection.vendor == "postgresql":
-            (self._first_role,) = atomic_blocks.run_unobserved(self.connection, "SHOW role")
-        if not self.has_seen_write and isinstance(sql, str):
-            if self.connection.vendor == "postgresql":  # where this is only a hint
-                self.has_seen_write = sql.startswith(("INSERT", "UPDATE", "DELETE"))
-            else:
-                self.has_seen_write = sql_write_detection.writes(sql)
+        if self._block is not None:
+            self._block.on_statement(self)
+        if not isinstance(sql, str):
+            return
+        if self.connection.vendor == "postgresql":
+            self.inspector.watch_role(sql)
+            writes = sql.startswith(("INSERT", "UPDATE", "DELETE"))  # only a hint here
+        else:
+            writes = self.written_depth < self.depth and sql_write_detection.writes(sql)
+        if writes:
+            self.written_depth = len(self._exits)
 
-    def start_inspection(self) -> None:
-        """Send the statements of `inspect`, unless they are running. This does not wait."""
-        if self.inspection is None and self.connection.vendor == "postgresql":
-            role = self._first_role or self.connection.settings_dict["OPTIONS"].get("assume_role")
-            sql = _inspect_sql(role, resets_role=self._first_role is not None)
-            self.inspection = PendingQuery(self.connection, sql)
+    # Errors
 
-    def stop_inspection(self) -> None:
-        """Discard the reply to `start_inspection`, so that the transaction can roll back."""
-        if self.inspection is not None:
-            with suppress(django.db.Error):  # the session is gone then
-                self.inspection.poll()
-            self.inspection = None
-            cancel_running_statement(self.connection)
+    def note_error(self, error: BaseException) -> None:
+        """Remember an error of the database, unless it merely follows from the previous one."""
+        is_lost = self.state is JOINED and classify(self._error) is ErrorKind.UNREACHABLE
+        if not is_lost and sqlstate_of(error) != sqlstates.IN_FAILED_TRANSACTION:
+            self._error = error
+        self._older_rollback_error = self.connection.rollback_exc
 
-    def inspect(self) -> WriteStatus:
-        """Check deferred constraints, and read the transaction's status. Raises Django's errors."""
-        self.start_inspection()
-        if self.inspection is None:
-            return WriteStatus(is_written=self.is_used)
-        row = self.inspection.row()
-        self.inspection = None
-        is_written, can_prepare, is_read_committed, has_foreign_tables = [
-            value == b"t" for value in row[:4]
-        ]
-        _can_prepare_by_session[self.connection.connection] = can_prepare
-        pid = int(row[4] or 0)
-        found: tuple[str, ...] = ()
-        if has_foreign_tables:
-            found = atomic_blocks.run_unobserved(self.connection, _FIND_FOREIGN_WRITE)
-        return WriteStatus(
-            is_written=is_written or bool(found),
-            can_prepare=can_prepare,
-            is_read_committed=is_read_committed,
-            foreign_table=found[0] if found else None,
-            session_pid=pid if pid == self.connection.connection.pgconn.backend_pid else None,
-        )
+    def has_raised(self, error: BaseException) -> bool:
+        """Return whether `error` is this database's."""
+        return error is self._error
 
-    def can_prepare(self) -> bool:
-        """Return whether the server prepares transactions. Each session is queried only once."""
-        if self.connection.vendor != "postgresql":
-            return False
-        session = patches.session_of(self.connection)
-        if session is None or session not in _can_prepare_by_session:
-            with translate_timeouts(self.alias):
-                (answer,) = atomic_blocks.run_unobserved(self.connection, _CAN_PREPARE)
-            session = self.connection.connection
-            _can_prepare_by_session[session] = answer
-        return _can_prepare_by_session[session]
+    def latest_error(self) -> BaseException | None:
+        """Return the latest error of the database, or of the ORM while it used the database."""
+        of_orm: BaseException | None = self.connection.rollback_exc
+        if of_orm is not self._older_rollback_error:
+            return of_orm
+        if self._error is None and transaction_events.has_failed(self.connection):
+            # The statement has bypassed Django's cursor, as COPY does.
+            return django.db.DatabaseError(self.connection.connection.pgconn.get_error_message())
+        return self._error
 
     # Django's levels
 
@@ -235,27 +231,51 @@ class BlockDatabase:
         """Return the number of levels that are open."""
         return len(self._exits)
 
-    def enter(self, savepoint: bool = True) -> None:
-        """Open a level, through every library that wraps `Atomic`."""
+    def enter(self, *, savepoint: bool, is_named: bool, is_observed: bool) -> None:
+        """Open a level.
+
+        Args:
+            savepoint: as for `atomic()`.
+            is_named: the project has asked for this level, so its savepoint counts as a query.
+            is_observed: a library wraps `Atomic`, and must see the level.
+        """
         level = transaction.Atomic(self.alias, savepoint, False)
-        level.__enter__()
-        self._exits.append(level.__exit__)
-        if self.depth == 1:
-            self.entry_hooks = self.connection.run_on_commit[:]
-            if self._lazy is None:
-                self._note_join()
+        if (lazy := self._lazy) is None:
+            level.__enter__()
+        else:
+            try:
+                lazy.logs_savepoints = is_named
+                if is_observed or not lazy.enter_unused(level):
+                    level.__enter__()
+            finally:
+                lazy.logs_savepoints = True
+        self.adopt(level.__exit__)
 
     def adopt(self, leave: Callable[..., object]) -> None:
         """Add a level that is already open, and that `leave` exits."""
         self._exits.append(leave)
+        if len(self._exits) == 1:
+            self.entry_hooks = self.connection.run_on_commit[:]
+            if self._lazy is None:
+                self._note_join()
 
     def exit_through(self, leave: Callable[..., object]) -> None:
         """Replace the function that exits the innermost level."""
         self._exits[-1] = leave
 
+    def exit_if_unused(self, error: BaseException | None) -> bool:
+        """Like `exit`, but unseen by wrappers of `Atomic`. Return False if `exit` is needed."""
+        if self.state is not UNUSED or self._lazy is None or not self._exits:
+            return False
+        if not self._lazy.exit_unused(has_failed=error is not None):
+            return False
+        self._exits.pop()
+        return True
+
     def exit(self, error: BaseException | None) -> None:
         """Leave the innermost level: commit it, or roll it back because of `error`."""
         leave = self._exits.pop()
+        self.written_depth = min(self.written_depth, len(self._exits))
         try:
             leave(*exception_info(error))
         except django.db.Error:
@@ -279,11 +299,13 @@ class BlockDatabase:
 
     def release(self) -> None:
         """Return the connection to Django, after its last level."""
-        if self.is_in_test_case and not self.has_joined:
+        if self.is_in_test_case and self.state is UNUSED:
             self.connection.needs_rollback = self._first_needs_rollback
-        self._on_join = None
+        self.state = move(self.state, RELEASED)
+        self._error = None
         self._stop_postponing()
-        clear_block_limit(self.connection)
+        if self._layers.block_limit is not None:
+            clear_block_limit(self.connection)
 
     # The real transaction
 
@@ -299,12 +321,14 @@ class BlockDatabase:
             return
         has_joined = self.has_joined
         self._stop_postponing()
-        self._atomic_state = patches.take_atomic_state(self.connection)
-        self.was_ended = True
-        if has_joined:
-            atomic_blocks.end_unobserved(self.connection, commit=error is None)
-        else:
+        self._hidden_level = patches.take_atomic_state(self.connection)
+        self.state = move(self.state, ENDED)
+        if not has_joined:
             self.connection.autocommit = True
+            return
+        end = partial(atomic_blocks.end_unobserved, self.connection, commit=error is None)
+        patches.run_unlogged(self.connection, end)
+        self._unlogged_end = "COMMIT" if error is None else "ROLLBACK"
 
     def finish(self, error: BaseException | None) -> None:
         """Call `end_transaction` within a time limit. Only a failed commit raises an error."""
@@ -319,14 +343,19 @@ class BlockDatabase:
 
     def reopen(self) -> None:
         """Show the outermost level again after `end_transaction`. Leaving it sends nothing."""
-        if self._atomic_state is None:
+        if self._hidden_level is None:
             return
-        self.release()
+        clear_block_limit(self.connection)
         database.close_if_in_transaction(self.alias)  # after a signal handler has raised
         connection: Any = connections[self.alias]
         self.connection = connection
-        patches.restore_atomic_state(connection, self._atomic_state)
-        self._atomic_state = None
+        self._layers = patches.state_of(connection)
+        patches.restore_atomic_state(connection, self._hidden_level)
+        self._hidden_level = None
+        if self.state is ENDED:  # unless a signal handler raised in `end_transaction`
+            self.state = move(self.state, REOPENED)
+        if self._unlogged_end is not None and not self.is_follower:
+            patches.log_statement(connection, self._unlogged_end)
         connection.run_on_commit = self.hooks
         connection.needs_rollback = False
         connection.closed_in_transaction = False
@@ -334,6 +363,7 @@ class BlockDatabase:
 
     def suspend(self) -> None:
         """Give the alias another session, so that other work stays out of the transaction."""
+        self.state = move(self.state, SUSPENDED)
         self._spare = ExitStack()
         spare = atomic_blocks.swap_in_spare(self.connection)
         self._spare.callback(atomic_blocks.swap_back, self.connection, spare)
@@ -344,11 +374,8 @@ class BlockDatabase:
         if self._spare is not None:
             self._spare.close()
             self._spare = None
-
-
-@lru_cache(maxsize=64)
-def _inspect_sql(role: str | None, *, resets_role: bool) -> bytes:
-    return _INSPECT.format(role=quote(role), resets_role=resets_role).encode()
+        if self.state is SUSPENDED:
+            self.state = move(self.state, JOINED)
 
 
 def exception_info(error: BaseException | None) -> tuple[Any, Any, Any]:

@@ -46,6 +46,10 @@ class _SessionGraph:
         self.links: dict[str, str] = {}
         self.waited_s: dict[str, float] = {}
 
+    def has_unread_link(self) -> bool:
+        """Return whether a block waits in a database that has not been read."""
+        return any(session not in self.waited_s for session in self.links.values())
+
     def read(self, using: str) -> str:
         """Add the sessions of a database, if it responds. Return the id of its server."""
         server, sessions = query_separately(using, _SESSIONS) or ("", [])
@@ -68,8 +72,7 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
     if any(member.connection.vendor == "sqlite" for member in joined):
         _check_recovery(waiting)
     for member in joined:
-        if member.inspection is not None:
-            member.inspection.poll()
+        member.inspector.poll()
     idle = [member for member in joined if atomic_blocks.is_idle_in_transaction(member.connection)]
     blocked_s = max((_query(member, _BLOCKED_FOR) or 0 for member in idle), default=0)
     if not blocked_s:
@@ -82,8 +85,11 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
         return
     for member in idle:
         _query(member, _SET_LINK, _LINK + own)
-    for member in others:  # the cycle may pass through a database that this block has not used
+    for member in joined:
         graph.read(member.alias)
+    for member in others:  # the cycle may pass through a database that this block has not used
+        if member not in joined and graph.has_unread_link():
+            graph.read(member.alias)
     if is_victim(own, graph.blockers, graph.links):
         finding = "deadlock detected"
     elif min(waited_s, blocked_s, clock.monotonic() - waiting.statement_started) >= SUSPECT_AFTER_S:

@@ -1,14 +1,15 @@
 """Commits or rolls back an outermost block, and then leaves Django as `atomic()` does.
 
 Libraries take the end of `Atomic.__exit__` for the commit, and expect the hooks to run inside it.
-The exits of the databases are therefore nested: where Django would run one's hooks, the next one is
-left, and the last runs all hooks. A shared commit happens before that, unseen by `Atomic`.
+The other databases are therefore left, one after the other, where Django would run the hooks of the
+first, which then runs the project's hooks. A shared commit happens before that, unseen by `Atomic`.
 """
 
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
+from operator import attrgetter
 
 import django.db
 from django.db.transaction import TransactionManagementError
@@ -26,10 +27,12 @@ from coordination.exceptions import OutcomeUnknown
 from coordination.kernel import callables
 from coordination.runtime import clock, deadlines
 from coordination.transactions.block.commit import BlockTransaction, can_share_commit
-from coordination.transactions.block.databases import BlockDatabase, WriteStatus
+from coordination.transactions.block.databases import BlockDatabase
+from coordination.transactions.block.inspection import WriteStatus
 from coordination.transactions.block.levels import Levels
 from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.branches.xa_attempt import MustRollBack
+from coordination.transactions.core.block_states import JOINED
 from coordination.transactions.core.types import Outcome
 
 logger = logging.getLogger(__name__)
@@ -53,7 +56,7 @@ class BlockEnding:
         self._members = list(levels.members.values())
         self._due = due
         self._is_explicit = is_explicit
-        self._is_in_test_case = any(member.is_in_test_case for member in self._members)
+        self._is_in_test_case = any(map(attrgetter("is_in_test_case"), self._members))
         self._is_detached = False
         self._has_left = False
         self._hooks: list[CommitHook] = []
@@ -67,7 +70,7 @@ class BlockEnding:
         """Commit and run the hooks. `transaction` is called only for a shared commit."""
         if self._is_in_test_case:
             return  # `close` releases the savepoints
-        if any(member.depth != 1 for member in self._members):
+        if {member.depth for member in self._members} != {1}:
             raise TransactionManagementError(
                 "The block was rolled back, because an inner atomic() was interrupted while it "
                 "began or ended. Do not catch a signal handler's exception inside the block."
@@ -84,7 +87,7 @@ class BlockEnding:
         elif not has_branches and _commits_in_sequence(written):
             _commit_in_sequence(list(written))
             self.is_committed = True
-            self._leave(self._members)
+            self._leave(self._members[0])
         else:
             self._commit_shared(transaction(), written)
         self._require_readers_committed()
@@ -106,17 +109,17 @@ class BlockEnding:
 
     def _find_written(self, *, has_branches: bool) -> dict[BlockDatabase, WriteStatus]:
         """Return the databases that take part. The only possible one needs no inspection."""
-        used = [member for member in self._members if member.is_used]
+        used = [member for member in self._members if member.state is JOINED and member.is_used]
         used.sort(key=lambda member: member.has_seen_write)
         written: dict[BlockDatabase, WriteStatus] = {}
         is_likely_shared = has_branches or (len(used) > 1 and used[-2].has_seen_write)
         try:
             for member in used if is_likely_shared else used[:-1]:
-                member.start_inspection()
+                member.inspector.start()
             for member in used:
                 if member is used[-1] and not written and not is_likely_shared:
                     return {member: _ASSUMED_WRITTEN}
-                status = member.inspect()
+                status = member.inspector.inspect()
                 if status.is_written:
                     written[member] = status
         except BaseException:
@@ -129,26 +132,24 @@ class BlockEnding:
         """Separate the connections, and take over what waits for the end of their transactions."""
         if self._is_detached:
             return
-        self._levels.detach()
         for member in self._members:
-            events = transaction_events.of(member.connection)
-            events.group = None
-            events.is_follower = False
+            member.detach()
             if self._is_in_test_case:
                 continue
             member.hooks = member.connection.run_on_commit
-            self._callbacks.end_callbacks += events.take_end_callbacks()
+            events = member.events
+            if events.end_callbacks:
+                self._callbacks.end_callbacks += events.take_end_callbacks()
             events.before_commit.clear()
-            if (tracker := events.take_tracker()) is not None:
+            if events.tracker is not None and (tracker := events.take_tracker()):
                 self._trackers.append(tracker)
         self._is_detached = True
 
     # Committing
 
     def _commit_alone(self, written: BlockDatabase) -> None:
-        members = [written, *(member for member in self._members if member is not written)]
         try:
-            deadlines.run(partial(self._leave, members), until=cleanup_due(self._due))
+            deadlines.run(partial(self._leave, written), until=cleanup_due(self._due))
         except django.db.Error as error:
             if self.is_committed or not (self._is_explicit and is_connection_error(error)):
                 raise
@@ -168,12 +169,12 @@ class BlockEnding:
         except BaseException as error:
             outcome = self._settle(transaction)
             if outcome is not Outcome.ABORTED:  # an ORM cache must assume that the rows changed
-                self._leave(self._members)
+                self._leave(self._members[0])
             if outcome is not Outcome.COMMITTED or not isinstance(error, OutcomeUnknown):
                 raise
         else:
             self._settle(transaction)
-            self._leave(self._members)
+            self._leave(self._members[0])
 
     def _settle(self, transaction: BlockTransaction) -> Outcome | None:
         """Wait until every database shows the outcome, or leave the hooks to the background."""
@@ -241,47 +242,66 @@ class BlockEnding:
 
     # Leaving Django's blocks
 
-    def _leave(self, members: Sequence[BlockDatabase]) -> None:
-        """Leave the first database's `atomic()` with a commit, and the others' inside that."""
-        member, *others = members
-        member.reopen()
-        connection = member.connection
-        try:
-            patches.intercept_commit_hooks(connection, partial(self._after_commit, member, others))
-            member.exit(None)
-        finally:
-            patches.restore_commit_hooks(connection)
+    def _leave(self, first: BlockDatabase) -> None:
+        """Leave one database's `atomic()` with a commit, and the others' inside that."""
+        _exit_with_commit(first, partial(self._after_commit, first))
 
-    def _after_commit(
-        self, member: BlockDatabase, others: Sequence[BlockDatabase], run_hooks: Callable[[], None]
-    ) -> None:
-        self.is_committed |= not member.was_ended
-        member.release()
-        connection = member.connection
-        self._hooks += connection.run_on_commit
-        connection.run_on_commit = []
-        if others:
-            if others[0].is_used:
-                self._commit_reader(others[0])
-            clear_block_limit(others[0].connection)
-            self._leave(others)
-            return
-        self._has_left = True
+    def _after_commit(self, first: BlockDatabase) -> None:
+        self.is_committed |= not first.was_ended
+        first.release()
+        self._hooks += _take_hooks(first)
+        others = [member for member in self._members if member is not first]
+        for member in others:
+            if member.state is JOINED and member.is_used:
+                self._commit_reader(member)
         self._finish_trackers()
-        if self._hooks:
-            connection.run_on_commit = self._levels.in_order(self._hooks)
         try:
-            if self._shared is not None:  # its last reply was on its way meanwhile
+            if self._shared is not None:
                 self._shared.wait_until_recorded()
         finally:
-            deadlines.run_unlimited(run_hooks)
+            deadlines.run_unlimited(partial(self._leave_and_run_hooks, first, others))
+
+    def _leave_and_run_hooks(self, first: BlockDatabase, others: Sequence[BlockDatabase]) -> None:
+        failure = None
+        for member in others:
+            if not self._levels.is_observed and member.exit_if_unused(None):
+                member.release()
+                continue
+            try:
+                clear_block_limit(member.connection)
+                _exit_with_commit(member, partial(self._run_entry_hooks, member))
+            except Exception as error:  # noqa: BLE001 - a library must still see the other commits
+                failure = failure or error
+        self._has_left = failure is None
+        if self._hooks:
+            first.connection.run_on_commit = self._levels.in_order(self._hooks)
+        first.connection.run_and_clear_commit_hooks()
+        if failure is not None:
+            raise failure
+
+    def _run_entry_hooks(self, member: BlockDatabase) -> None:
+        """Run the hooks that a wrapper of `Atomic` expects inside this exit. The others wait."""
+        member.release()
+        of_wrappers = {id(hook[0]) for hook in member.entry_hooks}
+        for hook in _take_hooks(member):
+            if id(hook[0]) in of_wrappers:
+                member.connection.run_on_commit.append(hook)
+            else:
+                self._hooks.append(hook)
+        member.connection.run_and_clear_commit_hooks()
 
     def _roll_back(self, error: BaseException | None) -> None:
         if error is None:
             error = MustRollBack("the block is rolled back")
         with ExitStack() as stack:
             for member in self._members:
-                stack.callback(member.roll_back, error)
+                stack.callback(self._roll_back_one, member, error)
+
+    def _roll_back_one(self, member: BlockDatabase, error: BaseException) -> None:
+        if not self._levels.is_observed and member.depth == 1 and member.exit_if_unused(error):
+            member.release()
+        else:
+            member.roll_back(error)
 
     def _leave_test_case(self, error: BaseException | None) -> None:
         with ExitStack() as stack:
@@ -299,9 +319,25 @@ class BlockEnding:
             self._trackers.pop().finish(committed=self.is_committed)
 
 
+def _exit_with_commit(member: BlockDatabase, instead_of_hooks: Callable[[], None]) -> None:
+    member.reopen()
+    connection = member.connection
+    try:
+        patches.intercept_commit_hooks(connection, instead_of_hooks)
+        member.exit(None)
+    finally:
+        patches.restore_commit_hooks(connection)
+
+
+def _take_hooks(member: BlockDatabase) -> list[CommitHook]:
+    hooks: list[CommitHook] = member.connection.run_on_commit
+    member.connection.run_on_commit = []
+    return hooks
+
+
 def _stop_inspections(members: Sequence[BlockDatabase]) -> None:
     for member in members:
-        member.stop_inspection()
+        member.inspector.stop()
 
 
 def _commits_in_sequence(written: dict[BlockDatabase, WriteStatus]) -> bool:

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 def install() -> None:
     """Wrap `Atomic`. The other patches wait until the project has the setting."""
     patches.wrap_atomic(_enter, _exit)
-    listed_databases.patch_django_if_needed()
-    conf.when_changed(listed_databases.patch_django_if_needed)
+    listed_databases.apply_settings()
+    conf.when_changed(listed_databases.apply_settings)
 
 
 def _enter(inner: AtomicMethods, atomic: Any) -> None:

@@ -1,22 +1,19 @@
 """Keeps the savepoints, rollback flags and hooks of a block's databases in step."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import ExitStack
-from functools import partial
 from typing import Any, TypeVar
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections.django_db import atomic_blocks, patches
+from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.transaction_events import CommitHook, has_failed
 from coordination.transactions.block.databases import BlockDatabase
+from coordination.transactions.block.swallowed_errors import DiscardedWrites, RollbackCause
 from coordination.transactions.branches.xa_attempt import MustRollBack
 
 T = TypeVar("T")
-Method = Callable[..., Any]
-
-_LEVELS = "concord_levels"
-patches.add_atomic_state(_LEVELS)
 
 
 class Levels:
@@ -24,6 +21,9 @@ class Levels:
 
     def __init__(self) -> None:
         self.members: dict[str, BlockDatabase] = {}
+        self.joined: list[BlockDatabase] = []
+        self.cause = RollbackCause(self.members.values())
+        self.is_observed = patches.is_atomic_observed()
         self._listed: list[Any] = []
         self.depth = 0
         self.is_repeating = False
@@ -37,28 +37,23 @@ class Levels:
         self.members[member.alias] = member
         if member.is_listed:
             self._listed.append(member.connection)
-        patches.hook_backend_methods(type(member.connection), _HOOKS, attribute=_LEVELS)
-        setattr(member.connection, _LEVELS, self)
         earlier = self.registered_hooks
         self.registered_hooks = []
         try:
             for _ in range(self.depth):
-                self.alone(member.enter)
+                self.alone(
+                    member.enter, savepoint=True, is_named=False, is_observed=self.is_observed
+                )
         finally:
             # A wrapper of `Atomic` expects its hook to run before the project's, which may raise.
             self.registered_hooks += earlier
 
-    def detach(self) -> None:
-        """Let each connection act by itself again."""
-        for member in self.members.values():
-            setattr(member.connection, _LEVELS, None)
-
-    def alone(self, call: Callable[..., T], *args: Any) -> T:
+    def alone(self, call: Callable[..., T], *args: Any, **kwargs: Any) -> T:
         """Run `call`, whose savepoints stay on the connection that it names."""
         was_repeating = self.is_repeating
         try:
             self.is_repeating = True
-            return call(*args)
+            return call(*args, **kwargs)
         finally:
             self.is_repeating = was_repeating
 
@@ -67,40 +62,69 @@ class Levels:
 
         The ORM marks a connection directly, without `set_rollback()`.
         """
-        if any(connection.needs_rollback for connection in self._listed):
+        if self._first_marked() is not None:
+            self.cause.find()
             for connection in self._listed:
                 connection.needs_rollback = True
 
-    def enter(self, *, savepoint: bool, entered: BlockDatabase | None = None) -> None:
+    def enter(
+        self, *, savepoint: bool, entered: BlockDatabase | None = None, named: Container[str] = ()
+    ) -> None:
         """Open a level on each database but `entered`, which has it. An error undoes all."""
         done = [] if entered is None else [entered]
+        was_repeating = self.is_repeating
         try:
-            for member in self.members.values():
+            self.is_repeating = True
+            for alias, member in self.members.items():
                 if member is not entered:
-                    self.alone(member.enter, savepoint)
+                    is_named = alias in named
+                    member.enter(
+                        savepoint=savepoint, is_named=is_named, is_observed=self.is_observed
+                    )
                     done.append(member)
         except BaseException as error:
-            self.alone(_exit_all, done, error)
+            _exit_all(done, error, self.is_observed)
             raise
+        finally:
+            self.is_repeating = was_repeating
         self.depth += 1
 
-    def exit(self, error: BaseException | None) -> None:
+    def exit(self, error: BaseException | None, named: BlockDatabase | None = None) -> None:
         """Release the innermost savepoint in every database, or roll back to it in every one."""
         self.depth -= 1
-        members = self.members.values()
         marked = self._marked()
+        discarded = None
         if error is None and marked:
             error = MustRollBack("one database was marked for rollback")
+            if named is not None and any(named.connection.savepoint_ids[-1:]):
+                discarded = self.writes_to_discard()
+            self.cause.find()
+        elif error is not None and named is not None:
+            self.cause.blame(named, error)
         # A failed transaction goes first: it cannot release its savepoint, so all roll back.
-        ordered = sorted(members, key=lambda m: (m.can_commit(), not m.has_joined))
+        ordered = sorted(self.members.values(), key=lambda m: (m.can_commit(), not m.has_joined))
         own_marks = marked - self.marked_by_level
         self.marked_by_level = set()
-        self.alone(_exit_all, ordered, error)
+        self.alone(_exit_all, ordered, error, self.is_observed)
         self.marked_by_level = self._marked() - own_marks
+        self.cause.expire()
+        if discarded is not None:
+            discarded.report()
+
+    def writes_to_discard(self) -> DiscardedWrites | None:
+        """Return the writes of the other databases, if a swallowed error prevents a commit."""
+        failure = self.cause.find()
+        return None if failure is None else DiscardedWrites(failure, self.members.values())
 
     def _marked(self) -> set[Any]:
-        connections = (member.connection for member in self.members.values())
-        return {connection for connection in connections if connection.needs_rollback}
+        members = self.members.values()
+        return {member.connection for member in members if member.connection.needs_rollback}
+
+    def _first_marked(self) -> Any:
+        for connection in self._listed:
+            if connection.needs_rollback:
+                return connection
+        return None
 
     def in_order(self, hooks: Iterable[CommitHook]) -> list[CommitHook]:
         """Sort the hooks of several databases by the time of their registration."""
@@ -108,17 +132,102 @@ class Levels:
         order = {id(hook[0]): number for number, hook in enumerate(self.registered_hooks)}
         return sorted(hooks, key=lambda hook: order.get(id(hook[0]), len(order)))
 
-    def listed_with(self, connection: Any) -> list[Any]:
+    # Hooks
+
+    def on_commit(self, proceed: Proceed, connection: Any, *args: Any, **kwargs: Any) -> None:
+        """Note the order of the hooks across the databases."""
+        proceed(*args, **kwargs)
+        self.registered_hooks += connection.run_on_commit[-1:]
+
+    def get_rollback(self, proceed: Proceed, connection: Any) -> bool:
+        """Return whether any listed database is marked."""
+        return proceed() or any(other.needs_rollback for other in self._listed_with(connection))
+
+    def set_rollback(self, proceed: Proceed, connection: Any, rollback: bool) -> None:
+        """Set or clear the mark of every listed database."""
+        others = self._listed_with(connection)
+        if connection.needs_rollback and not rollback:
+            others += self.marked_by_level
+        self.marked_by_level -= {connection, *others}
+        proceed(rollback)
+        for other in others:
+            other.needs_rollback = rollback
+        if rollback:
+            self.cause.requested_on.add(connection)
+        self.cause.expire()
+
+    def validate(self, proceed: Proceed, connection: Any) -> None:
+        """Reject a statement if any listed database has failed."""
+        if connection.needs_rollback:
+            self.cause.find()
+        elif not self.is_repeating and connection in self._listed:
+            self._require_unmarked()
+            self._require_no_failed_statement(besides=connection)
+        proceed()
+
+    def savepoint(self, proceed: Proceed, connection: Any) -> Any:
+        """Create a savepoint in every listed database."""
+        if self._listed_with(connection):
+            # Equal counters give the savepoint one id, which is then valid with any alias.
+            count = max(listed.savepoint_state for listed in self._listed)
+            for listed in self._listed:
+                listed.savepoint_state = count
+        return self._repeat("savepoint", proceed, connection)
+
+    def savepoint_commit(self, proceed: Proceed, connection: Any, sid: str) -> None:
+        """Release a savepoint in every listed database."""
+        self._repeat("savepoint_commit", proceed, connection, sid)
+
+    def savepoint_rollback(self, proceed: Proceed, connection: Any, sid: str) -> None:
+        """Roll back to a savepoint in every listed database."""
+        self._repeat("savepoint_rollback", proceed, connection, sid)
+        if not self.is_repeating:
+            self.cause.expire()
+
+    def _repeat(self, name: str, proceed: Proceed, connection: Any, *args: Any) -> Any:
+        others = self._listed_with(connection)
+        if not others:
+            return proceed(*args)
+        self._require_unmarked()
+        if name != "savepoint_rollback":
+            self._require_no_failed_statement(besides=connection)
+        result = self.alone(proceed, *args)
+        try:
+            for other in others:
+                self.alone(patches.run_unlogged, other, getattr(other, name), *args)
+        except BaseException:
+            other.needs_rollback = True
+            self.share_rollback_flag()
+            raise
+        return result
+
+    def _listed_with(self, connection: Any) -> list[Any]:
         """Return the other connections that behave as one database with `connection`."""
         if self.is_repeating or connection not in self._listed:
             return []
         return [other for other in self._listed if other is not connection]
 
+    def _require_unmarked(self) -> None:
+        if (marked := self._first_marked()) is not None:
+            self.cause.find()
+            BaseDatabaseWrapper.validate_no_broken_transaction(marked)
 
-def _exit_all(members: Sequence[BlockDatabase], error: BaseException | None) -> None:
+    def _require_no_failed_statement(self, *, besides: Any) -> None:
+        """Raise the error of a failed transaction, which would otherwise roll back silently."""
+        for member in self.joined:
+            connection = member.connection
+            if connection is not besides and member.is_listed and has_failed(connection):
+                self.cause.find()
+                atomic_blocks.run_unobserved(connection, "SELECT 1")
+
+
+def _exit_all(
+    members: Sequence[BlockDatabase], error: BaseException | None, is_observed: bool
+) -> None:
     for number, member in enumerate(members):
         try:
-            member.exit(error)
+            if is_observed or not member.exit_if_unused(error):
+                member.exit(error)
         except BaseException as failure:
             with ExitStack() as stack:
                 for later in members[number + 1 :]:
@@ -126,85 +235,3 @@ def _exit_all(members: Sequence[BlockDatabase], error: BaseException | None) -> 
                 if number or error is not None:  # the databases no longer agree about this level
                     member.connection.needs_rollback = True
             raise
-
-
-def _on_commit(method: Method, connection: Any, levels: Levels, *args: Any, **kwargs: Any) -> None:
-    method(connection, *args, **kwargs)
-    levels.registered_hooks += connection.run_on_commit[-1:]
-
-
-def _get_rollback(method: Method, connection: Any, levels: Levels) -> bool:
-    others = levels.listed_with(connection)
-    return method(connection) or any(other.needs_rollback for other in others)
-
-
-def _set_rollback(method: Method, connection: Any, levels: Levels, rollback: bool) -> None:
-    others = levels.listed_with(connection)
-    if connection.needs_rollback and not rollback:
-        others += levels.marked_by_level
-    levels.marked_by_level -= {connection, *others}
-    method(connection, rollback)
-    for other in others:
-        other.needs_rollback = rollback
-
-
-def _validate(method: Method, connection: Any, levels: Levels) -> None:
-    if others := levels.listed_with(connection):
-        _require_unmarked(connection, *others)
-        _require_no_failed_statement(others)
-    method(connection)
-
-
-def _require_unmarked(*listed: Any) -> None:
-    for connection in listed:
-        BaseDatabaseWrapper.validate_no_broken_transaction(connection)
-
-
-def _require_no_failed_statement(listed: Sequence[Any]) -> None:
-    """Raise the error of a failed transaction, which would otherwise roll back silently."""
-    for connection in listed:
-        if has_failed(connection):
-            atomic_blocks.run_unobserved(connection, "SELECT 1")
-
-
-def _savepoint(method: Method, connection: Any, levels: Levels) -> Any:
-    others = levels.listed_with(connection)
-    if not others:
-        return method(connection)
-    # Equal counters give the savepoint one id, which is then valid with any alias.
-    count = max(listed.savepoint_state for listed in (connection, *others))
-    for listed in (connection, *others):
-        listed.savepoint_state = count
-    return _repeat("savepoint", method, connection, levels)
-
-
-def _repeat(name: str, method: Method, connection: Any, levels: Levels, *args: Any) -> Any:
-    others = levels.listed_with(connection)
-    if not others:
-        return method(connection, *args)
-    _require_unmarked(connection, *others)
-    if name != "savepoint_rollback":
-        _require_no_failed_statement(others)
-    result = levels.alone(method, connection, *args)
-    try:
-        for other in others:
-            levels.alone(getattr(other, name), *args)
-    except BaseException:
-        connection.needs_rollback = True
-        raise
-    return result
-
-
-def _end_savepoint(name: str, method: Method, connection: Any, levels: Levels, sid: str) -> None:
-    _repeat(name, method, connection, levels, sid)
-
-
-_HOOKS: dict[str, Method] = {
-    "on_commit": _on_commit,
-    "get_rollback": _get_rollback,
-    "set_rollback": _set_rollback,
-    "validate_no_broken_transaction": _validate,
-    "savepoint": _savepoint,
-    "savepoint_commit": partial(_end_savepoint, "savepoint_commit"),
-    "savepoint_rollback": partial(_end_savepoint, "savepoint_rollback"),
-}

@@ -1,6 +1,7 @@
 """Decides where COORDINATION["ATOMIC_DATABASES"] applies."""
 
-from collections.abc import Callable, Iterator, Mapping
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial, update_wrapper
@@ -10,10 +11,14 @@ from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination import conf, runtime
-from coordination.connections.django_db import database, patches, testcase
+from coordination.connections.django_db import database, patches, testcase, transaction_events
 from coordination.kernel.settings import validators
 from coordination.transactions.participants import context
 
+logger = logging.getLogger(__name__)
+
+_known_aliases: set[str] = set()
+"""The aliases that the process started with, and those that it has warned about."""
 _is_changing_schema = ContextVar("concord_changing_schema", default=False)
 
 
@@ -29,17 +34,42 @@ def connections_with(connection: Any) -> list[Any]:
     Return none if the setting does not apply, so that `atomic()` covers one database.
     """
     if connection.alias not in aliases():
+        if connection.alias not in _known_aliases and _is_appended(connection.alias):
+            warn_if_added_late(connection.alias)
         return []
-    if _is_changing_schema.get() or context.current() is not None:
+    if _is_changing_schema.get() or context.current() is not None or testcase.forbids(connection):
         return []
     runtime.check_fork()
     found = [connection]
     found += [connections[alias] for alias in aliases() if alias != connection.alias]
-    if any(map(has_own_transaction, found)):
+    allowed = [other for other in found if not testcase.forbids(other)]
+    if not any(map(database.has_transaction, allowed)):
+        return allowed
+    if any(map(has_own_transaction, allowed)):
         return []
-    # A TestCase forbids the databases that it does not name.
     is_in_test_case = testcase.wraps(connection)
-    return [other for other in found if testcase.wraps(other) == is_in_test_case]
+    return [other for other in allowed if testcase.wraps(other) == is_in_test_case]
+
+
+def watch_unlisted(alias: str) -> None:
+    """Warn if a statement inside a block goes to a database that was added at run time."""
+    if alias in _known_aliases or alias not in connections.settings or not aliases():
+        return
+    if alias not in aliases() and transaction_events.group_of(connections[aliases()[0]]):
+        warn_if_added_late(alias)
+
+
+def warn_if_added_late(alias: str) -> None:
+    """Log a warning, once, if the alias was not in DATABASES when the process started."""
+    if alias not in _known_aliases:
+        _known_aliases.add(alias)
+        logger.warning(
+            "Database %r was added at run time. atomic() does not span it, and a process that "
+            "lacks the alias cannot recover a distributed_atomic() that wrote to it. Put it in "
+            "DATABASES and COORDINATION['ATOMIC_DATABASES'] in the settings, and restart every "
+            "process.",
+            alias,
+        )
 
 
 def has_own_transaction(connection: Any) -> bool:
@@ -47,18 +77,28 @@ def has_own_transaction(connection: Any) -> bool:
     return database.has_transaction(connection) and not testcase.wraps_directly(connection)
 
 
-def patch_django_if_needed() -> None:
+def apply_settings() -> None:
     """Exempt migrations, and apply the setting to ATOMIC_REQUESTS, if the project has it."""
+    _known_aliases.update(settings.DATABASES)
     if _is_set():
         patches.around_schema_changes(_changing_schema)
         patches.wrap_make_view_atomic(_make_view_atomic)
 
 
 def _is_set() -> bool:
+    return bool(_raw_values())
+
+
+def _is_appended(alias: str) -> bool:
+    """Return whether the alias is in the setting now, although it was not when that was read."""
+    return any(isinstance(value, Collection) and alias in value for value in _raw_values())
+
+
+def _raw_values() -> list[object]:
     options = validators.single(getattr(settings, "COORDINATION", None))
-    return isinstance(options, Mapping) and any(
-        validators.match(key, ["ATOMIC_DATABASES"]) for key in options
-    )
+    if not isinstance(options, Mapping):
+        return []
+    return [value for key, value in options.items() if validators.match(key, ["ATOMIC_DATABASES"])]
 
 
 @contextmanager

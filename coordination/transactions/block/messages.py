@@ -11,7 +11,8 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.transaction_events import OutboxWrite
-from coordination.transactions.block.databases import BlockDatabase, WriteStatus
+from coordination.transactions.block.databases import BlockDatabase
+from coordination.transactions.block.inspection import WriteStatus
 
 
 class BlockMessages:
@@ -55,4 +56,4 @@ def _can_commit_last(member: BlockDatabase) -> bool:
     if len(connections.settings) == 1 or not database.is_postgresql(coordinator):
         return True  # no commit is shared
     # In a failed transaction, the message itself reports the error.
-    return not member.can_commit() or member.can_prepare()
+    return not member.can_commit() or member.inspector.can_prepare()

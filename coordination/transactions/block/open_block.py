@@ -17,7 +17,7 @@ from django.utils.asyncio import async_unsafe
 
 from coordination import runtime
 from coordination.connections.database_errors import is_transient
-from coordination.connections.django_db import atomic_blocks, patches, transaction_events
+from coordination.connections.django_db import atomic_blocks, patches, testcase, transaction_events
 from coordination.connections.django_db.deadlines import set_block_limit
 from coordination.connections.django_db.errors import as_database_error
 from coordination.connections.django_db.patches import AtomicMethods
@@ -29,6 +29,7 @@ from coordination.transactions.block.commit import BlockTransaction
 from coordination.transactions.block.databases import BlockDatabase, exception_info
 from coordination.transactions.block.ending import BlockEnding, cleanup_due
 from coordination.transactions.block.handle import AtomicTransaction, enlistments_of
+from coordination.transactions.block.keep_alive import KeepAlive
 from coordination.transactions.block.levels import Levels
 from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX
@@ -80,7 +81,8 @@ class OpenBlock:
         self._due = clock.monotonic() + self._deadline_s
         self._levels = Levels()
         self._messages = BlockMessages()
-        self._joined: list[BlockDatabase] = []
+        self._joined = self._levels.joined
+        self._keep_alive = KeepAlive(self._joined)
         self._join_callbacks: list[Callable[[Any], None]] = []
         self._write_watch: WriteWatch | None = None
         self._watched_depth = 0
@@ -88,6 +90,7 @@ class OpenBlock:
         self._handle: AtomicTransaction | None = None
         self._is_open = True
         patches.before_each_statement(_watch_statement)
+        patches.after_each_error(_note_error)
 
     @cached_property
     def name(self) -> str:
@@ -111,7 +114,7 @@ class OpenBlock:
 
     def can_commit(self) -> bool:
         """Return whether no database has failed or is marked for rollback."""
-        return all(member.can_commit() for member in self.databases.values())
+        return all(map(BlockDatabase.can_commit, self.databases.values()))
 
     def database_for_messages(self, preferred: str | None) -> str:
         """Return the database whose commit publishes a message: `preferred`, if it takes part."""
@@ -127,6 +130,17 @@ class OpenBlock:
     def add_outbox_write(self, write: OutboxWrite) -> None:
         """Note outbox rows, which the commit may move to another database."""
         self._messages.outbox_writes.append(write)
+
+    def nested_durable_error(self) -> RuntimeError:
+        """Return Django's error for `durable=True` inside this block, with the reason."""
+        message = "A durable atomic block cannot be nested within another atomic block."
+        if any(member.is_listed for member in self.databases.values()):
+            message += (
+                " With COORDINATION['ATOMIC_DATABASES'], an atomic() on one listed database is "
+                "open on all of them. Move the durable block out of the outer one, or take its "
+                "database off that list."
+            )
+        return RuntimeError(message)
 
     # Entering
 
@@ -148,6 +162,8 @@ class OpenBlock:
             return
         member = self.databases[connection.alias]
         if levels.depth:
+            if atomic.durable and not testcase.wraps_directly(connection):
+                raise self.nested_durable_error()
             member.expect_use()
             levels.share_rollback_flag()
         levels.alone(inner.enter, atomic)
@@ -179,12 +195,12 @@ class OpenBlock:
                 self._add_named(connection)
         is_outermost = not self._levels.depth
         if is_outermost:
-            self._levels.enter(savepoint=True)
+            self._levels.enter(savepoint=True, named=aliases)
         for connection in named:
             self.databases[connection.alias].expect_use()
         if not is_outermost:
             self._levels.share_rollback_flag()
-            self._levels.enter(savepoint=savepoint)
+            self._levels.enter(savepoint=savepoint, named=aliases)
 
     def _add_named(self, connection: Any) -> None:
         if listed_databases.has_own_transaction(connection):
@@ -192,32 +208,40 @@ class OpenBlock:
         if listed := listed_databases.connections_with(connection):
             self._add_listed(listed)
         else:
+            listed_databases.warn_if_added_late(connection.alias)
             self._add(connection, is_listed=connection.alias in listed_databases.aliases())
 
     def _add_listed(self, listed: Sequence[Any]) -> None:
         for connection in listed:
             if connection.alias not in self.databases:
-                self._add(connection, is_listed=True)
-                transaction_events.of(connection).is_follower = connection is not listed[0]
+                self._add(connection, is_listed=True, is_follower=connection is not listed[0])
 
-    def _add(self, connection: Any, *, is_listed: bool) -> None:
+    def _add(self, connection: Any, *, is_listed: bool, is_follower: bool = False) -> None:
         # A nested block may catch a failure to connect, so a late database gets its levels first.
         is_lazy = is_listed or self._levels.depth > 0
         member = BlockDatabase(
-            connection, is_listed=is_listed, is_lazy=is_lazy, on_join=self._on_join
+            connection, self, is_listed=is_listed, is_lazy=is_lazy, is_follower=is_follower
         )
-        transaction_events.of(connection).group = self
+        member.attach(self, self._levels)
         self._levels.add(member)
         if self._is_explicit:
             self._limit_statements(member)
 
-    def _on_join(self, member: BlockDatabase) -> None:
+    def on_statement(self, member: BlockDatabase) -> None:
+        """Look after the other databases, before a statement runs in this one."""
+        if len(self._joined) > 1 and not self._levels.is_repeating:
+            self._keep_alive.ping_others(member)
+            self._keep_alive.raise_failure()
+
+    def on_join(self, member: BlockDatabase) -> None:
+        """Set up a database whose transaction has just begun."""
+        member.statement_started = clock.monotonic()
         if member not in self._joined:  # an earlier try may have failed
             self._joined.append(member)
         if not self._is_explicit and len(self._joined) > 1:
             # The statements of an atomic() that uses one database are left alone.
-            for joined in self._joined:
-                self._limit_statements(joined)
+            self._limit_statements(self._joined[0])
+            self._limit_statements(member)
         has_idle_limit = member.connection.vendor == "postgresql" and not member.is_in_test_case
         if self._due < math.inf and has_idle_limit:
             # The server then frees the rows of a caller that is frozen or gone.
@@ -233,6 +257,7 @@ class OpenBlock:
             partial(deadlock_check.check, member, self.databases.values()),
             until=self._due,
             overrides=self._is_explicit,
+            while_busy=partial(self._keep_alive.ping_others, member),
         )
 
     def _stray_write_warning(self, using: str) -> str | None:
@@ -254,20 +279,23 @@ class OpenBlock:
             self._levels.alone(inner.exit, atomic, *exception_info(error))
         else:
             self.databases[connection.alias].exit_through(partial(inner.exit, atomic))
-            self.exit(error)
+            self.exit(connection.alias, error)
 
-    def exit(self, error: BaseException | None) -> None:
-        """Leave one level, which `error` has ended, if any."""
+    def exit(self, using: str, error: BaseException | None) -> None:
+        """Leave one level, which names the database `using`. `error` has ended it, if any."""
         if self._write_watch is not None and self._levels.depth == self._watched_depth:
             self._write_watch.stop()
             self._write_watch = None
         if self._levels.depth > 1:
-            self._levels.exit(error)
+            self._levels.exit(error, self.databases[using])
             return
+        discarded = None
         ending = self._ending()
         try:
             if self._wants_commit(error):
                 self._commit(ending)
+            elif error is None:
+                discarded = self._levels.writes_to_discard()
         except BaseException as failure:
             error = failure
             is_listed = any(member.is_listed for member in self.databases.values())
@@ -276,6 +304,8 @@ class OpenBlock:
             raise
         finally:
             self._close(ending, error)
+        if discarded is not None:
+            discarded.report()
 
     def abandon(self, error: BaseException | None = None) -> None:
         """Roll back every level of a block that was interrupted while it began or ended."""
@@ -302,6 +332,7 @@ class OpenBlock:
         return False
 
     def _commit(self, ending: BlockEnding) -> None:
+        self._keep_alive.raise_failure()
         created = None if self._handle is None else enlistments_of(self._handle).created
         if created is not None:
             deadlines.run(
@@ -319,8 +350,17 @@ class OpenBlock:
 
 
 def _watch_statement(connection: Any, sql: object) -> None:
-    if (block := of(connection)) is not None:
-        block.databases[connection.alias].watch_statement(sql)
+    state = patches.existing_state(connection)
+    if state is not None and state.member is not None:
+        state.member.watch_statement(sql)
+    else:
+        listed_databases.watch_unlisted(connection.alias)
+
+
+def _note_error(connection: Any, error: Exception) -> None:
+    state = patches.existing_state(connection)
+    if state is not None and state.member is not None:
+        state.member.note_error(error)
 
 
 def _inside_atomic_error(alias: str) -> InvalidArgument:

@@ -20,6 +20,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks, patches
+from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.deadlines import (
     cancel_running_statement,
     close_if_streaming,
@@ -140,11 +141,11 @@ class _WriteGuard:
 
     def install(self, connection: BaseDatabaseWrapper) -> None:
         connection.execute_wrappers.append(self._execute)
-        patches.intercept_on_commit(connection, partial(self._on_commit, connection))
+        patches.state_of(connection).write_guard = self
 
     def uninstall(self, connection: BaseDatabaseWrapper) -> None:
         connection.execute_wrappers.remove(self._execute)
-        patches.restore_on_commit(connection)
+        patches.state_of(connection).write_guard = None
 
     def _execute(self, execute: Any, text: Any, params: Any, many: bool, context: Any) -> Any:
         sql = sql_text(text)
@@ -158,9 +159,12 @@ class _WriteGuard:
             self._reject_write(context["connection"].alias)
         return execute(text, params, many, context)
 
-    def _on_commit(self, connection: BaseDatabaseWrapper, func: Any, robust: bool = False) -> None:
+    def on_commit(
+        self, proceed: Proceed, connection: BaseDatabaseWrapper, func: Any, robust: bool = False
+    ) -> None:
+        """Keep Django from running the hook at once, while the transaction may still abort."""
         if self.finished or connection.in_atomic_block:
-            type(connection).on_commit(connection, func, robust)
+            proceed(func, robust)
             return
         hooks = commit_hooks.of(self._work.gid)
         if hooks is None:

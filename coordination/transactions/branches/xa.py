@@ -19,6 +19,7 @@ from coordination.connections.django_db.database import (
     StatementBatch,
     StatementError,
 )
+from coordination.connections.django_db.pipeline import REACH_TABLES
 from coordination.failpoints import hit
 from coordination.transactions.branches import result_rows, role_ownership, witness_rows
 from coordination.transactions.branches.xa_attempt import PREPARED, PREPARED_TAG, XaAttempt
@@ -192,7 +193,7 @@ def start_finish(work: BranchWork, outcome: Outcome) -> StatementBatch:
     """Send COMMIT PREPARED or ROLLBACK PREPARED without waiting for the reply."""
     statements = [_finish_statement(work, outcome)]
     if outcome is Outcome.COMMITTED:  # a rollback is flushed with its tombstone
-        statements.append(witness_rows.FLUSH_IF_ASYNCHRONOUS)
+        statements += [Statement(f"SELECT {REACH_TABLES}"), witness_rows.FLUSH_IF_ASYNCHRONOUS]
     return database.start(work.using, *statements)
 
 

@@ -1,6 +1,7 @@
 """Writes to the ledgers as ordinary Django code, and reads them from another connection."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 from django.db import connections, transaction
@@ -49,6 +50,14 @@ def block_on(request, settings):
 def add(*aliases, cents=1):
     for using in aliases:
         execute(using, "UPDATE ledger SET amount = amount + %s WHERE id = 1", cents)
+
+
+@contextmanager
+def unreachable(using):
+    connections[using].close()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(connections[using].settings_dict, "NAME", "no_such_database")
+        yield
 
 
 def closing(call):

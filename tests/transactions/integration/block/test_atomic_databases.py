@@ -1,7 +1,7 @@
 """With ATOMIC_DATABASES, Django's `atomic()` treats the listed databases as one."""
 
 import asyncio
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -41,6 +41,7 @@ from tests.support.transactions.block.writes import (
     four_ledgers,
     list_databases,
     on_each_pair,
+    unreachable,
     visible,
 )
 from tests.support.transactions.ledger import amount, execute
@@ -56,14 +57,6 @@ on_each_alias = pytest.mark.parametrize("using", BOTH)
 @pytest.fixture(autouse=True)
 def _listed(four_ledgers, settings):
     list_databases(settings, *BOTH)
-
-
-@contextmanager
-def unreachable(using):
-    connections[using].close()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setitem(connections[using].settings_dict, "NAME", "no_such_database")
-        yield
 
 
 @on_each_pair
@@ -135,7 +128,7 @@ def test_failed_shared_commit_is_a_database_error():
 def test_rollback_flag_and_durable_cover_every_database():
     with atomic("bank_a"):
         assert not Transaction.objects.select_for_update().exists()
-        with pytest.raises(RuntimeError, match="durable"), atomic(durable=True):
+        with pytest.raises(RuntimeError, match=r"durable.*ATOMIC_DATABASES"), atomic(durable=True):
             pytest.fail("the block ran")
         with suppress(KeyError), transaction.mark_for_rollback_on_error("bank_a"):
             raise KeyError

@@ -12,6 +12,7 @@ import pytest
 from django.db import connections
 
 from coordination import TCC, distributed_transaction
+from coordination.connections.django_db import patches
 from coordination.exceptions import TransactionAborted
 from coordination.transactions.participants.context import Context
 from coordination.transactions.recovery import sweeper
@@ -92,7 +93,7 @@ def assert_connections_are_free() -> None:
         assert connection.get_autocommit()
         assert not connection.in_atomic_block
         assert connection.run_on_commit == []
-        assert "_commit" not in vars(connection)
+        assert not patches.commit_is_intercepted(connection.alias)
         assert ledger.execute(using, "SELECT 1") == [(1,)]
 
 

@@ -1,0 +1,137 @@
+"""Asks a database of a block whether it was written, and whether it can prepare."""
+
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import django.db
+
+from coordination.connections.django_db import atomic_blocks, patches
+from coordination.connections.django_db.deadlines import (
+    cancel_running_statement,
+    translate_timeouts,
+)
+from coordination.connections.django_db.durability import MAKE_DURABLE
+from coordination.connections.django_db.pending_query import PendingQuery, quote
+from coordination.connections.django_db.pipeline import REACH_TABLES
+
+# Only the role that prepares a branch may finish it, so that must be the session's usual role.
+_SETS_ROLE = re.compile(r"\s*(SET\s+(LOCAL\s+)?ROLE|SELECT\s+set_config)", re.IGNORECASE)
+# Deferred triggers belong to the project, so they run before its settings are reset. A setting is
+# reset, for this transaction, only if it would hide Concord's tables or weaken the commit.
+_INSPECT = f"""
+SET CONSTRAINTS ALL IMMEDIATE;
+SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
+    current_setting('max_prepared_transactions') <> '0',
+    current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
+    EXISTS (SELECT FROM pg_foreign_table), pg_backend_pid(),
+    {REACH_TABLES},
+    CASE WHEN {{resets_role}}
+        OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
+        THEN set_config('role', {{role}}, true) END,
+    {MAKE_DURABLE}"""  # noqa: S608
+# A write to a foreign table assigns no transaction id. Only its lock shows it, as in the SQL
+# function `concord_reject_foreign_writes`, whose error would also stop a commit of one database.
+_FIND_FOREIGN_WRITE = """
+SELECT c.oid::regclass::text FROM pg_locks l
+    JOIN pg_foreign_table f ON f.ftrelid = l.relation JOIN pg_class c ON c.oid = l.relation
+WHERE l.pid = pg_backend_pid() AND (l.mode = 'RowExclusiveLock'
+    OR l.mode = 'AccessExclusiveLock' AND age(c.xmin) > 0 AND age(f.xmin) > 0) LIMIT 1"""
+_CAN_PREPARE = "SELECT current_setting('max_prepared_transactions') <> '0'"
+
+# The setting changes only with a restart.
+_can_prepare_by_session: WeakKeyDictionary[Any, bool] = WeakKeyDictionary()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteStatus:
+    """What the commit needs to know about a database's open transaction."""
+
+    is_written: bool
+    can_prepare: bool = False
+    is_read_committed: bool = False
+    foreign_table: str | None = None
+    """A foreign table that the transaction has written to."""
+    session_pid: int | None = None
+    """The server's process for this session, unless a pooler hides it."""
+
+
+class Inspector:
+    """The queries about one connection's open transaction."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._first_role: str | None = None
+        self._query: PendingQuery | None = None
+
+    def watch_role(self, sql: str) -> None:
+        """Note the PostgreSQL session's role if this statement may be the first to change it."""
+        if self._first_role is None and _SETS_ROLE.match(sql):
+            (self._first_role,) = atomic_blocks.run_unobserved(self._connection, "SHOW role")
+
+    def poll(self) -> None:
+        """Read as much of the reply to `start` as has arrived."""
+        if self._query is not None:
+            self._query.poll()
+
+    def start(self) -> None:
+        """Send the statements of `inspect`, unless they are running. This does not wait."""
+        if self._query is None and self._connection.vendor == "postgresql":
+            role = self._first_role or self._connection.settings_dict["OPTIONS"].get("assume_role")
+            sql = _inspect_sql(role, resets_role=self._first_role is not None)
+            self._query = PendingQuery(self._connection, sql)
+
+    def stop(self) -> None:
+        """Discard the reply to `start`, so that the transaction can roll back."""
+        if self._query is not None:
+            with suppress(django.db.Error):  # the session is gone then
+                self._query.poll()
+            self._query = None
+            cancel_running_statement(self._connection)
+
+    def inspect(self) -> WriteStatus:
+        """Check deferred constraints, and read the transaction's status. Raises Django's errors."""
+        self.start()
+        if self._query is None:
+            return WriteStatus(is_written=True)
+        try:
+            row = self._query.row()
+        except django.db.Error as error:
+            error.add_note(f"The error is from database {self._connection.alias!r}.")
+            raise
+        self._query = None
+        is_written, can_prepare, is_read_committed, has_foreign_tables = [
+            value == b"t" for value in row[:4]
+        ]
+        _can_prepare_by_session[self._connection.connection] = can_prepare
+        pid = int(row[4] or 0)
+        found: tuple[str, ...] = ()
+        if has_foreign_tables:
+            found = atomic_blocks.run_unobserved(self._connection, _FIND_FOREIGN_WRITE)
+        return WriteStatus(
+            is_written=is_written or bool(found),
+            can_prepare=can_prepare,
+            is_read_committed=is_read_committed,
+            foreign_table=found[0] if found else None,
+            session_pid=pid if pid == self._connection.connection.pgconn.backend_pid else None,
+        )
+
+    def can_prepare(self) -> bool:
+        """Return whether the server prepares transactions. Each session is queried only once."""
+        if self._connection.vendor != "postgresql":
+            return False
+        session = patches.session_of(self._connection)
+        if session is None or session not in _can_prepare_by_session:
+            with translate_timeouts(self._connection.alias):
+                (answer,) = atomic_blocks.run_unobserved(self._connection, _CAN_PREPARE)
+            session = self._connection.connection
+            _can_prepare_by_session[session] = answer
+        return _can_prepare_by_session[session]
+
+
+@lru_cache(maxsize=64)
+def _inspect_sql(role: str | None, *, resets_role: bool) -> bytes:
+    return _INSPECT.format(role=quote(role), resets_role=resets_role).encode()

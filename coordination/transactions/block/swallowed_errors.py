@@ -1,0 +1,116 @@
+"""Report the writes that a level discards because its code swallowed another database's error."""
+
+import logging
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any
+
+import django.db
+
+from coordination.connections.database_errors import ErrorKind, classify
+from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.errors import DatabaseUnavailable
+from coordination.transactions.block.databases import BlockDatabase
+
+logger = logging.getLogger(__name__)
+
+# The transaction, and each open savepoint, locks an id of its own once it has written.
+_COUNT_WRITTEN_LEVELS = """
+SELECT count(*) FROM pg_locks WHERE pg_current_xact_id_if_assigned() IS NOT NULL
+    AND pid = pg_backend_pid() AND locktype = 'transactionid'"""
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """The first database of a block that could no longer commit, and its error if it had one."""
+
+    member: BlockDatabase
+    error: BaseException | None
+
+
+class RollbackCause:
+    """Why a block is marked for rollback. The mark itself soon spreads to every database."""
+
+    def __init__(self, members: Collection[BlockDatabase]) -> None:
+        self._members = members
+        self._failure: Failure | None = None
+        self.requested_on: set[Any] = set()
+        """The connections that `set_rollback(True)` has marked."""
+
+    def find(self) -> Failure | None:
+        """Return the failure that prevents a commit, if any. Call this before a mark spreads."""
+        self.expire()
+        if self.requested_on:
+            return None
+        if self._failure is None:
+            for member in self._members:
+                if not member.can_commit():
+                    self._failure = Failure(member, member.latest_error())
+                    break
+        return self._failure
+
+    def blame(self, named: BlockDatabase, error: BaseException) -> None:
+        """Note the error that ends a level on `named`. Without a savepoint, it marks them all."""
+        if self.find() is None and not self.requested_on:
+            sources = (member for member in self._members if member.has_raised(error))
+            self._failure = Failure(next(sources, named), error)
+
+    def expire(self) -> None:
+        """Drop the causes from which the block has recovered."""
+        if self.requested_on:
+            self.requested_on = {each for each in self.requested_on if each.needs_rollback}
+        if self._failure is not None and self._failure.member.can_commit():
+            self._failure = None
+
+
+class DiscardedWrites:
+    """Create this before a level rolls back without an exception, and `report` afterwards."""
+
+    def __init__(self, failure: Failure, members: Collection[BlockDatabase]) -> None:
+        self._failure = failure
+        others = [member for member in members if member is not failure.member]
+        self._before = {member: _written_levels(member) for member in others if member.is_used}
+
+    def report(self) -> None:
+        """Log a warning if writes are gone, or raise if the failed database was unreachable."""
+        discarded = [
+            repr(member.alias)
+            for member, before in self._before.items()
+            if before and _written_levels(member) < before
+        ]
+        if not discarded:
+            return
+        alias = self._failure.member.alias
+        error = self._failure.error
+        message = (
+            f"An atomic block rolled back its writes to database {' and '.join(discarded)}, "
+            f"because its code went on after a failure in database {alias!r}: {_summary(error)}. "
+            f"If the work in {alias!r} is optional, move it to transaction.on_commit(), or put an "
+            "inner atomic() around it, inside the try statement."
+        )
+        if classify(error) is ErrorKind.UNREACHABLE:
+            raise DatabaseUnavailable(message, store=alias, reason=_summary(error)) from error
+        logger.warning("%s", message, stack_info=True)
+
+
+def _written_levels(member: BlockDatabase) -> int:
+    """Return how many of the open levels have writes in this database."""
+    if not member.is_used:
+        return 0
+    if member.connection.vendor != "postgresql":
+        return max(1, member.written_depth)
+    if not atomic_blocks.is_idle_in_transaction(member.connection):
+        return member.written_depth
+    try:
+        with statement_deadline(member.alias):
+            return int(atomic_blocks.run_unobserved(member.connection, _COUNT_WRITTEN_LEVELS)[0])
+    except django.db.Error:  # the rollback must still happen
+        return member.written_depth
+
+
+def _summary(error: BaseException | None) -> str:
+    if error is None:
+        return "its connection was closed or marked for rollback"
+    first_line = str(error).partition("\n")[0]  # later lines can quote the row's values
+    return f"{type(error).__name__}: {first_line}"

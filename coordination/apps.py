@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
 from django.utils.translation import gettext_lazy
 
@@ -45,9 +45,11 @@ class CoordinationConfig(AppConfig):
         from coordination.management import (
             abandoned_data_warning,
             dump_and_flush_hooks,
+            schema_repair,
             sequence_repair,
         )
         from coordination.queues.stores import loaddata  # noqa: F401
+        from coordination.routers import overrule_routers
         from coordination.runtime import testmode
         from coordination.security import telemetry
         from coordination.workers import (  # noqa: F401
@@ -60,7 +62,9 @@ class CoordinationConfig(AppConfig):
         _connect_upcalls()
         telemetry.install()
         patches.import_first_in_shell(self.name)
+        patches.override_allow_migrate(overrule_routers)
         dump_and_flush_hooks.install(self)
+        pre_migrate.connect(schema_repair.repair_before_migrate, sender=self)
         post_migrate.connect(sequence_repair.advance_after_migrate, sender=self)
         post_migrate.connect(groups.create_permissions_and_groups, sender=self)
         post_migrate.connect(abandoned_data_warning.warn_after_migrate, sender=self)

@@ -4,11 +4,13 @@ from typing import Any
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import connections, router
 
 from coordination import conf
+from coordination.connections.django_db import tenants
 from coordination.kernel.settings.values import DATABASE
 
+LABEL = "coordination"
 _WITH_PROJECT_ROWS = frozenset(
     {"outboxmessage", "inboxrecord", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
@@ -64,15 +66,17 @@ class CoordinationRouter:
     COORDINATION["STORES"] names. All other tables exist only in the coordinator's database,
     COORDINATION["TRANSACTIONS"]["USING"].
 
-    If the project has routers of its own, list this one before them in DATABASE_ROUTERS. Without
-    any router, `migrate --database=<alias>` creates all the tables that the database supports.
+    With ATOMIC_DATABASES, the listed databases, the coordinator's and the stores' get these tables
+    whatever the routers say. If the project's routers keep them out of another database, list this
+    one first in DATABASE_ROUTERS. Without any router, `migrate --database=<alias>` creates all the
+    tables that the database supports.
     """
 
     def allow_migrate(
         self, db: str, app_label: str, model_name: str | None = None, **hints: Any
     ) -> bool | None:
         """Return whether a Concord model's table belongs in `db`; None for other apps."""
-        if app_label != "coordination":
+        if app_label != LABEL:
             return None
         if model_name is None:
             # An operation without a model installs Concord's SQL functions. It checks for itself
@@ -80,7 +84,7 @@ class CoordinationRouter:
             # reject it.
             return True
         try:
-            return _belongs_in(db, model_name)
+            return belongs_in(db, model_name)
         except ImproperlyConfigured:
             # Django's model checks ask too, and must finish so that E001 is reported. A migration
             # passes a historical model, and must not continue with a guess.
@@ -94,14 +98,67 @@ class CoordinationRouter:
         The alias is always COORDINATION["TRANSACTIONS"]["USING"]. Wherever Concord needs another
         database, it passes that alias explicitly.
         """
-        if model._meta.app_label != "coordination":
+        if model._meta.app_label != LABEL:
             return None
         return conf.current().transactions.using
 
     db_for_write = db_for_read
 
 
-def _belongs_in(db: str, model_name: str) -> bool:
+def overrule_routers(
+    db: str, app_label: str, model_name: str | None = None, **hints: Any
+) -> bool | None:
+    """Return the result of `allow_migrate` that no router may change, or else None."""
+    if app_label != LABEL:
+        return None
+    if model_name and not vendor_supports(db, model_name):
+        return False
+    if db in tenants.current():
+        return False  # A copy in a tenant's schema would hide the table in the public schema.
+    if not router.routers or not _is_required(db):
+        return None
+    if model_name is None or belongs_in(db, model_name):
+        return True
+    # The migrations fail on an arbitrary part of the other tables, so allow all of them or none.
+    return all(_routers_allow(db, model) for model in apps.get_app_config(LABEL).get_models())
+
+
+def migrate_advice(db: str) -> str:
+    """Return the sentence that says how `db` gets the tables and functions that it lacks."""
+    command = f"manage.py migrate --database={db}"
+    if _is_required(db) or not _is_kept_out(db):
+        return f"Run {command}."
+    return (
+        "A router keeps Concord out of this database. List "
+        f"'coordination.routers.CoordinationRouter' first in DATABASE_ROUTERS, then run {command}."
+    )
+
+
+def _is_required(db: str) -> bool:
+    """Return whether an `atomic()` that spans ATOMIC_DATABASES needs Concord's tables in `db`."""
+    try:
+        listed = conf.current().atomic_databases
+    except ImproperlyConfigured:
+        return False  # Django's model checks must finish, so that E001 is reported.
+    if db in listed:
+        return vendor_supports(db, "barrier")
+    return bool(listed) and (has_locks(db) or _is_sqlite_store(db))
+
+
+def _is_kept_out(db: str) -> bool:
+    models = apps.get_app_config(LABEL).get_models()
+    needed = [model for model in models if belongs_in(db, model.__name__.lower())]
+    return not (_routers_allow(db) and all(_routers_allow(db, model) for model in needed))
+
+
+def _routers_allow(db: str, model: Any = None) -> bool:
+    """Ask DATABASE_ROUTERS, without `overrule_routers`, about a model or about Concord's SQL."""
+    hints = {"model_name": model._meta.model_name, "model": model} if model else {}
+    return type(router).allow_migrate(router, db, LABEL, **hints)
+
+
+def belongs_in(db: str, model_name: str) -> bool:
+    """Return whether the settings call for the table of this Concord model in database `db`."""
     if model_name in LOCKS | CONSENSUS:
         return has_locks(db)
     if model_name in QUEUES | HOLDS:

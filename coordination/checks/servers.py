@@ -3,12 +3,13 @@
 from collections.abc import Sequence
 from typing import Any
 
-from django.core.checks import CheckMessage, Tags
+from django.core.checks import CheckMessage, Tags, register
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from coordination import conf
 from coordination.checks.capabilities import register_capability_check
+from coordination.checks.prepared_transactions import listed_database_warnings
 from coordination.checks.registration import TAG
 from coordination.connections.redis.address import is_redis
 from coordination.doctor import database as database_probe
@@ -38,6 +39,17 @@ def check_servers(
 
         messages += acceptors_probe.probe().messages
     return messages
+
+
+@register(TAG, Tags.database)
+def check_prepared_transactions(
+    databases: Sequence[str] | None = None, **_: Any
+) -> list[CheckMessage]:
+    """Warn (E292) if one of `databases` is in ATOMIC_DATABASES, and must be able to prepare."""
+    try:
+        return list(listed_database_warnings(databases or ()))
+    except ImproperlyConfigured:
+        return []
 
 
 def _check_database(alias: str, needs: frozenset[str]) -> Sequence[CheckMessage]:

@@ -7,8 +7,9 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
 from coordination import conf
 from coordination.doctor.commit_obstacles import POSTGRESQL, DatabaseFacts, Obstacle, Reason
-from coordination.doctor.database import PREPARED_MIN, missing_schema_hint
+from coordination.kernel.server_advice import ENABLE_PREPARE
 from coordination.kernel.settings.values import DATABASE
+from coordination.routers import migrate_advice
 
 SETTING: Final = "COORDINATION['ATOMIC_DATABASES']"
 DECORATOR_ID: Final = "concord.W295"
@@ -96,7 +97,7 @@ def _explain(obstacle: Obstacle) -> tuple[str, str]:
             problem, fix = _explain_unprepared(obstacle.databases)
         case Reason.MISSING_TABLES:
             problem = f"{alias!r} lacks Concord's tables ({', '.join(database.missing_tables)})"
-            fix = missing_schema_hint(alias, list(database.missing_tables))
+            fix = migrate_advice(alias)
         case Reason.UNVERIFIED:
             problem = f"{alias!r} could not be queried: {database.error}"
             fix = (
@@ -109,10 +110,7 @@ def _explain(obstacle: Obstacle) -> tuple[str, str]:
 def _explain_unprepared(databases: Sequence[DatabaseFacts]) -> tuple[str, str]:
     fixes = []
     if servers := [db for db in databases if db.vendor == POSTGRESQL]:
-        fixes.append(
-            f"For {_aliases(servers)}, run `ALTER SYSTEM SET max_prepared_transactions = "
-            f"{PREPARED_MIN};` as a superuser, and restart PostgreSQL."
-        )
+        fixes.append(f"{ENABLE_PREPARE} The setting is 0 for {_aliases(servers)}.")
     if files := [db for db in databases if db.vendor != POSTGRESQL]:
         fixes.append(f"SQLite cannot prepare, so move {_aliases(files)} to PostgreSQL.")
     register = conf.current().transactions.register

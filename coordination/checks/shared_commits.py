@@ -35,7 +35,7 @@ _INVALID_ENTRIES: Final = (Reason.AUTOCOMMIT_OFF, Reason.MIRROR, Reason.ENGINE)
 def check_atomic_databases(settings: Settings) -> Iterator[CheckMessage]:
     """Check ATOMIC_DATABASES against DATABASES, without connecting (E290 to E292, W297)."""
     listed = settings.atomic_databases
-    for obstacle in _obstacles(settings, listed, commit_facts.from_settings):
+    for obstacle in obstacles_among(settings, listed, commit_facts.from_settings):
         error = messages.for_setting(obstacle)
         yield MissingCapability(error) if error.id in CAPABILITY_IDS else error
     if len(listed) == 1 and len(connections.settings) > 1:
@@ -75,7 +75,7 @@ def doctor_messages(failures: Mapping[str, str]) -> Iterator[CheckMessage]:
 
 def _check_servers(settings: Settings, read: ReadFacts) -> Iterator[CheckMessage]:
     read_once = cache(read)
-    of_setting = _obstacles(settings, settings.atomic_databases, read_once)
+    of_setting = obstacles_among(settings, settings.atomic_databases, read_once)
     for obstacle in of_setting:
         if obstacle.reason not in _INVALID_ENTRIES:
             yield messages.for_setting(obstacle)
@@ -97,7 +97,7 @@ def _check_decorators(
             yield Warning(f"@distributed_atomic on {function}: {problem}", id=messages.DECORATOR_ID)
         if not members.isdisjoint(settings.atomic_databases):
             members.update(settings.atomic_databases)
-        for obstacle in _obstacles(settings, members, read):
+        for obstacle in obstacles_among(settings, members, read):
             # A function may read from a replica.
             if obstacle not in reported and obstacle.reason is not Reason.MIRROR:
                 functions.setdefault(obstacle, []).append(function)
@@ -120,7 +120,10 @@ def _load_decorated_functions() -> Iterator[CheckMessage]:
         )
 
 
-def _obstacles(settings: Settings, aliases: Collection[str], read: ReadFacts) -> list[Obstacle]:
+def obstacles_among(
+    settings: Settings, aliases: Collection[str], read: ReadFacts
+) -> list[Obstacle]:
+    """Return what keeps these databases from committing together."""
     if not aliases or settings.transactions.using not in connections:  # E002 reports the latter
         return []
     if len(aliases) == 1:  # A plain commit needs nothing from the server.

@@ -43,7 +43,7 @@ def from_server(alias: str) -> DatabaseFacts:
     try:
         return replace(
             facts,
-            prepared_max=_prepared_max(alias) if facts.vendor == POSTGRESQL else None,
+            prepared_max=read_prepared_max(alias) if facts.vendor == POSTGRESQL else None,
             missing_tables=tuple(table for table in tables if not has_table(alias, table)),
         )
     except (django.db.Error, ImproperlyConfigured) as error:
@@ -55,7 +55,8 @@ def _lacks_file(alias: str) -> bool:
     return not name.startswith(("file:", ":memory:")) and not Path(name).exists()
 
 
-def _prepared_max(alias: str) -> int:
+def read_prepared_max(alias: str) -> int:
+    """Return the server's `max_prepared_transactions`."""
     with statement_deadline(alias), connections[alias].cursor() as cursor:
         cursor.execute("SELECT current_setting('max_prepared_transactions')")
         return int(cursor.fetchone()[0])

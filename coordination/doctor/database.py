@@ -8,7 +8,7 @@ from typing import Any
 
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.db import Error as DatabaseError
-from django.db import connections, router
+from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
@@ -21,11 +21,11 @@ from coordination.connections.postgresql.pooler_detection import (
 from coordination.doctor import Probe, connection_budget, failure_hint, failure_phrase, sequences
 from coordination.doctor.connection_budget import Needs
 from coordination.doctor.durability import check_durability, restore_detection_note
-from coordination.routers import has_locks, vendor_supports
+from coordination.kernel.server_advice import ENABLE_PREPARE, PREPARED_MIN
+from coordination.routers import has_locks, migrate_advice, vendor_supports
 
 VERSION_MIN = 150_000
 MISSING_SCHEMA_ID = "concord.W123"
-PREPARED_MIN = 64
 PREPARED_SHARE_MAX = 0.8
 _TABLES: Mapping[str, tuple[str, ...]] = {
     "coordinator": ("concord_transaction", "concord_branch", "concord_event"),
@@ -116,7 +116,11 @@ def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Prob
                 detail, messages = _check_postgresql(cursor, alias, roles, needs or {})
             tables = connection.introspection.table_names(cursor, include_views=True)
             missing = _missing_tables(roles, tables)
-            if not missing and "xa" in roles and connection.vendor == "postgresql":
+            if (
+                not missing
+                and roles & {"xa", "block", "coordinator"}
+                and connection.vendor == "postgresql"
+            ):
                 cursor.execute("SELECT to_regproc(%s) IS NULL", [_ENTER])
                 missing = [f"{_ENTER}()"] if cursor.fetchone()[0] else []
             if not missing and roles:
@@ -192,23 +196,12 @@ def check_server(
             id="concord.E136",
         )
     if "xa" in roles and status.prepared_max < PREPARED_MIN:
-        kind, check_id = (Error, "E122") if status.prepared_max == 0 else (Warning, "W122")
-        yield kind(
-            f"max_prepared_transactions is only {status.prepared_max} in the database {alias!r}, "
-            "which xa participants use.",
-            hint=f"Run `ALTER SYSTEM SET max_prepared_transactions = {PREPARED_MIN};` as a "
-            "superuser, and restart PostgreSQL. Set it to max_connections if every connection may "
-            "prepare a transaction. If you cannot change it, use participants that need no "
-            'prepared transactions: mode="last" for one participant of a transaction, TCC classes, '
-            "or sagas of Saga classes.",
-            id=f"concord.{check_id}",
-        )
+        yield xa_limit_message(alias, status.prepared_max)
     elif "block" in roles and 0 < status.prepared_max < PREPARED_MIN:  # E292 decides about 0
         yield Warning(
             f"max_prepared_transactions is only {status.prepared_max} in the database {alias!r}, "
             "which is in ATOMIC_DATABASES. Concurrent commits beyond that number fail.",
-            hint=f"Run `ALTER SYSTEM SET max_prepared_transactions = {PREPARED_MIN};` as a "
-            "superuser, and restart PostgreSQL.",
+            hint=ENABLE_PREPARE,
             id="concord.W122",
         )
     if roles & {"xa", "block"} and status.prepared > PREPARED_SHARE_MAX * status.prepared_max > 0:
@@ -226,6 +219,20 @@ def check_server(
         yield from check_durability(
             alias, fsync=status.fsync, synchronous_commit=status.synchronous_commit
         )
+
+
+def xa_limit_message(alias: str, prepared_max: int) -> CheckMessage:
+    """Return the message for xa participants on a server with too few prepared transactions."""
+    kind, check_id = (Error, "E122") if prepared_max == 0 else (Warning, "W122")
+    return kind(
+        f"max_prepared_transactions is only {prepared_max} in the database {alias!r}, "
+        "which xa participants use.",
+        hint=f"{ENABLE_PREPARE} Set it to max_connections if every connection may "
+        "prepare a transaction. If you cannot change it, use participants that need no "
+        'prepared transactions: mode="last" for one participant of a transaction, TCC classes, '
+        "or sagas of Saga classes.",
+        id=f"concord.{check_id}",
+    )
 
 
 def _encoding_warning(alias: str, encoding: str) -> CheckMessage:
@@ -275,29 +282,6 @@ def unapplied_migrations(connection: BaseDatabaseWrapper) -> list[str]:
 def _missing_schema_warning(alias: str, missing: list[str]) -> CheckMessage:
     return Warning(
         f"The database {alias!r} is missing {', '.join(missing)}.",
-        hint=missing_schema_hint(alias, missing),
+        hint=migrate_advice(alias),
         id=MISSING_SCHEMA_ID,
     )
-
-
-def missing_schema_hint(alias: str, missing: list[str]) -> str:
-    """Return the commands that create the `missing` tables or functions."""
-    migrate = f"manage.py migrate --database={alias}"
-    hint = f"Run {migrate}."
-    if not router.allow_migrate(alias, "coordination", model_name="witness"):
-        hint = (
-            "A router in DATABASE_ROUTERS blocks Concord's tables. List "
-            f"'coordination.routers.CoordinationRouter' before it. Then run {migrate} --fake "
-            f"coordination zero, followed by {migrate}."
-        )
-    elif missing == [f"{_ENTER}()"]:
-        hint = (
-            "A router in DATABASE_ROUTERS blocked this function when the tables were created. "
-            f"Run {migrate} --fake coordination 0001, followed by {migrate}."
-        )
-    elif set(missing) <= set(_TABLES["locks"]):
-        hint += (
-            " If there is nothing to apply, the store was configured after the migrations ran. "
-            f"In that case, first run {migrate} --fake coordination 0002."
-        )
-    return hint

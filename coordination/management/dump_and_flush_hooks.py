@@ -18,33 +18,17 @@ from django.db.migrations.state import ProjectState
 from django.db.models.signals import post_migrate, pre_migrate
 
 from coordination import conf
-from coordination.connections.django_db import patches, tenants
+from coordination.connections.django_db import patches
 from coordination.management.flush_statement import truncate_used_tables
-from coordination.routers import vendor_supports
-
-LABEL = "coordination"
+from coordination.routers import LABEL
 
 
 def install(app_config: AppConfig) -> None:
     """Register the hooks of this module. Call it when the app is ready."""
-    patches.restrict_allow_migrate(_may_have_table)
     patches.replace_plain_truncate(truncate_used_tables)
     pre_migrate.connect(_restore_event_table, sender=app_config)
     post_migrate.connect(_create_functions, sender=app_config)
     post_migrate.connect(_fill_audit_log, sender=app_config)
-
-
-def _may_have_table(db: str, app_label: str, **hints: Any) -> bool:
-    """Return False if this is a Concord table that cannot exist in the database `db`.
-
-    That is the case if the database's vendor does not support the table, or a tenant's schema is
-    active. For all other tables, the project's routers decide.
-    """
-    model_name = hints.get("model_name")
-    if app_label == LABEL and model_name and not vendor_supports(db, model_name):
-        return False
-    # A copy in a tenant's schema would hide the table in the public schema.
-    return not (app_label == LABEL and db in tenants.current())
 
 
 def _restore_event_table(*, using: str, **kwargs: Any) -> None:

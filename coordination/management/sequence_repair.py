@@ -4,10 +4,10 @@ import sys
 from typing import Any, Final
 
 from django.core.management import CommandError
-from django.db import DatabaseError, connections
+from django.db import DatabaseError, connections, router
 
-from coordination.connections.django_db import tenants
 from coordination.doctor.sequences import SAMPLED_MESSAGES, find_lagging
+from coordination.routers import LABEL
 
 MARGIN: Final = 1_000
 """Covers the numbers that running processes take meanwhile.
@@ -21,7 +21,9 @@ def advance_after_migrate(*, using: str, verbosity: int = 1, **kwargs: Any) -> N
     """Receive `post_migrate`, which is sent even if there was no migration to apply."""
     connection = connections[using]
     # `flush` sends the signal too, without a plan.
-    if "plan" not in kwargs or connection.vendor != "postgresql" or using in tenants.current():
+    if "plan" not in kwargs or connection.vendor != "postgresql":
+        return
+    if not router.allow_migrate(using, LABEL):  # also in a tenant's schema
         return
     # W118's result cannot be reused: the check runs before the migrations, and may be skipped.
     with connection.cursor() as cursor:

@@ -1,7 +1,7 @@
 """The migration operation that installs or replaces Concord's PostgreSQL functions."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from pathlib import Path
 
 from django.apps.registry import Apps
@@ -14,6 +14,7 @@ SOURCES = Path(__file__).parent / "sql"
 DEFINITION = re.compile(
     r"^CREATE (?:OR REPLACE )?(FUNCTION (\w+)\(.*?\$\$.*?\$\$;)", re.DOTALL | re.MULTILINE
 )
+NEW_TABLE = re.compile(r"^CREATE (?:UNLOGGED )?TABLE IF NOT EXISTS (\w+)", re.MULTILINE)
 
 
 class ReplaceFunctions(RunSchemaCode):
@@ -39,6 +40,13 @@ class ReplaceFunctions(RunSchemaCode):
     def describe(self) -> str:
         """Return the heading that `sqlmigrate` prints."""
         return f"Replace the functions of {self._source}"
+
+    def creates(self, *, given: Container[str]) -> set[str]:
+        """Return the file's functions and tables, if a database with the `given` ones runs it."""
+        if self._requires not in given:
+            return set()
+        path = SOURCES / self._source
+        return {*read_definitions([path]), *NEW_TABLE.findall(path.read_text())}
 
     def late_drops(self, schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
         """Return the statement that drops the functions that no earlier file defines."""

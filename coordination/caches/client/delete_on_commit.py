@@ -29,6 +29,7 @@ from coordination.connections.django_db.testcase import is_innermost
 from coordination.exceptions import CoordinationError, InvalidArgument, NotSupportedByStore
 from coordination.failpoints import hit
 from coordination.kernel.reprs import short_repr
+from coordination.routers import migrate_advice
 
 if TYPE_CHECKING:
     from coordination.caches.stores.tables import CacheRemoval
@@ -189,8 +190,7 @@ def _insert_row(tiers: Tiers, names: Sequence[bytes], *, token: str, using: str)
     if not has_table(using, table):
         raise NotSupportedByStore(
             f"delete_on_commit() needs the table {table}, which database {using!r} does not "
-            f"have. Run manage.py migrate coordination --database={using}. If the project has "
-            "database routers, first put coordination.routers.CoordinationRouter before them.",
+            f"have. {migrate_advice(using)}",
             store=tiers.name,
         )
     aliases = [alias for alias, candidate in tiers_by_alias().items() if candidate is tiers]

@@ -442,16 +442,16 @@ def restore_driver(connection: BaseDatabaseWrapper) -> None:
 # Migrations
 
 
-def restrict_allow_migrate(is_allowed: Callable[..., bool]) -> None:
-    """Patch `router.allow_migrate` permanently to return False whenever `is_allowed` does.
+def override_allow_migrate(decide: Callable[..., bool | None]) -> None:
+    """Patch `router.allow_migrate` permanently to ask the routers only if `decide` returns None.
 
     An entry in DATABASE_ROUTERS is not enough: the project need not list Concord's router, its own
-    routers may allow everything, and `override_settings` replaces the list.
+    routers may come first, and `override_settings` replaces the list.
     """
 
     def allow_migrate(db: str, app_label: str, **hints: Any) -> bool:
-        if not is_allowed(db, app_label, **hints):
-            return False
+        if (decision := decide(db, app_label, **hints)) is not None:
+            return decision
         return type(router).allow_migrate(router, db, app_label, **hints)
 
     if "allow_migrate" not in vars(router):

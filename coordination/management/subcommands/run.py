@@ -16,10 +16,12 @@ from django.core.management.base import CommandError
 
 from coordination import conf
 from coordination.celery_support import application
+from coordination.checks.prepared_transactions import startup_warnings
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.subcommands import load_subcommand
 from coordination.management.subcommands.consume import parse_concurrency
 from coordination.management.subcommands.worker import TASK_MODULE, parse_names
+from coordination.routers import migrate_advice
 from coordination.runtime.shutdown import POLL_S, stop_on_signal
 from coordination.supervisor import forking, project, roles
 from coordination.supervisor.container_init import own_launcher
@@ -160,6 +162,8 @@ def handle(options: Mapping[str, Any]) -> int:
     with closing(LogRelay(names, prefix=not options["no_prefix"])) as logs:
         for line in plan.describe():
             logs.log(line)
+        for warning in startup_warnings():
+            logs.log(f"WARNING: ({warning.id}) {warning.msg} {warning.hint}")
         if not _wait_for_tables(logs):
             return 0
         if (obstacle := _prepare_fork(plan, options)) is not None:
@@ -210,7 +214,7 @@ def _wait_for_tables(logs: LogRelay) -> bool:
     if not project.was_never_migrated(using):
         return True
     with stop_on_signal() as stop:
-        logs.log(f"waiting for Concord's tables: run manage.py migrate --database={using}")
+        logs.log(f"waiting for Concord's tables. {migrate_advice(using)}")
         while not stop.wait(POLL_S) and project.was_never_migrated(using):
             pass
         return not stop.is_set()

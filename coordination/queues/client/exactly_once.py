@@ -31,6 +31,7 @@ from coordination.queues.core.resent_ids import original_of
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.repository import Claim
 from coordination.queues.inbox.tables import InboxRecord
+from coordination.routers import migrate_advice
 from coordination.runtime import clock
 from coordination.security.tracebacks import error_text
 
@@ -54,9 +55,8 @@ def require_inbox(using: str) -> None:
         connections[using].close()  # this thread would keep it for good
     if not is_migrated:
         raise NotSupportedByStore(
-            f"Database {using!r} has no concord_inbox table, which atomic= needs. Run manage.py "
-            f"migrate coordination --database={using}. If the project sets DATABASE_ROUTERS, add "
-            "coordination.routers.CoordinationRouter at the start of that list before you migrate.",
+            f"Database {using!r} has no concord_inbox table, which atomic= needs. "
+            f"{migrate_advice(using)}",
             store=using,
         )
 

@@ -16,6 +16,7 @@ from coordination.queues.outbox import relay
 from coordination.queues.outbox.relay import has_outbox
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.queues.stores.protocol import QueueStore
+from coordination.routers import migrate_advice
 
 INSERT_TRIES = 3
 
@@ -97,9 +98,7 @@ def _insert(rows: Sequence[OutboxMessage], *, using: str) -> bool:
     if not is_migrated:
         raise NotSupportedByStore(
             f"Database {using!r} has no concord_outbox table, which is needed to publish inside "
-            f"atomic(). Run manage.py migrate coordination --database={using}. If the project "
-            "sets DATABASE_ROUTERS, add coordination.routers.CoordinationRouter at the start of "
-            "that list before you migrate.",
+            f"atomic(). {migrate_advice(using)}",
             name=first.queue,
             store=first.store,
         )

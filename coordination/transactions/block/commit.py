@@ -28,6 +28,8 @@ from coordination.exceptions import (
 )
 from coordination.kernel import names
 from coordination.kernel.names import Name
+from coordination.kernel.server_advice import ENABLE_PREPARE
+from coordination.routers import migrate_advice
 from coordination.runtime import clock, deadlines
 from coordination.transactions.block import adopted_branches, in_place
 from coordination.transactions.block.adopted_branches import AdoptedAttempt
@@ -261,8 +263,7 @@ class BlockTransaction:
             if not has_table(alias, "concord_barrier"):
                 raise self._unsupported_error(
                     alias,
-                    f"database {alias!r} lacks Concord's tables. Run `manage.py migrate "
-                    f"--database {alias}`.",
+                    f"database {alias!r} lacks Concord's tables. {migrate_advice(alias)}",
                 )
         unprepared = [member for member, status in self._written.items() if not status.can_prepare]
         for member in unprepared:
@@ -469,10 +470,11 @@ def _find_obstacle(written: Written) -> tuple[str, str] | None:
     if len(unprepared) <= (1 if has_row_register else 0):
         return None
     rule = "Only one" if has_row_register else f"With the register {settings.register!r}, no"
+    vendors = {member.connection.vendor for member in written if member.alias in unprepared}
+    fix = ENABLE_PREPARE if "postgresql" in vendors else "Move from SQLite to PostgreSQL."
     return unprepared[-1], (
         f"it wrote to {' and '.join(map(repr, unprepared))}, which cannot prepare a "
-        f"transaction. {rule} such database may take part. Use PostgreSQL with "
-        "max_prepared_transactions above 0, which needs a restart, or use a saga or TCC "
+        f"transaction. {rule} such database may take part. {fix} Otherwise use a saga or TCC "
         "participant for a database that cannot prepare. A message or task counts as a write; "
         "within= chooses a message's database."
     )

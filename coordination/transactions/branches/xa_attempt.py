@@ -39,6 +39,7 @@ from coordination.connections.django_db.database import (
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
 from coordination.connections.django_db.own_atomic import OwnAtomic
+from coordination.kernel.server_advice import with_prepare_advice
 from coordination.runtime import clock, deadlines
 from coordination.runtime.attempt_context import attempt_in_worker
 from coordination.security import encryption
@@ -535,7 +536,7 @@ class XaAttempt:
 
     def _describe(self, error: Exception) -> str:
         hint = self._notify_detector.hint(error) or self_deadlock.timeout_hint(self.work, error)
-        return describe_error(error) + hint
+        return with_prepare_advice(describe_error(error)) + hint
 
     def _mark_in_doubt(self, error: Exception) -> None:
         self.roll_back()

@@ -197,10 +197,14 @@ def test_commands_name_servers_at_their_default_settings(unconfigured, tmp_path)
         migrated = project.manage("migrate")
         deploy = project.manage("check", "--deploy")
         doctor = project.manage("concord", "doctor", "--json")
+        with project.run("--only", "sweep") as running:
+            running.wait_for("ALTER SYSTEM SET max_prepared_transactions")
+            running.stop()
 
     assert decorators.returncode == 0, decorators.stderr
     assert "ALTER SYSTEM SET max_prepared_transactions" in decorators.stderr
     assert migrated.returncode == 0, migrated.stderr
+    assert "HINT: Run `ALTER SYSTEM SET max_prepared_transactions" in migrated.stderr
     assert (deploy.returncode, doctor.returncode) == (1, 1)
     assert "'default' and 'bank' cannot prepare" in deploy.stderr
     errors = [one["id"] for one in json.loads(doctor.stdout)["messages"] if one["level"] == "error"]

@@ -12,7 +12,7 @@ from django.core.management import get_commands, load_command_class
 from uvicorn.importer import import_from_string
 from uvicorn.main import main as uvicorn_command
 
-from coordination.doctor.database import PREPARED_MIN
+from coordination.kernel.server_advice import PREPARED_MIN
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCKERFILE = (ROOT / "deploy/Dockerfile").read_text()

@@ -120,7 +120,7 @@ def test_w123_functions_are_missing_and_the_remedy_is_named() -> None:
 
     assert message.id == "concord.W123"
     assert "concord_enter()" in message.msg
-    assert "migrate --database=bank_a --fake coordination 0001" in message.hint
+    assert message.hint == "Run manage.py migrate --database=bank_a."
 
 
 @pytest.mark.django_db(transaction=True, databases="__all__")

@@ -319,7 +319,7 @@ def test_database_without_the_table_is_rejected_at_the_start(q, tmp_path):
     empty = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "empty", "OPTIONS": {}}
     connections.settings["empty"] = connections.settings["default"] | empty
     try:
-        with pytest.raises(NotSupportedByStore, match="migrate coordination --database=empty"):
+        with pytest.raises(NotSupportedByStore, match="migrate --database=empty"):
             q.run(print, atomic="empty")
     finally:
         connections["empty"].close()

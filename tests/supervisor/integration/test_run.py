@@ -140,7 +140,7 @@ def test_nothing_starts_until_the_tables_exist(make_project):
     with ExitStack() as stack:
         try:
             running = stack.enter_context(make_project().run("--only=sweep"))
-            running.wait_for("run manage.py migrate --database=default")
+            running.wait_for("Run manage.py migrate --database=default")
             assert not running.descendants()
         finally:
             ledger.execute("default", "ALTER TABLE elsewhere RENAME TO concord_event")

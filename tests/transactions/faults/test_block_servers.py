@@ -93,7 +93,7 @@ def unprepared(far):
 
 @pytest.mark.usefixtures("unprepared")
 def test_one_database_that_cannot_prepare_is_the_last_resource_and_two_are_refused():
-    with pytest.raises(NotSupportedByStore, match="max_prepared_transactions"):
+    with pytest.raises(NotSupportedByStore, match="ALTER SYSTEM SET max_prepared_transactions"):
         with distributed_atomic(*BOTH, LITE):
             add(*BOTH, LITE)
     with distributed_atomic(*BOTH, LITE):

@@ -398,7 +398,7 @@ def test_missing_outbox_table_error_names_the_fix(
     own: OwnRedis, q: Queue, without_a_table: str
 ) -> None:
     with transaction.atomic(using=without_a_table):
-        with pytest.raises(NotSupportedByStore, match=r"migrate coordination --database=bare"):
+        with pytest.raises(NotSupportedByStore, match=r"migrate --database=bare"):
             q.publish("x")
         with connections[without_a_table].cursor() as cursor:
             cursor.execute("SELECT 1")

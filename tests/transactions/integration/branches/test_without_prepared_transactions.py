@@ -66,7 +66,7 @@ def bare(bare_server: str, transactional_db: None) -> Iterator[str]:
 
 @pytest.mark.slow
 def test_server_without_prepared_transactions_votes_no_and_fails_the_check(bare: str) -> None:
-    with pytest.raises(TransactionAborted, match="prepared transactions are disabled"):
+    with pytest.raises(TransactionAborted, match=r"transactions are disabled\. Run `ALTER SYSTEM"):
         with distributed_transaction("bare") as tx:
             tx.enlist("test.bare")
             tx.enlist("test.a.add", cents=1)

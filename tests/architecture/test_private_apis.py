@@ -92,7 +92,7 @@ PRIVATE = {
         "kombu.transport.redis:QoS": "restore_visible",
     },
     "psycopg": {
-        "psycopg:Connection": "wait self.lock self._adapters self._autocommit",
+        "psycopg:Connection": "connection wait self.lock self._adapters self._autocommit",
         "psycopg.errors": "error_from_result",
         "psycopg.generators": "fetch_many",
         "psycopg.waiting": "Ready Wait",

@@ -132,8 +132,9 @@ class DeadlineDriver:
         if left_s <= 0:
             raise StatementTimeout(NO_TIME_LEFT)
         if self.connection_class is not None:
-            limit_s = float(params.get("connect_timeout") or 0) or left_s
-            params["connect_timeout"] = max(2, int(min(left_s, limit_s)))
+            share_s = left_s / len(list(by_host(params)))  # psycopg's timeout is for each server
+            limit_s = float(params.get("connect_timeout") or 0) or share_s
+            params["connect_timeout"] = max(2, int(min(share_s, limit_s)))
             raw = self.connection_class.connect(conninfo, **params)
         else:
             raw = psycopg.Connection(self._connect_first(conninfo, params))

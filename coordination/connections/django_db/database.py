@@ -212,8 +212,9 @@ def _pipeline(connection: BaseDatabaseWrapper, deadline: float) -> Pipeline:
         # thread. Without a pool, this reference cycle would keep the session open.
         attributes = vars(psycopg_patches.unwrap(raw))
         pipeline = attributes.get("concord_pipeline")
-        if pipeline is None or pipeline.raw is not raw:
+        if pipeline is None:
             pipeline = attributes["concord_pipeline"] = Pipeline(raw)
+        pipeline.raw = raw  # a tracer may give the session a new proxy at each checkout
     else:
         pipeline = state.pipeline
         if pipeline is None or pipeline.raw is not raw:

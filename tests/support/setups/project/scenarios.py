@@ -81,6 +81,19 @@ def tenants(workout):
     return failures
 
 
+def migrate_with_bank(workout):
+    migrate()
+    call_command("migrate", database="bank", run_syncdb=True, verbosity=0)
+    return {}
+
+
+def every_role(workout):
+    from tests.support.setups.project.traced.every_role import exercise
+
+    exercise()
+    return {}
+
+
 def frozen(workout):
     migrate()
     with freezegun.freeze_time("2021-03-04"):

@@ -53,7 +53,13 @@ from coordination.queues.stores.tables import (
 )
 from coordination.security.tables import Failure
 from coordination.transactions.observe.records import RollUp, TransactionRecord
-from coordination.transactions.stores.tables import Barrier, Branch, Transaction, Witness
+from coordination.transactions.stores.tables import (
+    Barrier,
+    Branch,
+    CommitRecord,
+    Transaction,
+    Witness,
+)
 from coordination.versions.model import VersionedModel
 from coordination.versions.stores.tables import OptimisticValue
 
@@ -70,6 +76,7 @@ __all__ = [
     "CacheRecord",
     "CacheRemoval",
     "CacheWatermark",
+    "CommitRecord",
     "ConsensusSeat",
     "Continuation",
     "CounterAnswer",

@@ -14,7 +14,7 @@ LABEL = "coordination"
 _WITH_PROJECT_ROWS = frozenset(
     {"outboxmessage", "inboxrecord", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
-EVERYWHERE = _WITH_PROJECT_ROWS | {"witness", "barrier"}
+EVERYWHERE = _WITH_PROJECT_ROWS | {"witness", "barrier", "commitrecord"}
 LOCKS = frozenset({"lockrow", "lockclaim", "lockanswer", "lockfloor"})
 """The lock models. Their tables exist in each PostgreSQL database that is named in
 COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
@@ -178,7 +178,7 @@ def vendor_supports(db: str, model_name: str) -> bool:
     """Return whether the vendor of database `db`, such as MySQL, supports this Concord model."""
     vendor = connections[db].vendor
     if vendor == "sqlite":
-        return model_name not in CONSENSUS | EVENT_STORAGE
+        return model_name not in CONSENSUS | EVENT_STORAGE | {"commitrecord"}
     return vendor == "postgresql" or model_name in PORTABLE
 
 

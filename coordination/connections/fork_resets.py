@@ -31,6 +31,7 @@ def note_connection(*, connection: Any, **_: Any) -> None:
     """Record that this process owns the session of Django's `connection`."""
     if connection.vendor == "postgresql":
         _opened_by[connection] = os.getpid()
+        psycopg_patches.set_alias(connection.connection, connection.alias)
         if (pool := getattr(connection, "pool", None)) is not None:
             _opened_by.setdefault(pool, os.getpid())
 

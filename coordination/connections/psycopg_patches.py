@@ -3,13 +3,18 @@
 import os
 import selectors
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
+from functools import cache, partial, wraps
 from typing import Any
 
+import psycopg
 from psycopg import pq, waiting
 from psycopg.adapt import AdaptersMap
 
 from coordination import runtime
+
+RESUMES_WITHOUT_REPLY = not psycopg.__version__.startswith("3.2.")
+"""The C wait of early releases resumes a generator only once its socket is ready."""
 
 _hook_lock = runtime.mutex()
 
@@ -42,6 +47,59 @@ def restore_wait(raw: Any, *, only_if: object = None) -> None:
     attributes = vars(unwrap(raw))
     if only_if is None or attributes.get("wait") is only_if:
         attributes.pop("wait", None)
+
+
+@cache
+def wrap_waits(wrap: Callable[[Any, Any], Any]) -> None:
+    """Pass the I/O generators of Django's sessions through `wrap(raw, generator)`, permanently.
+
+    psycopg has no hook for a long wait. A patch on the instance would be a reference cycle, which
+    would keep a finished thread's session open.
+    """
+    original: Any = psycopg.Connection.wait
+
+    @wraps(original)
+    def wait(raw: Any, gen: Any, *args: Any, **kwargs: Any) -> Any:
+        if hasattr(raw, "concord_alias"):
+            gen = wrap(raw, gen)
+            if not RESUMES_WITHOUT_REPLY:
+                return _wait_with_poll(raw, gen, *args, **kwargs)
+        return original(raw, gen, *args, **kwargs)
+
+    psycopg.Connection.wait = wait  # type: ignore[method-assign]
+
+
+def _wait_with_poll(raw: Any, generator: Any, interval: float = 0.1) -> Any:
+    """Do what `Connection.wait` does, with a wait function that resumes at each interval."""
+    try:
+        return waiting.wait_poll(generator, raw.pgconn.socket, interval=interval)
+    except KeyboardInterrupt:
+        if raw.pgconn.transaction_status == pq.TransactionStatus.ACTIVE:
+            with suppress(psycopg.Error):
+                raw.cancel_safe(timeout=5)
+                waiting.wait_poll(generator, raw.pgconn.socket, interval=interval)
+        raise
+
+
+def set_alias(raw: Any, alias: str) -> None:
+    """Note which of Django's databases a session belongs to."""
+    unwrap(raw).concord_alias = alias
+
+
+def alias_of(raw: Any) -> str:
+    """Return what `set_alias` has noted, or ""."""
+    return getattr(raw, "concord_alias", "")
+
+
+def begin_command(raw: Any) -> str:
+    """Return the BEGIN that psycopg would send, with the connection's isolation level."""
+    return str(unwrap(raw)._get_tx_start_command().decode())
+
+
+def sent_query(cursor: Any) -> str:
+    """Return the text that a cursor has sent last, which only its private state shows."""
+    query = getattr(cursor, "_query", None)
+    return "" if query is None else bytes(query.query).decode(errors="replace")
 
 
 def switch_autocommit(raw: Any, *, is_on: bool) -> None:

@@ -7,7 +7,7 @@ import logging
 from dataclasses import dataclass
 
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
-from coordination.exceptions import TransactionAborted
+from coordination.exceptions import OutcomeUnknown, TransactionAborted
 from coordination.transactions.core.types import ActualOutcome, BranchBallot
 
 
@@ -28,6 +28,26 @@ def aborted_error(
         reason=reason,
         participant=participant,
         exception_class=exception_class,
+    )
+
+
+def unknown_outcome_error(name: str, gid: str, reason: str) -> OutcomeUnknown:
+    """Return the error for a block that could not learn its outcome."""
+    return OutcomeUnknown(
+        f"The outcome of transaction {name!r} ({gid}) is unknown: {reason}. It commits in all "
+        f"databases or in none; `manage.py concord resolve {gid} --explain` shows which.",
+        name=name,
+        reason=reason,
+    )
+
+
+def lost_part_error(name: str, gid: str, using: str) -> OutcomeUnknown:
+    """Return the error for a committed transaction whose prepared branch is gone."""
+    return OutcomeUnknown(
+        f"Transaction {gid} was committed, but database {using!r} has lost its part. Do not repeat "
+        f"the work: an operator must repair it. See `manage.py concord resolve {gid} --explain`.",
+        name=name,
+        store=using,
     )
 
 

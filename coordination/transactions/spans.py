@@ -21,9 +21,11 @@ from coordination.connections import tracing
 from coordination.connections.tracing import RecordedSpan
 from coordination.exceptions import TransactionAborted
 from coordination.transactions.core.types import (
+    BLOCK_PARTICIPANT,
     BranchBallot,
     BranchResult,
     BranchWork,
+    Form,
     Mode,
     Outcome,
     Vote,
@@ -128,6 +130,20 @@ def record_decision(gid: str, outcome: str, reason: str) -> None:
         attributes |= {"concord.reason": reason} if reason else {}
         with tracing.use_and_end(tracing.start("concord.decide", attributes, parent=traceparent)):
             pass
+
+
+def record_block_step(
+    name: str, branch: tuple[str, int, str], since_ns: int, error: Exception | None
+) -> None:
+    """Emit the span of a finished request. `branch` is the gid, the `seq` and the alias."""
+    gid, seq, using = branch
+    participant = BLOCK_PARTICIPANT + using
+    work = BranchWork(
+        gid=gid, seq=seq, participant=participant, using=using, mode=Mode.XA, form=Form.PREPARE
+    )
+    with tracing.use_and_end(_start_branch_span(name, work, since_ns=since_ns)) as span:
+        if span is not None and error is not None:
+            span.fail(type(error).__name__)
 
 
 def start_prepare_span(work: BranchWork) -> RecordedSpan | None:

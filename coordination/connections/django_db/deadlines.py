@@ -23,7 +23,7 @@ from psycopg.waiting import Ready, Wait, wait_poll
 
 from coordination.connections import psycopg_patches
 from coordination.connections.database_errors import ErrorKind, classify, ends_session
-from coordination.connections.django_db import lazy_transaction, lost_sessions, patches
+from coordination.connections.django_db import lazy_transaction, lost_sessions, patches, slow_waits
 from coordination.connections.django_db.connecting import cancel_within, connect_by
 from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.database import (
@@ -419,8 +419,8 @@ def _wait(
         until = limit.until if connection.in_atomic_block else math.inf
         try:
             limited = _with_limit(raw, generator, limit, until, while_busy)
-            if psycopg.__version__.startswith("3.2."):
-                # The C wait of early releases resumes a generator only once its socket is ready.
+            if not psycopg_patches.RESUMES_WITHOUT_REPLY:
+                limited = slow_waits.reporting(psycopg_patches.unwrap(raw), limited)
                 return wait_poll(limited, raw.pgconn.socket, interval=0.1)
             return psycopg_patches.original_wait(raw, limited, *args, **kwargs)
         except BaseException:

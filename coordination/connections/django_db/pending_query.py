@@ -7,19 +7,30 @@ queries. It is not logged.
 from typing import Any
 
 import psycopg
-from psycopg.generators import fetch_many
+from psycopg.generators import execute
 from psycopg.pq import ExecStatus
 from psycopg.pq.abc import PGresult
 from psycopg.sql import quote
 
-__all__ = ["PendingQuery", "quote"]
+from coordination.connections.django_db.polling import wait_until
+
+__all__ = ["PendingQuery", "TextRows", "ascii_literal", "quote"]
+
+TextRows = list[tuple[str, ...]]
+"""Rows in PostgreSQL's text format, with "" for NULL."""
+
+
+def ascii_literal(text: str) -> str:
+    """Quote ASCII text without NUL as an SQL literal, much faster than `quote`."""
+    escaped = text.replace("\\", "\\\\").replace("'", "''")
+    return f"E'{escaped}'"
 
 
 class PendingQuery:
-    """PostgreSQL statements without parameters, of which the last returns one row."""
+    """PostgreSQL statements without parameters."""
 
     def __init__(self, connection: Any, sql: bytes) -> None:
-        """Send the statements. Call `row` or `cancel_running_statement` before any other use."""
+        """Send the statements. Call `results` or `cancel_running_statement` before other use."""
         self._connection = connection
         self._raw: psycopg.Connection[Any] = connection.connection
         self._results: list[PGresult] = []
@@ -34,12 +45,28 @@ class PendingQuery:
             while not pgconn.is_busy() and (result := pgconn.get_result()) is not None:
                 self._results.append(result)
 
-    def row(self) -> list[bytes | None]:
-        """Wait for the row, and return its values in PostgreSQL's text format."""
+    def results(self, *, until: float | None = None) -> list[TextRows]:
+        """Wait, and return the rows of each statement that has a result.
+
+        The monotonic time `until` replaces the connection's limit. At that time the session ends.
+        """
         with self._connection.wrap_database_errors:
-            self._results += self._raw.wait(fetch_many(self._raw.pgconn))
+            generator = execute(self._raw.pgconn)
+            if until is None:
+                self._results += self._raw.wait(generator)
+            else:
+                self._results += wait_until(self._raw, until, generator, reports=False)
             for result in self._results:
                 if result.status == ExecStatus.FATAL_ERROR:
                     raise psycopg.errors.error_from_result(result, encoding="utf-8")
-        last = self._results[-1]
-        return [last.get_value(0, column) for column in range(last.nfields)]
+        return [_rows(result) for result in self._results if result.status == ExecStatus.TUPLES_OK]
+
+
+def _rows(result: PGresult) -> TextRows:
+    columns = range(result.nfields)
+    return [
+        tuple(
+            [(result.get_value(row, column) or b"").decode(errors="replace") for column in columns]
+        )
+        for row in range(result.ntuples)
+    ]

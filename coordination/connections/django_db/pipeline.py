@@ -24,7 +24,7 @@ from psycopg.adapt import PyFormat, Transformer
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 
-from coordination.connections import sqlstates
+from coordination.connections import psycopg_patches, sqlstates
 from coordination.connections.django_db import isolation, lost_sessions, patches
 from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.errors import ConnectionLost, discard, translate_error
@@ -105,6 +105,7 @@ class Pipeline:
 
     def __init__(self, raw: psycopg.Connection[Any]) -> None:
         self.raw = raw
+        self.alias = psycopg_patches.alias_of(raw)
         self.has_unsent_data = False
         self._pgconn = raw.pgconn
         self._transformer = Transformer(AdaptContext(raw))
@@ -335,17 +336,19 @@ def wait(*batches: StatementBatch) -> None:
     """
     poll = select.poll()
     waiting: dict[int, StatementBatch] = {}
+    aliases = []
     for batch in batches:
         if not batch.is_done and (pipeline := batch.pipeline) is not None:
             # Of several batches on one connection, wait for the last: it finishes after the others.
             waiting[pipeline.socket] = batch
+            aliases.append(pipeline.alias)
             poll.register(pipeline.socket, _events(pipeline))
     while waiting:
         deadline = deadlines.cap(math.inf)
         for batch in waiting.values():
             if batch.pipeline is not None and batch.pipeline.deadline < deadline:
                 deadline = batch.pipeline.deadline
-        ready = dict(poll_until(poll, deadline))
+        ready = dict(poll_until(poll, deadline, aliases))
         for socket in ready:
             batch = waiting[socket]
             assert batch.pipeline is not None

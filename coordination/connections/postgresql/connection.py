@@ -53,6 +53,7 @@ class PostgreSQLConnection:
             preferred: the order in which to try the servers, if HOST names several.
             prepares: False disables named prepared statements, even if the settings allow them.
         """
+        self._aliases = (alias,)
         try:
             session = open_session(alias, until, preferred=preferred)
         except ConnectFailed as error:
@@ -248,7 +249,7 @@ class PostgreSQLConnection:
             if unsent:
                 poll = select.poll()
                 poll.register(pgconn.socket, select.POLLIN | select.POLLOUT)
-            if not poll_until(poll, until):
+            if not poll_until(poll, until, self._aliases):
                 self.close()
                 raise PostgreSQLConnectionLost("no answer in time")
             pgconn.consume_input()

@@ -47,7 +47,7 @@ KEYS = (
     *("CONSENSUS", "OP_ID_TTL", "PEERS", "ENVELOPE_TTL", "CONTINUATIONS", "FAILPOINTS"),
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
     *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS", "TRUSTED_PROXIES"),
-    *("DURABLE_DATABASES", "ATOMIC_DATABASES", "UNSAFE_SEQUENTIAL_COMMIT"),
+    *("DURABLE_DATABASES", "ATOMIC_DATABASES", "NEVER_PREPARE", "UNSAFE_SEQUENTIAL_COMMIT"),
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -80,7 +80,7 @@ def parse_settings(
 ) -> Settings:
     """Validate a COORDINATION dict and return it as frozen settings.
 
-    If `databases` is given, ATOMIC_DATABASES may list only those aliases.
+    If `databases` is given, ATOMIC_DATABASES and NEVER_PREPARE may list only those aliases.
 
     Raises:
         SettingsError: a key is unknown, a value is invalid, or two values contradict each other.
@@ -108,7 +108,8 @@ def parse_settings(
         durable_databases=validators.texts(
             top.get("DURABLE_DATABASES"), f"{_ROOT}['DURABLE_DATABASES']"
         ),
-        atomic_databases=_atomic_databases(top.get("ATOMIC_DATABASES"), databases),
+        atomic_databases=_database_list(top, "ATOMIC_DATABASES", databases),
+        never_prepare=_database_list(top, "NEVER_PREPARE", databases),
         unsafe_sequential_commit=validators.flag(
             top, "UNSAFE_SEQUENTIAL_COMMIT", default=False, where=_ROOT
         ),
@@ -134,8 +135,11 @@ def parse_settings(
     return _check_retention(settings)
 
 
-def _atomic_databases(raw: object, known: Collection[str] | None) -> tuple[str, ...]:
-    where = f"{_ROOT}['ATOMIC_DATABASES']"
+def _database_list(
+    top: Mapping[str, object], key: str, known: Collection[str] | None
+) -> tuple[str, ...]:
+    raw = top.get(key)
+    where = f"{_ROOT}[{key!r}]"
     rule = f"{where} must be one flat list of aliases in DATABASES, such as ['default', 'ledger']"
     # Only the types of containers are shown: an entry of DATABASES has a password.
     if isinstance(raw, Mapping):

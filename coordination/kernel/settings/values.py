@@ -252,6 +252,7 @@ class Settings:
     """The aliases in DATABASES whose storage makes commits durable without `fsync`."""
     atomic_databases: tuple[str, ...]
     """The aliases in DATABASES that behave as one database for `atomic()`, each listed once."""
+    never_prepare: tuple[str, ...]
     unsafe_sequential_commit: bool
     """Whether databases that cannot share a commit are committed one after the other."""
     op_id_ttl_ms: int

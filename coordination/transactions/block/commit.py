@@ -1,11 +1,10 @@
-"""Commit a block that wrote to several databases, or that enlisted participants.
+"""Commit a block through the coordinator, if `decided_commit` cannot, as with participants.
 
 Each written database becomes a branch. These vote last, and only in the caller's process, so the
 transaction aborts if the caller dies before the decision; see `recovery.dead_callers`.
 """
 
 import json
-import logging
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -16,26 +15,24 @@ from typing import Any
 
 from coordination import conf
 from coordination.connections.django_db import database
-from coordination.connections.django_db.errors import DatabaseNotSupported
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.transaction_events import DetachedCallbacks
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
-    NotSupportedByStore,
     OutcomeUnknown,
     StoreUnavailable,
 )
 from coordination.kernel import names
 from coordination.kernel.names import Name
-from coordination.kernel.server_advice import ENABLE_PREPARE
 from coordination.routers import migrate_advice
 from coordination.runtime import clock, deadlines
-from coordination.transactions.block import adopted_branches, in_place
+from coordination.transactions.block import adopted_branches, in_place, refusals
 from coordination.transactions.block.adopted_branches import AdoptedAttempt
 from coordination.transactions.block.databases import BlockDatabase
-from coordination.transactions.block.inspection import WriteStatus
 from coordination.transactions.block.messages import BlockMessages
+from coordination.transactions.block.refusals import Written
+from coordination.transactions.client import hook_runner
 from coordination.transactions.client.driver import TransactionDriver
 from coordination.transactions.client.enlistment_rules import EnlistmentRules
 from coordination.transactions.client.options import (
@@ -60,32 +57,19 @@ from coordination.transactions.core.types import (
     Protocol,
     Vote,
 )
-from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.errors import RETRYABLE, unknown_outcome_error
 from coordination.transactions.execution import action_runner, completion
 from coordination.transactions.execution.branch_group import BranchGroup
 from coordination.transactions.execution.saga_runner import SagaRunner
 from coordination.transactions.participants import breakers
-from coordination.transactions.participants.branch_plan import BARRIER_VENDORS, Enlistment
+from coordination.transactions.participants.branch_plan import Enlistment
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.effect_providers import CounterLike, QueueLike
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.pending_begin import PendingBegin
 
-logger = logging.getLogger(__name__)
-
 VOTE_POLL_MIN_S = 0.003
 VOTE_POLL_MAX_S = 0.1
-_SEQUENTIAL_HINT = (
-    'For development only, COORDINATION["UNSAFE_SEQUENTIAL_COMMIT"] = True commits such databases '
-    "one after the other."
-)
-
-Written = Mapping[BlockDatabase, WriteStatus]
-
-
-def can_share_commit(written: Written) -> bool:
-    """Return whether these databases' engines and settings allow one commit. Sends nothing."""
-    return _find_obstacle(written) is None
 
 
 class BlockTransaction:
@@ -210,13 +194,7 @@ class BlockTransaction:
         """
         pending = self.pending_databases
         self._driver.defer(callbacks, may_commit=self._may_commit)
-        if pending:
-            logger.warning(
-                "Transaction %s is committed, but not yet applied in %s. Its on_commit hooks "
-                "wait for that.",
-                self.gid,
-                ", ".join(pending),
-            )
+        hook_runner.warn_if_pending(self.gid, pending)
 
     def require_whole(self) -> None:
         """Raise OutcomeUnknown if `wait_until_visible` found that a database lost its part."""
@@ -256,23 +234,15 @@ class BlockTransaction:
 
     def _forms(self) -> dict[BlockDatabase, Form]:
         """Return each written database's role in the commit. Raises NotSupportedByStore."""
-        if obstacle := _find_obstacle(self._written):
-            alias, problem = obstacle
-            raise self._unsupported_error(alias, f"{problem} {_SEQUENTIAL_HINT}")
+        refusals.require_shareable(self.name, self._written)
         for alias in (member.alias for member in self._written):
             if not has_table(alias, "concord_barrier"):
-                raise self._unsupported_error(
+                raise refusals.unsupported_error(
+                    self.name,
                     alias,
                     f"database {alias!r} lacks Concord's tables. {migrate_advice(alias)}",
                 )
         unprepared = [member for member, status in self._written.items() if not status.can_prepare]
-        for member in unprepared:
-            if member.has_messages and len(self._written) > 1:
-                raise self._unsupported_error(
-                    member.alias,
-                    f"database {member.alias!r} has stopped preparing transactions, so its "
-                    "messages would start before the other databases commit. Repeat the work.",
-                )
         has_row_register = self._options.register == ROW_REGISTER
         forms = dict.fromkeys(self._written, Form.PREPARE)
         for member, status in self._written.items():
@@ -283,11 +253,6 @@ class BlockTransaction:
                 # Its messages would be visible before the rows of the other databases.
                 forms[member] = Form.LAST
         return forms
-
-    def _unsupported_error(self, alias: str, problem: str) -> NotSupportedByStore:
-        return DatabaseNotSupported(
-            f"transaction {self.name!r} committed nothing: {problem}", name=self.name, store=alias
-        )
 
     # Committing
 
@@ -389,7 +354,7 @@ class BlockTransaction:
             return
         for member in self._written:
             if member.refusal is not None:
-                raise member.refusal
+                raise refusals.with_advice(member.refusal, member.alias)
         if self._driver.outcome is not None:
             self._driver.require_committed()
         label = f"transaction {self.name!r} ({self.gid})"
@@ -398,12 +363,7 @@ class BlockTransaction:
             raise StoreUnavailable(
                 f"{label} was not committed: {reason}", name=self.name, reason=reason
             ) from self._failure
-        raise OutcomeUnknown(
-            f"The outcome of {label} is unknown: {reason}. It commits in all databases or in "
-            f"none; `manage.py concord resolve {self.gid} --explain` shows which.",
-            name=self.name,
-            reason=reason,
-        ) from self._failure
+        raise unknown_outcome_error(self.name, self.gid, reason) from self._failure
 
     @property
     def _is_committed(self) -> bool:
@@ -440,41 +400,3 @@ class _BlockRules(EnlistmentRules):
                 "block, and do the participant's work there.",
                 name=enlistment.participant,
             )
-
-
-def _find_obstacle(written: Written) -> tuple[str, str] | None:
-    """Return the alias that prevents a shared commit, and the problem with its fix. Else None."""
-    settings = conf.current().transactions
-    if not database.is_postgresql(settings.using):
-        return settings.using, (
-            f"a commit of several databases is recorded in database {settings.using!r}, which is "
-            "not PostgreSQL. Set COORDINATION['TRANSACTIONS']['USING'] to a database on "
-            "PostgreSQL 15 or later."
-        )
-    for member, status in written.items():
-        if status.foreign_table is not None:
-            return member.alias, (
-                f"it wrote to the foreign table {status.foreign_table} of database "
-                f"{member.alias!r}, and PostgreSQL cannot prepare such a write. Add the remote "
-                "database to DATABASES and to the block, or write to the table in a transaction "
-                "of its own."
-            )
-        if member.connection.vendor not in BARRIER_VENDORS:
-            return member.alias, (
-                f"database {member.alias!r} is {member.connection.vendor}, and only PostgreSQL and "
-                "SQLite can share a commit. Write to it from a queue's consumer, or in a "
-                "transaction of its own."
-            )
-    unprepared = [member.alias for member, status in written.items() if not status.can_prepare]
-    has_row_register = settings.register == ROW_REGISTER
-    if len(unprepared) <= (1 if has_row_register else 0):
-        return None
-    rule = "Only one" if has_row_register else f"With the register {settings.register!r}, no"
-    vendors = {member.connection.vendor for member in written if member.alias in unprepared}
-    fix = ENABLE_PREPARE if "postgresql" in vendors else "Move from SQLite to PostgreSQL."
-    return unprepared[-1], (
-        f"it wrote to {' and '.join(map(repr, unprepared))}, which cannot prepare a "
-        f"transaction. {rule} such database may take part. {fix} Otherwise use a saga or TCC "
-        "participant for a database that cannot prepare. A message or task counts as a write; "
-        "within= chooses a message's database."
-    )

@@ -6,6 +6,7 @@ first, which then runs the project's hooks. A shared commit happens before that,
 """
 
 import logging
+import secrets
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -25,17 +26,25 @@ from coordination.connections.django_db.transaction_events import (
 )
 from coordination.exceptions import OutcomeUnknown
 from coordination.kernel import callables
+from coordination.kernel.transaction_ids import GID_RANDOM_BYTES, make_gid
 from coordination.runtime import clock, deadlines
-from coordination.transactions.block.commit import BlockTransaction, can_share_commit
+from coordination.transactions.block import decided_commit, refusals
+from coordination.transactions.block.commit import BlockTransaction
 from coordination.transactions.block.databases import BlockDatabase
-from coordination.transactions.block.inspection import WriteStatus
+from coordination.transactions.block.decided_commit import DecidedCommit
+from coordination.transactions.block.handle import Enlistments
+from coordination.transactions.block.inspection import Announcement, WriteStatus
 from coordination.transactions.block.levels import Levels
 from coordination.transactions.block.messages import BlockMessages
-from coordination.transactions.branches.xa_attempt import MustRollBack
+from coordination.transactions.block.refusals import Written
+from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX, MustRollBack
 from coordination.transactions.core.block_states import JOINED
-from coordination.transactions.core.types import Outcome
+from coordination.transactions.core.types import ROW_REGISTER, Outcome
 
 logger = logging.getLogger(__name__)
+
+GRACE_MS = 300
+"""How long after the time limit the server ends a session, so that the caller notices first."""
 
 _ASSUMED_WRITTEN = WriteStatus(is_written=True)
 
@@ -66,8 +75,10 @@ class BlockEnding:
         self._failed_reader: tuple[str, django.db.Error] | None = None
         self.is_committed = False
 
-    def commit(self, transaction: Callable[[], BlockTransaction], *, has_branches: bool) -> None:
-        """Commit and run the hooks. `transaction` is called only for a shared commit."""
+    def commit(
+        self, enlistments: Callable[[], Enlistments], created: BlockTransaction | None
+    ) -> None:
+        """Commit and run the hooks. `enlistments` is called only for a shared commit."""
         if self._is_in_test_case:
             return  # `close` releases the savepoints
         if {member.depth for member in self._members} != {1}:
@@ -75,7 +86,10 @@ class BlockEnding:
                 "The block was rolled back, because an inner atomic() was interrupted while it "
                 "began or ended. Do not catch a signal handler's exception inside the block."
             )
-        written = self._find_written(has_branches=has_branches)
+        has_branches = created is not None and created.has_branches
+        used = [member for member in self._members if member.state is JOINED and member.is_used]
+        announced = self._announcement(created) if len(used) > 1 and not has_branches else None
+        written = _find_written(used, announced, has_branches=has_branches)
         is_alone = len(written) <= 1 and not has_branches
         if not is_alone:
             self._messages.gather(written)
@@ -88,8 +102,15 @@ class BlockEnding:
             _commit_in_sequence(list(written))
             self.is_committed = True
             self._leave(self._members[0])
+        elif announced is not None and all(status.identity for status in written.values()):
+            block = enlistments()
+            refusals.require_shareable(block.name, written)
+            has_readers = len(used) > len(written)
+            block.decided = DecidedCommit(announced.gid, block.name, has_readers=has_readers)
+            self._commit_shared(block.decided, self._in_listed_order(written))
         else:
-            self._commit_shared(transaction(), written)
+            self._shared = enlistments().transaction()
+            self._commit_shared(self._shared, written)
         self._require_readers_committed()
 
     def close(self, error: BaseException | None) -> None:
@@ -107,26 +128,20 @@ class BlockEnding:
             # No lock may be released before every database has rolled back.
             self._callbacks.run(committed=False)
 
-    def _find_written(self, *, has_branches: bool) -> dict[BlockDatabase, WriteStatus]:
-        """Return the databases that take part. The only possible one needs no inspection."""
-        used = [member for member in self._members if member.state is JOINED and member.is_used]
-        used.sort(key=lambda member: member.has_seen_write)
-        written: dict[BlockDatabase, WriteStatus] = {}
-        is_likely_shared = has_branches or (len(used) > 1 and used[-2].has_seen_write)
-        try:
-            for member in used if is_likely_shared else used[:-1]:
-                member.inspector.start()
-            for member in used:
-                if member is used[-1] and not written and not is_likely_shared:
-                    return {member: _ASSUMED_WRITTEN}
-                status = member.inspector.inspect()
-                if status.is_written:
-                    written[member] = status
-        except BaseException:
-            # Only the time for clean-up, also in a block that has no deadline.
-            deadlines.run(partial(_stop_inspections, used), until=clock.monotonic())
-            raise
-        return written
+    def _announcement(self, created: BlockTransaction | None) -> Announcement | None:
+        settings = conf.current()
+        if settings.transactions.register != ROW_REGISTER:
+            return None
+        if created is None:
+            random_bytes = secrets.token_bytes(GID_RANDOM_BYTES)
+            gid = make_gid(settings.node, clock.time_ms() // 1000, random_bytes)
+        else:
+            gid = created.gid
+        return Announcement(gid, min(decided_commit.limit_ms(self._due) + GRACE_MS, TIMEOUT_MS_MAX))
+
+    def _in_listed_order(self, written: Written) -> Written:
+        order = [*conf.current().atomic_databases, *self._levels.members]
+        return dict(sorted(written.items(), key=lambda item: order.index(item[0].alias)))
 
     def _detach(self) -> None:
         """Separate the connections, and take over what waits for the end of their transactions."""
@@ -159,10 +174,9 @@ class BlockEnding:
             ) from error.__cause__
 
     def _commit_shared(
-        self, transaction: BlockTransaction, written: dict[BlockDatabase, WriteStatus]
+        self, transaction: BlockTransaction | DecidedCommit, written: Written
     ) -> None:
         self._clear_limits()
-        self._shared = transaction
         try:
             transaction.commit(written, due=self._due)
             self.is_committed = True
@@ -173,10 +187,13 @@ class BlockEnding:
             if outcome is not Outcome.COMMITTED or not isinstance(error, OutcomeUnknown):
                 raise
         else:
-            self._settle(transaction)
-            self._leave(self._members[0])
+            if isinstance(transaction, DecidedCommit) and transaction.is_clean:
+                self._leave(transaction.decider)  # Django's commit of an idle session sends nothing
+            else:
+                self._settle(transaction)
+                self._leave(self._members[0])
 
-    def _settle(self, transaction: BlockTransaction) -> Outcome | None:
+    def _settle(self, transaction: BlockTransaction | DecidedCommit) -> Outcome | None:
         """Wait until every database shows the outcome, or leave the hooks to the background."""
         outcome = None
         try:
@@ -189,8 +206,8 @@ class BlockEnding:
         finally:
             if outcome is None:
                 transaction.defer(self._take_callbacks())
-            else:
-                of_participants = transaction.take_callbacks()
+            elif self._shared is not None:
+                of_participants = self._shared.take_callbacks()
                 self._hooks += of_participants.hooks
                 self._callbacks.end_callbacks += of_participants.end_callbacks
             self._finish_trackers()
@@ -311,12 +328,36 @@ class BlockEnding:
                 self._levels.exit(error)
 
     def _clear_limits(self) -> None:
-        for member in self._members:
+        for member in self._members if self._is_explicit else self._levels.joined:
             clear_block_limit(member.connection)
 
     def _finish_trackers(self) -> None:
         while self._trackers:
             self._trackers.pop().finish(committed=self.is_committed)
+
+
+def _find_written(
+    members: Sequence[BlockDatabase], announced: Announcement | None, *, has_branches: bool
+) -> dict[BlockDatabase, WriteStatus]:
+    """Return the used databases that take part. The only possible one needs no inspection."""
+    used = sorted(members, key=attrgetter("has_seen_write"))
+    written: dict[BlockDatabase, WriteStatus] = {}
+    is_likely_shared = has_branches or (len(used) > 1 and used[-2].has_seen_write)
+    try:
+        for member in used if is_likely_shared else used[:-1]:
+            member.statement_started = clock.monotonic()  # its idle timeout may change
+            member.inspector.start(announced)
+        for member in used:
+            if member is used[-1] and not written and not is_likely_shared:
+                return {member: _ASSUMED_WRITTEN}
+            status = member.inspector.inspect(announced)
+            if status.is_written:
+                written[member] = status
+    except BaseException:
+        # Only the time for clean-up, also in a block that has no deadline.
+        deadlines.run(partial(_stop_inspections, used), until=clock.monotonic())
+        raise
+    return written
 
 
 def _exit_with_commit(member: BlockDatabase, instead_of_hooks: Callable[[], None]) -> None:
@@ -341,7 +382,7 @@ def _stop_inspections(members: Sequence[BlockDatabase]) -> None:
 
 
 def _commits_in_sequence(written: dict[BlockDatabase, WriteStatus]) -> bool:
-    return conf.current().unsafe_sequential_commit and not can_share_commit(written)
+    return conf.current().unsafe_sequential_commit and not refusals.can_share_commit(written)
 
 
 def _commit_in_sequence(written: list[BlockDatabase]) -> None:

@@ -10,6 +10,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel.names import Name
 from coordination.transactions.block.commit import BlockTransaction
 from coordination.transactions.block.databases import BlockDatabase
+from coordination.transactions.block.decided_commit import DecidedCommit
 from coordination.transactions.client.enlisting import Enlisting
 from coordination.transactions.core.steps import Step
 from coordination.transactions.participants.effect_providers import CounterLike, QueueLike
@@ -19,25 +20,27 @@ class Enlistments:
     """The distributed transaction of a block, and the calls that have changed it."""
 
     def __init__(self, name: str, databases: Mapping[str, BlockDatabase]) -> None:
-        self._name = name
+        self.name = name
         self._databases = databases
         self._undo_steps: list[Callable[[], None]] = []
         self.created: BlockTransaction | None = None
+        self.decided: DecidedCommit | None = None
+        """The commit, if it needed no coordinator."""
         self.is_open = True
 
     def transaction(self) -> BlockTransaction:
         """Return the transaction. A block that ends in a plain commit needs none."""
         if self.created is None:
-            self.created = BlockTransaction(self._name, self._databases)
+            self.created = BlockTransaction(self.name, self._databases)
         return self.created
 
     def change(self) -> BlockTransaction:
         """Return the transaction, for a change that a rollback to a savepoint must undo."""
         if not self.is_open:
             raise InvalidArgument(
-                f"The distributed_atomic() block {self._name!r} has ended. Call enlist(), "
+                f"The distributed_atomic() block {self.name!r} has ended. Call enlist(), "
                 "publish() and add() inside the block.",
-                name=self._name,
+                name=self.name,
             )
         transaction = self.transaction()
         undo = partial(self._undo, len(self._undo_steps))
@@ -67,13 +70,13 @@ class AtomicTransaction(Enlisting):
     @property
     def gid(self) -> str:
         """The id on the dashboard. A plain commit of one database is not recorded there."""
-        return self._enlistments.transaction().gid
+        return (self._enlistments.decided or self._enlistments.transaction()).gid
 
     @property
     def pending(self) -> tuple[str, ...]:
         """The databases that have not applied the block's commit yet. Normally there are none."""
-        created = self._enlistments.created
-        return () if created is None else created.pending_databases
+        commit = self._enlistments.decided or self._enlistments.created
+        return () if commit is None else commit.pending_databases
 
     def _enlist(
         self, participant: str, args: dict[str, Any], *, after: Iterable[Step] | None, pivot: bool

@@ -9,14 +9,16 @@ from weakref import WeakKeyDictionary
 
 import django.db
 
+from coordination import conf
 from coordination.connections.django_db import atomic_blocks, patches
 from coordination.connections.django_db.deadlines import (
     cancel_running_statement,
     translate_timeouts,
 )
 from coordination.connections.django_db.durability import MAKE_DURABLE
-from coordination.connections.django_db.pending_query import PendingQuery, quote
+from coordination.connections.django_db.pending_query import PendingQuery, TextRows, quote
 from coordination.connections.django_db.pipeline import REACH_TABLES
+from coordination.transactions.deciding import records
 
 # Only the role that prepares a branch may finish it, so that must be the session's usual role.
 _SETS_ROLE = re.compile(r"\s*(SET\s+(LOCAL\s+)?ROLE|SELECT\s+set_config)", re.IGNORECASE)
@@ -32,7 +34,13 @@ SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     CASE WHEN {{resets_role}}
         OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
         THEN set_config('role', {{role}}, true) END,
-    {MAKE_DURABLE}"""  # noqa: S608
+    current_setting('synchronous_commit') = 'off' AND {records.HAS_STANDBYS}, {MAKE_DURABLE}"""  # noqa: S608
+# For a commit that one of the databases decides. The server ends the session of a frozen caller.
+_ANNOUNCE = """,
+    has_table_privilege(to_regclass('concord_commit'), 'INSERT'),
+    to_regclass('concord_commit')::oid, pg_advisory_xact_lock({lock}),
+    CASE WHEN pg_current_xact_id_if_assigned() IS NOT NULL
+        THEN set_config('idle_in_transaction_session_timeout', '{idle_ms}', true) END"""
 # A write to a foreign table assigns no transaction id. Only its lock shows it, as in the SQL
 # function `concord_reject_foreign_writes`, whose error would also stop a commit of one database.
 _FIND_FOREIGN_WRITE = """
@@ -44,6 +52,16 @@ _CAN_PREPARE = "SELECT current_setting('max_prepared_transactions') <> '0'"
 
 # The setting changes only with a restart.
 _can_prepare_by_session: WeakKeyDictionary[Any, bool] = WeakKeyDictionary()
+_identity_by_session: WeakKeyDictionary[Any, tuple[str, str]] = WeakKeyDictionary()
+"""The oid of the table of records, and the identity. A pooler's session may change its database."""
+
+
+@dataclass(frozen=True, slots=True)
+class Announcement:
+    """The commit that may follow an inspection."""
+
+    gid: str
+    idle_ms: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +75,10 @@ class WriteStatus:
     """A foreign table that the transaction has written to."""
     session_pid: int | None = None
     """The server's process for this session, unless a pooler hides it."""
+    skips_standbys: bool = False
+    """Whether COMMIT PREPARED would not wait for the synchronous standbys."""
+    identity: str = ""
+    """The database's identity, if the commit was announced and can be recorded there."""
 
 
 class Inspector:
@@ -77,12 +99,17 @@ class Inspector:
         if self._query is not None:
             self._query.poll()
 
-    def start(self) -> None:
+    def start(self, announced: Announcement | None) -> None:
         """Send the statements of `inspect`, unless they are running. This does not wait."""
         if self._query is None and self._connection.vendor == "postgresql":
             role = self._first_role or self._connection.settings_dict["OPTIONS"].get("assume_role")
             sql = _inspect_sql(role, resets_role=self._first_role is not None)
-            self._query = PendingQuery(self._connection, sql)
+            if announced is not None:
+                lock = records.caller_lock(announced.gid, self._connection.alias)
+                sql += _ANNOUNCE.format(lock=lock, idle_ms=announced.idle_ms)
+                if self._connection.connection not in _identity_by_session:
+                    sql += f"; SELECT {records.IDENTITY}"
+            self._query = PendingQuery(self._connection, sql.encode())
 
     def stop(self) -> None:
         """Discard the reply to `start`, so that the transaction can roll back."""
@@ -92,36 +119,60 @@ class Inspector:
             self._query = None
             cancel_running_statement(self._connection)
 
-    def inspect(self) -> WriteStatus:
+    def inspect(self, announced: Announcement | None) -> WriteStatus:
         """Check deferred constraints, and read the transaction's status. Raises Django's errors."""
-        self.start()
+        self.start(announced)
         if self._query is None:
             return WriteStatus(is_written=True)
         try:
-            row = self._query.row()
+            (row,), *identities = self._query.results()
         except django.db.Error as error:
             error.add_note(f"The error is from database {self._connection.alias!r}.")
             raise
         self._query = None
         is_written, can_prepare, is_read_committed, has_foreign_tables = [
-            value == b"t" for value in row[:4]
+            value == "t" for value in row[:4]
         ]
         _can_prepare_by_session[self._connection.connection] = can_prepare
         pid = int(row[4] or 0)
+        is_direct = pid == self._connection.connection.pgconn.backend_pid
+        identity = ""
+        if announced is not None:
+            can_record, table = row[-4:-2]
+            if can_record == "t":
+                identity = self._identity(table, identities, is_direct=is_direct)
         found: tuple[str, ...] = ()
         if has_foreign_tables:
             found = atomic_blocks.run_unobserved(self._connection, _FIND_FOREIGN_WRITE)
         return WriteStatus(
             is_written=is_written or bool(found),
-            can_prepare=can_prepare,
+            can_prepare=can_prepare and self._may_prepare(),
             is_read_committed=is_read_committed,
             foreign_table=found[0] if found else None,
-            session_pid=pid if pid == self._connection.connection.pgconn.backend_pid else None,
+            session_pid=pid if is_direct else None,
+            skips_standbys=row[7] == "t",
+            identity=identity,
         )
+
+    def _identity(self, table: str, results: list[TextRows], *, is_direct: bool) -> str:
+        session = self._connection.connection
+        known_table, identity = _identity_by_session.get(session, ("", ""))
+        if results:
+            ((identity,),) = results[0]
+        elif table != known_table:  # it was dropped and created again
+            (identity,) = atomic_blocks.run_unobserved(
+                self._connection, f"SELECT {records.IDENTITY}"
+            )
+        if is_direct:
+            _identity_by_session[session] = (table, identity)
+        return identity
+
+    def _may_prepare(self) -> bool:
+        return self._connection.alias not in conf.current().never_prepare
 
     def can_prepare(self) -> bool:
         """Return whether the server prepares transactions. Each session is queried only once."""
-        if self._connection.vendor != "postgresql":
+        if self._connection.vendor != "postgresql" or not self._may_prepare():
             return False
         session = patches.session_of(self._connection)
         if session is None or session not in _can_prepare_by_session:
@@ -133,5 +184,5 @@ class Inspector:
 
 
 @lru_cache(maxsize=64)
-def _inspect_sql(role: str | None, *, resets_role: bool) -> bytes:
-    return _INSPECT.format(role=quote(role), resets_role=resets_role).encode()
+def _inspect_sql(role: str | None, *, resets_role: bool) -> str:
+    return _INSPECT.format(role=quote(role), resets_role=resets_role)

@@ -25,7 +25,6 @@ from coordination.connections.django_db.transaction_events import OutboxWrite
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.runtime import clock, deadlines
 from coordination.transactions.block import deadlock_check, labels, listed_databases
-from coordination.transactions.block.commit import BlockTransaction
 from coordination.transactions.block.databases import BlockDatabase, exception_info
 from coordination.transactions.block.ending import BlockEnding, cleanup_due
 from coordination.transactions.block.handle import AtomicTransaction, enlistments_of
@@ -338,10 +337,7 @@ class OpenBlock:
             deadlines.run(
                 partial(created.run_in_place, self._messages), until=cleanup_due(self._due)
             )
-        ending.commit(self._transaction, has_branches=created is not None and created.has_branches)
-
-    def _transaction(self) -> BlockTransaction:
-        return enlistments_of(self.handle).transaction()
+        ending.commit(lambda: enlistments_of(self.handle), created)
 
     def _close(self, ending: BlockEnding, error: BaseException | None) -> None:
         self._origin = None

@@ -5,21 +5,22 @@ The caller does so if it can wait that long. Otherwise a background thread does.
 
 import logging
 import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 
 from django.db import connections
 
 from coordination import runtime
 from coordination.connections.django_db import atomic_blocks, tenants
-from coordination.exceptions import CoordinationError, OutcomeUnknown
+from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, deadlines
 from coordination.transactions.branches import witness_rows, xa
 from coordination.transactions.client.outcome_waiter import OutcomeWaiter
 from coordination.transactions.core import block_order, saga_progress
 from coordination.transactions.core.types import NewBranch, NewTransaction, Outcome
-from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.errors import RETRYABLE, lost_part_error
 from coordination.transactions.participants.commit_hooks import CommitHooks
 from coordination.transactions.stores.backends import store
 
@@ -36,7 +37,6 @@ class HookRunner:
     new: NewTransaction
     waiter: OutcomeWaiter
     hooks: CommitHooks
-    tenant: tenants.Tenants = field(default_factory=tenants.current)
     lost_database: str | None = None
     """A database whose prepared branch was rolled back against the outcome."""
 
@@ -47,18 +47,14 @@ class HookRunner:
     def require_whole(self) -> None:
         """Raise OutcomeUnknown if a database has lost its part of the commit."""
         if self.lost_database is not None:
-            raise OutcomeUnknown(
-                f"Transaction {self.new.gid} was committed, but database {self.lost_database!r} "
-                "has lost its part. Do not repeat the work: an operator must repair it. See "
-                f"`manage.py concord resolve {self.new.gid} --explain`.",
-                name=self.new.name,
-                store=self.lost_database,
-            )
+            raise lost_part_error(self.new.name, self.new.gid, self.lost_database)
 
     def defer(self) -> None:
         """Leave the callbacks to the background thread."""
-        self.hooks.leave_thread()
-        _background.add(self)
+        defer(self.hooks, self._poll_unless_lost)
+
+    def _poll_unless_lost(self) -> Outcome | None:
+        return self.poll() or (Outcome.ABORTED if self._is_lost() else None)
 
     def poll(self) -> Outcome | None:
         """Commit the branches that are still prepared. Return the outcome if none is left."""
@@ -104,7 +100,7 @@ class HookRunner:
                 return
         self.hooks.applied.add(branch.seq)
 
-    def is_lost(self) -> bool:
+    def _is_lost(self) -> bool:
         """Return whether the coordinator has lost the transaction, which then has no outcome."""
         with suppress(*RETRYABLE):
             return self.waiter.known_decision() is None and store().status(self.new.gid) is None
@@ -124,6 +120,30 @@ def unapplied(new: NewTransaction, hooks: CommitHooks) -> list[NewBranch]:
     return [branch for branch in local if branch.seq not in hooks.applied]
 
 
+def defer(hooks: CommitHooks, poll: Callable[[], Outcome | None]) -> None:
+    """Call `poll` in the background until it returns an outcome, and then run the callbacks."""
+    hooks.leave_thread()
+    _background.add(_Deferred(hooks, poll, tenants.current()))
+
+
+def warn_if_pending(gid: str, pending: Sequence[str]) -> None:
+    """Log the databases that have not applied a block's commit, if there are any."""
+    if pending:
+        logger.warning(
+            "Transaction %s is committed, but not yet applied in %s. Its on_commit hooks wait for "
+            "that.",
+            gid,
+            ", ".join(pending),
+        )
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Deferred:
+    hooks: CommitHooks
+    poll: Callable[[], Outcome | None]
+    tenant: tenants.Tenants
+
+
 class _BackgroundHooks:
     """The thread that waits for the transactions whose callers have returned."""
 
@@ -135,9 +155,9 @@ class _BackgroundHooks:
         runtime.register(after_fork=self._reset)
 
     def _reset(self) -> None:
-        self._runners: list[HookRunner] = []
+        self._runners: list[_Deferred] = []
 
-    def add(self, runner: HookRunner) -> None:
+    def add(self, runner: _Deferred) -> None:
         runtime.check_fork()
         self._runners.append(runner)
         self._thread.start()
@@ -152,14 +172,14 @@ class _BackgroundHooks:
                     self._try(runner)
                 except Exception:
                     logger.exception(
-                        "Could not read the outcome of transaction %s.", runner.new.gid
+                        "Could not read the outcome of transaction %s.", runner.hooks.gid
                     )
             time.sleep(RETRY_PAUSE_S)
         connections.close_all()
 
-    def _try(self, runner: HookRunner) -> None:
+    def _try(self, runner: _Deferred) -> None:
         outcome = deadlines.run(runner.poll, until=clock.monotonic() + ATTEMPT_S)
-        if outcome is None and not runner.is_lost():
+        if outcome is None:
             return
         self._runners.remove(runner)
         # A hook may wait for a lock that a later transaction in the list has to release.
@@ -167,7 +187,7 @@ class _BackgroundHooks:
         runtime.start_thread(run, "concord-commit-hook")
 
 
-def _run_hooks(runner: HookRunner, *, committed: bool) -> None:
+def _run_hooks(runner: _Deferred, *, committed: bool) -> None:
     try:
         with tenants.activated(runner.tenant):
             runner.hooks.run_and_log(committed=committed)

@@ -33,6 +33,7 @@ from coordination.transactions.core.types import (
     Outcome,
     TransactionSnapshot,
 )
+from coordination.transactions.deciding import recovery
 from coordination.transactions.errors import RETRYABLE
 from coordination.transactions.execution import completion
 from coordination.transactions.execution.action_runner import BROKER
@@ -95,7 +96,11 @@ def sweep(*, min_age_s: float = MIN_AGE_S) -> int:
     Return how many were finished. Branches prepared less than `min_age_s` ago and unreachable
     databases are skipped.
     """
-    return sum(sweep_database(using, min_age_s=min_age_s) for using in aliases())
+    finished = 0
+    for using in aliases():
+        finished += recovery.recover_database(using, min_age_s=0)  # which spares a live caller
+        finished += sweep_database(using, min_age_s=min_age_s)
+    return finished
 
 
 def aliases() -> list[str]:

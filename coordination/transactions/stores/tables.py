@@ -1,7 +1,7 @@
 """The source of truth for distributed transactions: the rows from which the engine decides.
 
 `Transaction` and `Branch` are in the coordinator's database; `Witness` and `Barrier` are in every
-participant's database. Only `postgresql/functions.sql` and `branches/` write them.
+participant's database. So is `CommitRecord`, on PostgreSQL. No code writes them through the ORM.
 """
 
 from django.db import models
@@ -170,6 +170,25 @@ class Witness(models.Model):
 
     def __str__(self) -> str:
         return f"{self.branch_gid} {self.kind}"
+
+
+class CommitRecord(models.Model):
+    """One database's record of a commit that one of a block's databases decides.
+
+    It is inserted with the block's work, and the decider's is the decision; see `deciding.records`.
+    """
+
+    branch_gid = models.TextField(primary_key=True, db_collation="C")
+    outcome = models.TextField()
+    details = models.TextField()
+    at = models.DateTimeField()
+
+    class Meta:
+        db_table = "concord_commit"
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return f"{self.branch_gid} {self.outcome}"
 
 
 class Barrier(models.Model):

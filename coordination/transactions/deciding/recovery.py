@@ -1,0 +1,203 @@
+"""Finishes commits from their decisions. Any number of processes may do that at any time."""
+
+import logging
+from dataclasses import dataclass, field, replace
+
+from coordination.failpoints import hit
+from coordination.runtime import clock
+from coordination.runtime.process_identity import identity
+from coordination.transactions.core import deciding
+from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, Member, RecoveryStep
+from coordination.transactions.core.types import Outcome
+from coordination.transactions.deciding import records
+from coordination.transactions.deciding.records import CommitDetails, Prepared
+from coordination.transactions.deciding.sessions import Obstacle, Sessions
+
+logger = logging.getLogger(__name__)
+
+MIN_AGE_S = 0.5
+"""A younger branch is left to its caller."""
+OVERDUE_S = 2.0
+"""How long after the time limit the server has ended a caller's session, at the latest."""
+REASON = "its caller was gone before the decision"
+
+
+@dataclass(slots=True, kw_only=True)
+class Progress:
+    """How far a commit is."""
+
+    outcome: Outcome | None = None
+    """The decision, once it is durable."""
+    is_undecided: bool = False
+    """Whether the caller's transaction in the decider was still open."""
+    states: dict[int, BranchState] = field(default_factory=dict)
+    """The branches by their `seq`, without the decider."""
+    finished_now: int = 0
+    obstacle: Obstacle | None = None
+
+    def is_finished(self, seq: int) -> bool:
+        """Return whether this branch is known to be no longer prepared."""
+        return deciding.are_finished([self.states.get(seq, BranchState.UNKNOWN)])
+
+
+def recover_database(using: str, *, min_age_s: float = MIN_AGE_S) -> int:
+    """Finish the abandoned commits with a branch in this database. Return how many branches."""
+    finished = 0
+    with Sessions() as sessions:
+        try:
+            branches = records.prepared(sessions, using)
+        except Obstacle as obstacle:
+            logger.warning("Cannot look for abandoned commits: %s", obstacle)
+            return 0
+        for branch in branches:
+            if branch.age_s >= min_age_s:
+                progress = resolve(sessions, branch)
+                finished += progress.finished_now
+                if progress.obstacle is not None:
+                    logger.warning(
+                        "Cannot finish commit %s: %s", branch.name.gid, progress.obstacle
+                    )
+    return finished
+
+
+def resolve(sessions: Sessions, branch: Prepared, *, reason: str = REASON) -> Progress:
+    """Finish a branch and the others of its commit, unless its caller has yet to decide."""
+    name = branch.name
+    progress = Progress()
+    commit = decide(sessions, details_of(branch, reason), progress)
+    if progress.outcome is None:
+        if progress.obstacle is None and branch.age_s > name.limit_ms / 1000 + OVERDUE_S:
+            problem = "has not confirmed the decision, as when a synchronous standby is down"
+            progress.obstacle = Obstacle(commit.members[0].alias, problem)
+        return progress
+    members = branches_of(commit)
+    try:
+        # The alias in the record may have been changed since.
+        own_identity = records.identity_of(sessions, branch.using)
+    except Obstacle as obstacle:
+        return replace(progress, obstacle=obstacle)
+    members[name.seq] = Member(
+        alias=branch.using, identity=own_identity, has_messages=name.has_messages
+    )
+    apply(sessions, name.gid, members, progress)
+    if progress.finished_now:
+        logger.warning(
+            "Commit %s (%s) was still prepared, and is now %s.",
+            name.gid,
+            commit.name,
+            progress.outcome,
+        )
+    return progress
+
+
+def details_of(branch: Prepared, reason: str = "") -> CommitDetails:
+    """Return as much of a commit as the name of one branch shows."""
+    name = branch.name
+    decider, *others = map(records.alias_of, name.tags)
+    members = [Member(alias=decider, identity=name.decider_identity)]
+    members += [Member(alias=alias, identity="") for alias in others]
+    return CommitDetails(
+        gid=name.gid,
+        name=name.label or "atomic",
+        members=tuple(members),
+        limit_ms=name.limit_ms,
+        started_us=clock.time_ns() // 1000 - int(branch.age_s * 1e6),
+        by=identity(),
+        reason=reason,
+    )
+
+
+def branches_of(commit: CommitDetails) -> dict[int, Member]:
+    """Return the members that prepare, by their `seq`."""
+    return dict(enumerate(commit.members[1:], start=DECIDER_SEQ + 1))
+
+
+def decide(sessions: Sessions, commit: CommitDetails, progress: Progress) -> CommitDetails:
+    """Put the decision into `progress`, after writing an abort if need be.
+
+    Return the details that are stored with the decision, or else `commit`.
+    """
+    decider = commit.members[0]
+    try:
+        reading = records.read(sessions, commit.gid, DECIDER_SEQ, decider)
+        if _next_step(reading) is RecoveryStep.WRITE_ABORT:
+            hit("tx.decide.before")
+            records.write_abort(sessions, commit)
+            hit("tx.decide.after")
+            reading = records.read(sessions, commit.gid, DECIDER_SEQ, decider)
+        match _next_step(reading):
+            case RecoveryStep.OBEY:
+                progress.outcome = reading.outcome
+            case RecoveryStep.FLUSH:
+                if records.flush(sessions, commit.gid, DECIDER_SEQ, decider.alias):
+                    progress.outcome = reading.outcome
+            case RecoveryStep.WRITE_ABORT:
+                progress.is_undecided = True
+            case RecoveryStep.REFUSE:
+                progress.obstacle = _other_database(commit.gid, decider)
+    except Obstacle as obstacle:
+        progress.obstacle = obstacle
+        return commit
+    if reading.outcome is Outcome.COMMITTED and reading.details is None:
+        return replace(commit, members=(decider,))  # it was imported, after all had finished
+    return reading.details or commit
+
+
+def apply(sessions: Sessions, gid: str, members: dict[int, Member], progress: Progress) -> None:
+    """Finish the branches according to `progress.outcome`, and update their states there."""
+    outcome = progress.outcome
+    assert outcome is not None
+    states = progress.states
+    for seq in members:
+        states.setdefault(seq, BranchState.UNKNOWN)
+
+    def rank(seq: int) -> tuple[bool, bool]:  # connecting may use up the time
+        waits = members[seq].has_messages and outcome is Outcome.COMMITTED
+        return waits, not sessions.is_connected(members[seq].alias)
+
+    for seq in sorted(members, key=rank):
+        others = [state for other, state in states.items() if other != seq]
+        is_due = deciding.may_finish(outcome, has_messages=members[seq].has_messages, others=others)
+        if is_due and not progress.is_finished(seq):
+            try:
+                states[seq] = _finish(sessions, gid, seq, members[seq], progress)
+            except Obstacle as obstacle:
+                progress.obstacle = progress.obstacle or obstacle
+
+
+def _finish(
+    sessions: Sessions, gid: str, seq: int, member: Member, progress: Progress
+) -> BranchState:
+    assert progress.outcome is not None
+    is_committed = progress.outcome is Outcome.COMMITTED
+    reading = records.read(sessions, gid, seq, member)
+    if reading.prepared_as is not None:
+        hit("branch.finish.before")
+        progress.finished_now += sessions.finish(
+            member.alias, reading.prepared_as, progress.outcome
+        )
+        hit("branch.finish.after")
+        reading = records.read(sessions, gid, seq, member)
+    if is_committed and reading.state is BranchState.UNKNOWN:
+        raise _other_database(gid, member)
+    must_flush = reading.state is BranchState.COMMITTED and reading.has_standbys
+    if must_flush and not records.flush(sessions, gid, seq, member.alias):
+        return BranchState.UNKNOWN
+    return reading.state
+
+
+def _next_step(reading: records.Reading) -> RecoveryStep:
+    # Every decision commits synchronously, so it is on the primary's disk once it is visible.
+    return deciding.next_recovery_step(
+        reading.outcome,
+        is_durable=not reading.has_standbys,
+        is_named_database=reading.is_named_database,
+    )
+
+
+def _other_database(gid: str, member: Member) -> Obstacle:
+    return Obstacle(
+        member.alias,
+        "is not the database that took part in the commit, but a copy or another one. Point the "
+        f"alias at the original, or see `manage.py concord resolve {gid} --explain`",
+    )

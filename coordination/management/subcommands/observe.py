@@ -36,6 +36,7 @@ from coordination.observing.storage.compaction import HistoryCompactor
 from coordination.observing.work_share import WorkShare
 from coordination.queues.observe import pipeline as queues
 from coordination.runtime.shutdown import stop_on_signal
+from coordination.transactions.deciding import importing
 from coordination.transactions.observe import pipeline as transactions
 from coordination.workers.heartbeat import send_heartbeats_until
 from coordination.workers.neighbours import announce_until
@@ -146,6 +147,7 @@ def _run_once() -> None:
     """
     loops = _make_loops(WorkShare(_using()))
     steps = {role: [loop.step for loop in loops if loop.role is role] for role in LoopRole}
+    importing.import_all()
     while sum(map(drain, steps[LoopRole.IMPORTER] + steps[LoopRole.OBSERVER])):
         pass
     for sample in steps[LoopRole.SAMPLER]:

@@ -1,6 +1,7 @@
 """The background atomicity audit: checks each completed transaction and stores a verdict.
 
-`rechecker` keeps comparing the transactions after their first audit.
+`commit_importer` first imports the commits that the databases of blocks have decided. `rechecker`
+keeps comparing the transactions after their first audit.
 
 Several auditors may run at once. A transaction is counted only by the auditor that marks it as
 audited. The verdict is HOLDS (atomicity is confirmed) only if the participants' databases prove it.
@@ -11,7 +12,7 @@ The verdict becomes UNPROVEN if a database is unreachable, or if no auditor refr
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
@@ -34,6 +35,7 @@ from coordination.runtime import clock
 from coordination.transactions.observe import audit_queries
 from coordination.transactions.observe.branch_evidence import PreparedXact
 from coordination.transactions.observe.checker import AtomicityFinding, AtomicityViolationKind
+from coordination.transactions.observe.commit_importer import POLL_S, CommitImporter
 from coordination.transactions.observe.rechecker import Rechecker
 from coordination.transactions.observe.torn_transactions import losses_of
 from coordination.transactions.observe.verifier import (
@@ -54,7 +56,7 @@ WAKES_ON = (
         """(SELECT min(ended_at) FROM concord_transaction
             WHERE ended_at IS NOT NULL AND audited_at IS NULL) IS NOT NULL
         OR EXISTS (SELECT FROM pg_prepared_xacts
-            WHERE database = current_database() AND gid LIKE 'cc:%')"""
+            WHERE database = current_database() AND left(gid, 3) IN ('cc:', 'cd:'))"""
     ),
     events_of("transaction", "branch"),
 )
@@ -121,6 +123,7 @@ class InDoubtBranch:
     outcome: str | None
     age_s: float
     ended_age_s: float | None
+    has_decider: bool
 
 
 class AtomicityAuditor:
@@ -133,6 +136,7 @@ class AtomicityAuditor:
     def __init__(self, using: str, *, node: str) -> None:
         self._using, self._node = using, node
         self._verifier = AtomicityVerifier(node=node)
+        self._importer = CommitImporter(using)
         self._rechecker: Rechecker | None = None
         self._databases: set[str] = set()
         # For each unreachable database: the error, and when to retry (monotonic seconds).
@@ -143,15 +147,19 @@ class AtomicityAuditor:
         """Rest until the next round of comparisons, unless the last step left something open."""
         if self._rechecker is None or not self._may_rest:
             return None
-        return Rest(seconds=self._rechecker.begin_rest(is_used=self._is_used), verdict=VERDICT)
+        rest = Rest(seconds=self._rechecker.begin_rest(is_used=self._is_used), verdict=VERDICT)
+        if not self._importer.must_poll:
+            return rest
+        return replace(rest, is_unchanged=lambda _: self._importer.is_unchanged(), recheck_s=POLL_S)
 
     def step(self) -> int:
         """Check the atomicity of one batch of completed transactions, and update the verdict.
 
         The checked transactions are marked as audited. Return the batch size if the batch was full
-        and at least one transaction could be checked, because more may then be waiting. Otherwise
-        return 0. Raises the errors of `database.run` for the coordinator's database.
+        and at least one transaction could be checked, or if more commits wait for their import.
+        Otherwise return 0. Raises the errors of `database.run` for the coordinator's database.
         """
+        self._importer.step()
         if not self._databases:
             self._databases = self._known_databases()
         backing_off = self._backing_off()
@@ -170,8 +178,11 @@ class AtomicityAuditor:
         in_doubt_branches = self._find_in_doubt(verification.prepared, listed_at)
         full = len(batch) == BATCH_MAX
         lagging = full and batch[0].ended_age_s > LAG_MAX_S
+        backlog_s = self._importer.backlog_s
+        lagging |= backlog_s is not None and backlog_s > LAG_MAX_S
         self._save_verdict(verification, in_doubt_branches, lagging=lagging)
-        return len(batch) if full and verification.checked else 0
+        has_more = backlog_s is not None or (full and verification.checked)
+        return BATCH_MAX if has_more else 0
 
     def _known_databases(self) -> set[str]:
         rows = database.rows(self._using, RECENT_DATABASES, (self._node,))
@@ -210,14 +221,15 @@ class AtomicityAuditor:
             [gid for _, gid in parsed_branches],
             [branch.at for branch, _ in parsed_branches],
         )
-        database_of = {branch.branch_gid: branch.using for branch, _ in parsed_branches}
+        listed = {branch.branch_gid: branch for branch, _ in parsed_branches}
         rows = database.rows(self._using, PREPARED_ROWS, params)
         # A branch may have finished normally while this process was stalled.
         stalled_s = clock.monotonic() - listed_at
         in_doubt_branches = [
             InDoubtBranch(
                 branch_gid=gid,
-                using=database_of[gid],
+                using=listed[gid].using,
+                has_decider=listed[gid].has_decider,
                 has_row=known,
                 outcome=outcome,
                 age_s=age_s,
@@ -276,6 +288,7 @@ class AtomicityAuditor:
         )
         self._rechecker = rechecker
         is_waiting = self._unreachable or verification.prepared or "dropped_at_s" in gap
+        is_waiting = is_waiting or not self._importer.is_settled
         self._is_used = bool(checked or gids)
         self._may_rest = not is_waiting and is_settled(
             state, {}, rechecker.comparisons.values(), now
@@ -303,6 +316,10 @@ class AtomicityAuditor:
         if self._unreachable:
             reasons = [error for error, _retry_at in self._unreachable.values()]
             return VerdictState.UNPROVEN, "cannot see " + "; ".join(sorted(reasons))
+        if errors := sorted(self._importer.errors.values()):
+            return VerdictState.UNPROVEN, "cannot import commits: " + "; ".join(errors)
+        if self._importer.doubt:
+            return VerdictState.UNPROVEN, self._importer.doubt
         if "dropped_at_s" in gap:
             return VerdictState.UNPROVEN, "transactions were pruned before they were audited"
         if lagging:
@@ -350,12 +367,13 @@ def _gap(saved: Mapping[str, Any], dropped: int) -> dict[str, Any]:
 
 
 def _needs_attention(in_doubt: InDoubtBranch) -> bool:
-    return (
-        in_doubt.age_s > IN_DOUBT_AGE_S or not in_doubt.has_row or _outlived_transaction(in_doubt)
-    )
+    is_orphan = not (in_doubt.has_row or in_doubt.has_decider)
+    return in_doubt.age_s > IN_DOUBT_AGE_S or is_orphan or _outlived_transaction(in_doubt)
 
 
 def _outlived_transaction(in_doubt: InDoubtBranch) -> bool:
+    if in_doubt.has_decider:  # its row may have been imported since, with the decision's time
+        return False
     return in_doubt.ended_age_s is not None and in_doubt.ended_age_s > LEFT_PREPARED_S
 
 

@@ -18,17 +18,24 @@ from django.db import connections
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
 from coordination.connections.django_db.deadlines import custom_deadline
+from coordination.connections.django_db.introspection import has_table
+from coordination.transactions.core import branch_names
+from coordination.transactions.deciding import records
 from coordination.transactions.observe.checker import BranchEvidence
 from coordination.transactions.stores.tables import Barrier, Witness
 
 DEADLINE_MS = 3_000
 
 WITNESSES = "SELECT branch_gid, kind FROM concord_witness WHERE branch_gid = ANY(%s::text[])"
+# A failover or restore may undo the import of a block's records, and yet keep the block's work.
+WITNESSES_OR_RECORDS = f"""
+SELECT branch_gid, CASE outcome WHEN 'committed' THEN 'W' ELSE 'A' END FROM concord_commit
+WHERE branch_gid = ANY(%s::text[]) UNION ALL {WITNESSES}"""  # noqa: S608
 BARRIERS = "SELECT branch_gid, op, reason FROM concord_barrier WHERE branch_gid = ANY(%s::text[])"
 # pg_prepared_xacts covers the whole cluster, so filter by database.
 PREPARED = """
 SELECT gid, prepared FROM pg_prepared_xacts
-WHERE database = current_database() AND gid LIKE 'cc:%' ORDER BY prepared
+WHERE database = current_database() AND left(gid, 3) IN ('cc:', 'cd:') ORDER BY prepared
 """
 # A new timeline comes with another server process, and a logical restore with another table file.
 # Unlike the functions for the WAL, these are open to every role on every hosted PostgreSQL.
@@ -52,6 +59,8 @@ class PreparedXact:
     branch_gid: str
     using: str
     at: datetime
+    has_decider: bool = False
+    """Whether one of a block's databases decides. `branch_gid` is then the key of its record."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,9 +106,12 @@ def reading(using: str) -> Iterator[None]:
 
 
 def _read_postgresql(using: str, gids: list[str]) -> DatabaseEvidence:
+    read_witnesses = Statement(WITNESSES, (gids,))
+    if gids and has_table(using, "concord_commit"):
+        read_witnesses = Statement(WITNESSES_OR_RECORDS, (gids, gids))
     witnesses, barriers, prepared = database.run(
         using,
-        Statement(WITNESSES, (gids,)),
+        read_witnesses,
         Statement(BARRIERS, (gids,)),
         Statement(PREPARED),
         deadline_ms=DEADLINE_MS,
@@ -107,8 +119,14 @@ def _read_postgresql(using: str, gids: list[str]) -> DatabaseEvidence:
     return DatabaseEvidence(
         witnesses=[(gid, kind) for gid, kind in witnesses.rows],
         barriers=[(gid, op, reason) for gid, op, reason in barriers.rows],
-        prepared=[PreparedXact(branch_gid=gid, using=using, at=at) for gid, at in prepared.rows],
+        prepared=[_prepared_xact(using, text, at) for text, at in prepared.rows],
     )
+
+
+def _prepared_xact(using: str, text: str, at: datetime) -> PreparedXact:
+    name = branch_names.parse(text)
+    key = text if name is None else records.key_of(name.gid, name.seq)
+    return PreparedXact(branch_gid=key, using=using, at=at, has_decider=name is not None)
 
 
 def _read_with_orm(using: str, gids: Sequence[str]) -> DatabaseEvidence:

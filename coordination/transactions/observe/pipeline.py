@@ -8,6 +8,7 @@ from functools import partial
 from coordination import conf
 from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline, packing_loops
 from coordination.observing.storage.record_packer import RecordPacker
+from coordination.transactions.observe import commit_importer
 from coordination.transactions.observe.auditor import WAKES_ON, AtomicityAuditor
 from coordination.transactions.observe.event_packer import pack_events
 from coordination.transactions.observe.records import TransactionRecord
@@ -24,7 +25,7 @@ def _make_loops(using: str) -> list[ObserverLoop]:
             LoopRole.AUDITOR,
             auditor.step,
             rest=auditor.rest,
-            wakes_on=WAKES_ON,
+            wakes_on=(*WAKES_ON, *commit_importer.wakes_on()),
         ),
         ObserverLoop("transaction event packer", LoopRole.PACKER, partial(pack_events, using)),
         *packing_loops("transaction", packer),

@@ -129,6 +129,9 @@ class AtomicityVerifier:
 
 
 def _awaits_sweeper(transaction: CompletedTransaction, prepared: Iterable[PreparedXact]) -> bool:
-    if transaction.ended_age_s > LEFT_PREPARED_S:
-        return False
-    return any(branch.branch_gid.startswith(f"cc:{transaction.gid}:") for branch in prepared)
+    is_recent = transaction.ended_age_s <= LEFT_PREPARED_S
+    return any(
+        branch.branch_gid.startswith(f"cc:{transaction.gid}:")
+        for branch in prepared
+        if is_recent or branch.has_decider
+    )

@@ -30,6 +30,8 @@ from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
 from coordination.kernel.transaction_ids import QuorumSpec, branch_gid
 from coordination.observing.storage import named_events, record_moves
+from coordination.transactions.deciding import records
+from coordination.transactions.deciding.sessions import Obstacle, Sessions
 from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.record_packing import PACKED_RECORDS
 from coordination.transactions.stores.tables import Barrier, Witness
@@ -206,7 +208,11 @@ def _scan_prepared(aliases: set[str]) -> PreparedScan:
             continue
         try:
             prepared |= {each.branch_gid for each in orphans.prepared(using)}
-        except (StatementError, *UNREACHABLE) as error:
+            # The witness row of an imported commit is the decision that such a branch needs.
+            with Sessions() as sessions:
+                names = [branch.name for branch in records.prepared(sessions, using)]
+            prepared |= {records.key_of(name.gid, name.seq) for name in names}
+        except (Obstacle, StatementError, *UNREACHABLE) as error:
             logger.warning("Cannot prune transactions that use database %s: %s", using, error)
             unreachable.add(using)
     return PreparedScan(prepared=frozenset(prepared), unreachable=frozenset(unreachable))

@@ -25,6 +25,7 @@ from coordination.observing.records import Verdict
 from coordination.observing.work_share import LIVE_OBSERVERS, TAKEOVER_S, WorkShare
 from coordination.queues.observe import auditor as queue_auditor
 from coordination.queues.observe import poll_schedule
+from coordination.transactions.deciding import importing
 from tests.support.connections.own_redis import as_only_store, own_redis
 from tests.support.observing.observer_steps import run_sql
 from tests.support.waiting import until
@@ -135,6 +136,8 @@ def holding():
 
 @pytest.mark.slow
 def test_resting_loops_send_no_sql_and_their_evidence_stays_fresh(own_redis, monkeypatch):
+    # With a third database, blocks could commit where the poller cannot see it.
+    monkeypatch.setattr(importing, "writable_aliases", lambda: ["default", "bank_a"])
     running = resting_after("redis")
     ((began,),) = run_sql("SELECT now()")
     settle(running)

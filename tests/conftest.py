@@ -14,9 +14,11 @@ from redis import Redis
 
 from config.servers import ServerError, Servers, binaries
 from coordination import conf, registry
+from coordination.connections.django_db import slow_waits
 from coordination.connections.postgresql import listener, pool
 from coordination.health.api import reset_health
 from coordination.management import value_locations
+from coordination.transactions.deciding import healing
 from coordination.transactions.participants import breakers
 from tests.support.background_work import close_caches, scoped_leases
 from tests.support.connections.plain_postgresql import plain_queues, plain_server
@@ -79,6 +81,13 @@ def _close_own_connections() -> Iterator[None]:
     yield
     listener.stop_all()
     pool.drop_all()
+
+
+@pytest.fixture(autouse=True)
+def _stop_watching_slow_waits() -> None:
+    """Keep an earlier test's block from making this test's slow statements open connections."""
+    slow_waits._listeners.clear()
+    healing._healers.clear()
 
 
 @pytest.fixture(autouse=True)

@@ -19,10 +19,11 @@ PROGRAM_LIMIT_EXCEEDED: Final = "54000"
 NOT_IN_PREREQUISITE_STATE: Final = "55000"
 LOCK_TIMEOUT: Final = "55P03"
 OUT_OF_MEMORY: Final = "53200"
-IN_FAILED_TRANSACTION = "25P02"
+IN_FAILED_TRANSACTION: Final = "25P02"
 READ_ONLY: Final = "25006"
 
-TIMEOUTS: Final = ("57014", LOCK_TIMEOUT)
+QUERY_CANCELED: Final = "57014"
+TIMEOUTS: Final = (QUERY_CANCELED, LOCK_TIMEOUT)
 """A statement that timed out or was cancelled, and a lock timeout."""
 CONNECTION_FAILURES: Final = ("08", "57P01", "57P02", "57P03", "57P05", "25P03", "25P04")
 """The prefixes after which the outcome of the running statement is unknown."""

@@ -1,4 +1,4 @@
-"""Detects from its keywords whether an SQL statement writes."""
+"""Detects from its keywords whether an SQL statement writes, locks or reads."""
 
 import re
 
@@ -12,6 +12,11 @@ _EMBEDDED_WRITE = re.compile(
     re.IGNORECASE,
 )
 _COMMON_WRITES = frozenset({"insert", "update", "delete"})
+_LOCKING = _COMMON_WRITES | {"merge", "lock"}
+_WITHOUT_SNAPSHOT = frozenset(
+    {"set", "reset", "show", "lock", "savepoint", "release", "rollback", "listen", "notify"}
+)
+_SETS_TRANSACTION = re.compile(r"\bSET\s+(?:LOCAL\s+|SESSION\s+)?TRANSACTION", re.IGNORECASE)
 READS = frozenset(
     {"select", "with", "values", "table", "show", "explain", "pragma"}
     | {"declare", "fetch", "move", "close", "set", "reset"}
@@ -36,6 +41,34 @@ def writes(text: str) -> bool:
     return _EMBEDDED_WRITE.search(bare) is not None or any(
         keyword and keyword not in READS for keyword in keywords
     )
+
+
+def may_wait_for_lock(text: str) -> bool:
+    """Return whether the SQL is ordinary work that asks for a lock, unlike a report or DDL."""
+    keywords = set(_keywords(text))
+    if keywords - _LOCKING - READS:
+        return False
+    return writes(text) or "pg_advisory" in text.lower()
+
+
+def is_single(text: str) -> bool:
+    """Return whether the SQL is one statement."""
+    return len(_keywords(text)) == 1
+
+
+def precedes_snapshot(text: str) -> bool:
+    """Return whether PostgreSQL can or must run the SQL before a transaction's first query."""
+    if text.startswith(("SELECT", "INSERT", "UPDATE", "DELETE")):
+        return False
+    keywords = _keywords(text)
+    if not keywords or keywords[0] not in _WITHOUT_SNAPSHOT:
+        return False
+    return _WITHOUT_SNAPSHOT.issuperset(keywords) or _SETS_TRANSACTION.search(text) is not None
+
+
+def _keywords(text: str) -> list[str]:
+    statements = _LITERALS_AND_COMMENTS.sub(" ", text).split(";")
+    return [keyword for statement in statements if (keyword := _first_keyword(statement))]
 
 
 def _first_keyword(statement: str) -> str:

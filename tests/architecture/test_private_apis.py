@@ -60,7 +60,7 @@ PRIVATE = {
             "self.queries_log self.commit_on_exit"
         ),
         "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools _set_autocommit",
-        "django.db.backends.utils:CursorWrapper": "_execute_with_wrappers",
+        "django.db.backends.utils:CursorWrapper": "_execute_with_wrappers _execute _executemany",
         "django.db.models:Model": "_save_table _do_update _get_pk_val",
         "django.db.models:QuerySet": "_clone _update self._for_write",
         "django.db.models.sql:Query": "base_table_class high_mark standard_ordering self.alias_map",
@@ -92,9 +92,12 @@ PRIVATE = {
         "kombu.transport.redis:QoS": "restore_visible",
     },
     "psycopg": {
-        "psycopg:Connection": "connection wait self.lock self._adapters self._autocommit",
+        "psycopg:Connection": (
+            "connection wait self.lock self._adapters self._autocommit _get_tx_start_command"
+        ),
+        "psycopg:Cursor": "self._query",
         "psycopg.errors": "error_from_result",
-        "psycopg.generators": "fetch_many",
+        "psycopg.generators": "execute fetch_many",
         "psycopg.waiting": "Ready Wait",
         "psycopg_pool:ConnectionPool": "self._check self._closed self._expire_at",
     },

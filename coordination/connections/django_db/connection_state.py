@@ -101,6 +101,9 @@ class ConnectionState:
     # Other state
     member: Any = None
     """The `BlockDatabase`, which learns of each statement and error."""
+    statement: Any = None
+    """The project's statement that is running, if `waiting_statements` looks after it."""
+    cancellation: Any = None
     call_limit: Any = None
     block_limit: Any = None
     pipeline: Any = None

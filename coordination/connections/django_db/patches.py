@@ -126,6 +126,8 @@ def commit_is_intercepted(using: str) -> bool:
 
 # Statements
 
+_error_listeners: list[Callable[[Any, Exception], None]] = []
+
 
 def run_unlogged(connection: Any, call: Callable[..., Any], *args: Any) -> Any:
     """Run `call`, and keep its statements out of `connection.queries` and `assertNumQueries`."""
@@ -149,6 +151,12 @@ def after_each_error(note: Callable[[Any, Exception], None]) -> None:
 
     `execute_wrapper()` sees neither a failure to connect nor one while rows are fetched.
     """
+    _error_listeners.append(note)
+    _wrap_error_translation()
+
+
+@cache
+def _wrap_error_translation() -> None:
     translate: Any = DatabaseErrorWrapper.__exit__
 
     @wraps(translate)
@@ -158,7 +166,8 @@ def after_each_error(note: Callable[[Any, Exception], None]) -> None:
         try:
             translate(self, exc_type, exc_value, traceback)
         except Exception as error:
-            note(self.wrapper, error)
+            for note in _error_listeners:
+                note(self.wrapper, error)
             raise
 
     DatabaseErrorWrapper.__exit__ = noting  # type: ignore[method-assign]
@@ -178,6 +187,33 @@ def before_each_statement(check: Callable[[Any, object], None]) -> None:
         return execute(cursor, sql, *args, **kwargs)
 
     CursorWrapper._execute_with_wrappers = checked  # type: ignore[attr-defined]
+    callproc = CursorWrapper.callproc
+
+    @wraps(callproc)
+    def checked_call(cursor: CursorWrapper, *args: Any, **kwargs: Any) -> Any:
+        check(cursor.db, None)
+        return callproc(cursor, *args, **kwargs)
+
+    CursorWrapper.callproc = checked_call  # type: ignore[method-assign,assignment]
+
+
+@cache
+def around_each_statement(run: Callable[[Callable[[], Any], Any, object, bool], Any]) -> None:
+    """Let `run(execute, cursor, sql, is_many)` send each statement of a cursor, permanently.
+
+    It runs inside every `execute_wrapper()`, so it sees the final text and may repeat it unnoticed.
+    """
+
+    def wrap(method: Callable[..., Any], *, is_many: bool) -> Callable[..., Any]:
+        @wraps(method)
+        def wrapper(cursor: CursorWrapper, sql: object, *args: Any) -> Any:
+            return run(partial(method, cursor, sql, *args), cursor, sql, is_many)
+
+        return wrapper
+
+    cursors: Any = CursorWrapper
+    cursors._execute = wrap(cursors._execute, is_many=False)
+    cursors._executemany = wrap(cursors._executemany, is_many=True)
 
 
 # atomic() across databases

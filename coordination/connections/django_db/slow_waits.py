@@ -25,11 +25,6 @@ def watch(aliases: Iterable[str], listener: Listener) -> None:
     _listeners.update(dict.fromkeys(aliases, listener))
 
 
-def unwatch_all() -> None:
-    """Undo every `watch`."""
-    _listeners.clear()
-
-
 def is_watched(alias: str | None) -> bool:
     """Return whether the database has a listener."""
     return alias in _listeners

@@ -19,6 +19,7 @@ from coordination.kernel.suggestions import unknown_message
 from coordination.transactions.block import declarations, labels, open_block
 from coordination.transactions.block.handle import AtomicTransaction
 from coordination.transactions.block.open_block import OpenBlock
+from coordination.transactions.deciding import waiting_statements
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -56,6 +57,7 @@ class DistributedAtomic:
             )
         block = replace(self, name=self.name or labels.shorten(name))
         declarations.add(function, self.aliases)
+        waiting_statements.watch(self.aliases)
 
         @wraps(function)
         def in_block(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -77,6 +79,7 @@ class DistributedAtomic:
         elif self.durable:
             raise block.nested_durable_error()
         handle = block.handle
+        waiting_statements.watch(self.aliases)
         block.enter(self.aliases, savepoint=self.savepoint)
         return handle
 

@@ -46,7 +46,7 @@ class Block(Protocol):
 
     def on_join(self, member: "BlockDatabase") -> None: ...
 
-    def on_statement(self, member: "BlockDatabase") -> None: ...
+    def on_statement(self, member: "BlockDatabase", sql: object) -> None: ...
 
 
 class BlockDatabase:
@@ -190,7 +190,7 @@ class BlockDatabase:
         """Note what a statement may change, before it runs."""
         self.statement_started = clock.monotonic()
         if self._block is not None:
-            self._block.on_statement(self)
+            self._block.on_statement(self, sql)
         if not isinstance(sql, str):
             return
         if self.connection.vendor == "postgresql":

@@ -35,6 +35,11 @@ class KeepAlive:
         self._pause_s: dict[BlockDatabase, float] = {}
         self._failure: DatabaseUnavailable | None = None
 
+    @property
+    def is_pinging(self) -> bool:
+        """Return whether the current request is a ping."""
+        return self._check_at == math.inf
+
     def ping_others(self, busy: BlockDatabase) -> None:
         """Ping the sessions that are due. This may run during a COMMIT, so it saves its error."""
         now = clock.monotonic()

@@ -116,6 +116,11 @@ class Levels:
         failure = self.cause.find()
         return None if failure is None else DiscardedWrites(failure, self.members.values())
 
+    def postgresql_connections(self) -> list[Any]:
+        """Return the PostgreSQL connections on which the block has a transaction."""
+        joined = [member.connection for member in self.joined if member.has_joined]
+        return [connection for connection in joined if connection.vendor == "postgresql"]
+
     def _marked(self) -> set[Any]:
         members = self.members.values()
         return {member.connection for member in members if member.connection.needs_rollback}

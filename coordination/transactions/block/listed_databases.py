@@ -2,13 +2,16 @@
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial, update_wrapper
 from typing import Any
 
+from django.apps import apps
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.signals import connection_created
 
 from coordination import conf, runtime
 from coordination.connections.django_db import database, patches, testcase, transaction_events
@@ -83,6 +86,18 @@ def apply_settings() -> None:
     if _is_set():
         patches.around_schema_changes(_changing_schema)
         patches.wrap_make_view_atomic(_make_view_atomic)
+        connection_created.connect(_watch_waits)
+        if apps.ready:  # a test has changed the settings, and may have its sessions already
+            _watch_waits()
+
+
+def _watch_waits(**_: object) -> None:
+    with suppress(ImproperlyConfigured):  # which the system checks report
+        if len(aliases()) > 1 and apps.models_ready:
+            # A project without the setting does not load recovery.
+            from coordination.transactions.deciding import waiting_statements
+
+            waiting_statements.watch(aliases())
 
 
 def _is_set() -> bool:

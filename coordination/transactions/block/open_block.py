@@ -31,6 +31,7 @@ from coordination.transactions.block.handle import AtomicTransaction, enlistment
 from coordination.transactions.block.keep_alive import KeepAlive
 from coordination.transactions.block.levels import Levels
 from coordination.transactions.block.messages import BlockMessages
+from coordination.transactions.block.visibility import Visibility
 from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX
 from coordination.transactions.client.stray_writes import WriteWatch
 from coordination.transactions.errors import aborted_error
@@ -82,6 +83,7 @@ class OpenBlock:
         self._messages = BlockMessages()
         self._joined = self._levels.joined
         self._keep_alive = KeepAlive(self._joined)
+        self._visibility = Visibility(self._levels)
         self._join_callbacks: list[Callable[[Any], None]] = []
         self._write_watch: WriteWatch | None = None
         self._watched_depth = 0
@@ -226,11 +228,20 @@ class OpenBlock:
         if self._is_explicit:
             self._limit_statements(member)
 
-    def on_statement(self, member: BlockDatabase) -> None:
+    def on_statement(self, member: BlockDatabase, sql: object) -> None:
         """Look after the other databases, before a statement runs in this one."""
-        if len(self._joined) > 1 and not self._levels.is_repeating:
+        if self._levels.is_repeating or not self._is_open:
+            return
+        if len(self._joined) > 1:
             self._keep_alive.ping_others(member)
             self._keep_alive.raise_failure()
+        self._visibility.before_statement(member, sql)
+
+    def _while_busy(self, member: BlockDatabase) -> None:
+        if not self._keep_alive.is_pinging:
+            self._keep_alive.ping_others(member)
+            if not self._levels.is_repeating:
+                self._visibility.note_request(member)
 
     def on_join(self, member: BlockDatabase) -> None:
         """Set up a database whose transaction has just begun."""
@@ -241,6 +252,8 @@ class OpenBlock:
             # The statements of an atomic() that uses one database are left alone.
             self._limit_statements(self._joined[0])
             self._limit_statements(member)
+        if member.is_listed and self._is_open:  # the others join before they are used
+            self._visibility.turn_to(member, may_query=False)
         has_idle_limit = member.connection.vendor == "postgresql" and not member.is_in_test_case
         if self._due < math.inf and has_idle_limit:
             # The server then frees the rows of a caller that is frozen or gone.
@@ -256,7 +269,7 @@ class OpenBlock:
             partial(deadlock_check.check, member, self.databases.values()),
             until=self._due,
             overrides=self._is_explicit,
-            while_busy=partial(self._keep_alive.ping_others, member),
+            while_busy=partial(self._while_busy, member),
         )
 
     def _stray_write_warning(self, using: str) -> str | None:

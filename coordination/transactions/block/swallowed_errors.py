@@ -22,7 +22,7 @@ SELECT count(*) FROM pg_locks WHERE pg_current_xact_id_if_assigned() IS NOT NULL
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class FirstFailure:
     """The first database of a block that could no longer commit, and its error if it had one."""
 
     member: BlockDatabase
@@ -34,27 +34,26 @@ class RollbackCause:
 
     def __init__(self, members: Collection[BlockDatabase]) -> None:
         self._members = members
-        self._failure: Failure | None = None
+        self._failure: FirstFailure | None = None
         self.requested_on: set[Any] = set()
         """The connections that `set_rollback(True)` has marked."""
 
-    def find(self) -> Failure | None:
+    def find(self) -> FirstFailure | None:
         """Return the failure that prevents a commit, if any. Call this before a mark spreads."""
         self.expire()
         if self.requested_on:
             return None
         if self._failure is None:
-            for member in self._members:
-                if not member.can_commit():
-                    self._failure = Failure(member, member.latest_error())
-                    break
+            failed = [member for member in self._members if not member.can_commit()]
+            failures = [FirstFailure(member, member.latest_error()) for member in failed]
+            self._failure = max(failures, key=_gravity, default=None)
         return self._failure
 
     def blame(self, named: BlockDatabase, error: BaseException) -> None:
         """Note the error that ends a level on `named`. Without a savepoint, it marks them all."""
         if self.find() is None and not self.requested_on:
             sources = (member for member in self._members if member.has_raised(error))
-            self._failure = Failure(next(sources, named), error)
+            self._failure = FirstFailure(next(sources, named), error)
 
     def expire(self) -> None:
         """Drop the causes from which the block has recovered."""
@@ -67,7 +66,7 @@ class RollbackCause:
 class DiscardedWrites:
     """Create this before a level rolls back without an exception, and `report` afterwards."""
 
-    def __init__(self, failure: Failure, members: Collection[BlockDatabase]) -> None:
+    def __init__(self, failure: FirstFailure, members: Collection[BlockDatabase]) -> None:
         self._failure = failure
         others = [member for member in members if member is not failure.member]
         self._before = {member: _written_levels(member) for member in others if member.is_used}
@@ -92,6 +91,10 @@ class DiscardedWrites:
         if classify(error) is ErrorKind.UNREACHABLE:
             raise DatabaseUnavailable(message, store=alias, reason=_summary(error)) from error
         logger.warning("%s", message, stack_info=True)
+
+
+def _gravity(failure: FirstFailure) -> tuple[bool, bool]:
+    return classify(failure.error) is ErrorKind.UNREACHABLE, failure.error is not None
 
 
 def _written_levels(member: BlockDatabase) -> int:

@@ -11,13 +11,16 @@ from functools import partial
 from django.db import connections
 
 from coordination import conf
-from coordination.connections.django_db import database
+from coordination.connections.django_db import database, slow_waits, testcase
 from coordination.connections.django_db.database import StatementError
-from coordination.exceptions import InvalidArgument, OutcomeUnknown
+from coordination.connections.django_db.introspection import writable_aliases
+from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.kernel import durations
 from coordination.kernel.suggestions import unknown_message
 from coordination.runtime import clock, deadlines, timeouts
 from coordination.transactions.client.aio import in_thread
+from coordination.transactions.deciding import records, recovery
+from coordination.transactions.deciding.sessions import Obstacle, Sessions
 from coordination.transactions.execution.action_runner import as_store_unavailable
 
 PAUSE_MS, PAUSE_MS_MAX = 2, 100
@@ -47,7 +50,7 @@ def read_fence(*using: str, wait: durations.Seconds = 10) -> None:
         wait: the timeout, in seconds.
 
     Raises InvalidArgument for an unknown alias, OutcomeUnknown (naming the transactions) after
-    `wait`, and StoreUnavailable if the coordinator's database is down.
+    `wait`, and StoreUnavailable if the coordinator's database, or one that blocks use, is down.
     """
     pending: list[str] | None = None
     for pause_s, until in _polls(using, wait):
@@ -88,9 +91,36 @@ def _unapplied(gids: list[str] | None, using: tuple[str, ...]) -> list[str]:
     params = (gids, gids, aliases, aliases)
     coordinator = conf.current().transactions.using
     try:
-        return [row[0] for row in database.rows(coordinator, UNAPPLIED, params)]
+        found = [row[0] for row in database.rows(coordinator, UNAPPLIED, params)]
     except StatementError as error:
         raise as_store_unavailable(coordinator, "list unapplied transactions", error) from error
+    candidates = [alias for alias in writable_aliases() if database.is_postgresql(alias)]
+    for alias in candidates if len(candidates) > 1 else ():
+        if (not using or alias in using) and not testcase.forbids(connections[alias]):
+            found += _apply_blocks(alias, gids)
+    return list(dict.fromkeys(found))
+
+
+def _apply_blocks(using: str, gids: list[str] | None) -> list[str]:
+    """Finish the commits that one of their own databases has decided. Return those that remain."""
+    with Sessions() as sessions:
+        try:
+            branches = records.prepared(sessions, using)
+        except Obstacle as obstacle:
+            if not slow_waits.is_watched(using):  # no block is known to use it
+                return []
+            raise StoreUnavailable(
+                f"read_fence() cannot list the unapplied commits: {obstacle}. Pass only the "
+                "aliases that you will read.",
+                store=using,
+            ) from obstacle
+        remaining = []
+        for branch in branches:
+            if gids is None or branch.name.gid in gids:
+                progress = recovery.resolve(sessions, branch)
+                if not progress.is_undecided and not progress.is_finished(branch.name.seq):
+                    remaining.append(branch.name.gid)
+    return remaining
 
 
 def _timeout_error(pending: list[str]) -> OutcomeUnknown:

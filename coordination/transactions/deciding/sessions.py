@@ -32,6 +32,8 @@ from coordination.transactions.errors import StepFailed
 T = TypeVar("T")
 
 REQUEST_S = 2.0
+QUEUE_S = 120.0
+"""PgBouncer's own default limit for the wait in its queue."""
 RELEASE_S = 0.5
 FREE_SLOT_S = 0.02
 """How long a server may take to notice that a session has ended."""
@@ -49,16 +51,20 @@ class Obstacle(Exception):
 class Sessions:
     """A context manager that uses this thread's idle sessions, and opens those that it lacks."""
 
-    def __init__(self, given: Iterable[Any] = (), *, makes_room: bool = False) -> None:
+    def __init__(
+        self, given: Iterable[Any] = (), *, makes_room: bool = False, outwaits_queue: bool = False
+    ) -> None:
         """Connect nothing yet.
 
         Args:
             given: connections whose open transactions may be rolled back.
             makes_room: end the other sessions if a server has no connection left.
+            outwaits_queue: allow much time for the first request, which a pooler may hold back.
         """
         runtime.check_fork()
         self._given = {connection.alias: connection for connection in given}
         self._makes_room = makes_room
+        self._next_request_s = QUEUE_S if outwaits_queue else REQUEST_S
         self._used: dict[str, Any] = {}
         self._unreachable: dict[str, Obstacle] = {}
         self._cleanup = ExitStack()
@@ -99,7 +105,8 @@ class Sessions:
         if deadlines.is_over():
             raise Obstacle(alias, "was not reached in time")
         started = clock.monotonic()
-        until = deadlines.cap(started + REQUEST_S)
+        until = deadlines.cap(started + self._next_request_s)
+        self._next_request_s = REQUEST_S
         earlier_wait = self.waiting_since
         if alias not in self._used:
             self.waiting_since = min(earlier_wait, started)

@@ -26,19 +26,22 @@ listen_port = {port}
 unix_socket_dir =
 auth_type = any
 pool_mode = transaction
+default_pool_size = {pool_size}
 log_connections = 0
 log_disconnections = 0
 """
 
 
 @contextmanager
-def pgbouncer(server, folder):
+def pgbouncer(server, folder, *, pool_size=20):
     """Run PgBouncer in front of an entry of DATABASES, and yield its port."""
     path = os.pathsep.join([os.environ["PATH"], "/usr/sbin"])  # only root has it on PATH
     program = shutil.which("pgbouncer", path=path) or missing("pgbouncer")
     port = free_port()
     configuration = folder / "pgbouncer.ini"
-    configuration.write_text(CONFIGURATION.format_map({**server, "port": port}))
+    configuration.write_text(
+        CONFIGURATION.format_map({**server, "port": port, "pool_size": pool_size})
+    )
     as_nobody = ("-u", "nobody") if os.geteuid() == 0 else ()
     with (folder / "pgbouncer.log").open("wb") as log:
         process = subprocess.Popen([program, *as_nobody, configuration], stdout=log, stderr=log)
@@ -52,9 +55,12 @@ def pgbouncer(server, folder):
 
 
 @pytest.fixture
-def pool(transactional_db: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def pool(
+    request, transactional_db: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[None]:
     """Route every database through PgBouncer, with prepared statements turned off."""
-    with pgbouncer(connections["default"].settings_dict, tmp_path) as port:
+    size = getattr(request, "param", 20)
+    with pgbouncer(connections["default"].settings_dict, tmp_path, pool_size=size) as port:
         for alias in ALIASES:
             connections[alias].close()
             monkeypatch.setitem(connections[alias].settings_dict, "PORT", port)

@@ -18,6 +18,7 @@ from tests.support.transactions.block.writes import (
     assert_audited,
     four_ledgers,
     list_databases,
+    recorded,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
@@ -53,7 +54,7 @@ def test_failed_attempts_and_failed_commits_leave_nothing(job_on, settings, tmp_
         worker.kill()
 
     assert visible(*BOTH) == [101, 101]
-    assert sorted(Transaction.objects.values_list("outcome", "name")) == [
+    assert sorted(recorded().values_list("outcome", "name")) == [
         ("aborted", job.label),
         ("committed", job.label),
     ]

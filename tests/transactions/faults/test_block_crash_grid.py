@@ -5,16 +5,19 @@ import signal
 
 import pytest
 
-from coordination import distributed_atomic
+from coordination import distributed_atomic, queue
 from coordination.transactions.participants import registry
 from coordination.transactions.recovery import lost_transactions, orphans
 from coordination.transactions.stores.tables import Transaction
+from tests.support.transactions.block.callers import set_time_limit
 from tests.support.transactions.block.writes import (
     PAIRS,
     add,
     assert_audited,
     block_on,
     four_ledgers,
+    recorded,
+    through_coordinator,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
@@ -28,20 +31,29 @@ from tests.support.transactions.ledger import ALIASES, execute
 from tests.support.transactions.saga_runs import EXPIRED
 from tests.support.waiting import until
 
-__all__ = ["block_on", "four_ledgers"]
+__all__ = ["block_on", "four_ledgers", "through_coordinator"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
-FORMS = [*PAIRS, "with_participant"]
+FORMS = [*PAIRS, "with_participant", "with_message"]
+DECIDERS = {
+    "last_agent": "default",
+    "both_prepared": "bank_a",
+    "last_resource": LITE,
+    "with_message": "bank_a",
+}
+"""The databases whose own commit is the decision."""
 
 
 @pytest.fixture
 def commit(form, block_on):
-    pair = PAIRS.get(form, PAIRS["last_agent"])
+    pair = ALIASES if form == "with_message" else PAIRS.get(form, PAIRS["last_agent"])
     block = block_on(*pair)
 
     def write():
         with block:
             add(*pair)
+            if form == "with_message":
+                queue("grid", using="database").publish("hello")
             if form == "with_participant":
                 with distributed_atomic(*pair, savepoint=False) as tx:
                     tx.enlist("test.b.add", cents=1)
@@ -58,7 +70,7 @@ def failpoints(commit, folder):
 
 
 def commits():
-    return Transaction.objects.filter(outcome="committed").count()
+    return recorded().filter(outcome="committed").count()
 
 
 def recover(form):
@@ -73,7 +85,7 @@ def recover(form):
 def test_caller_killed_before_the_decision_aborts(form, commit, tmp_path):
     for step in failpoints(commit, tmp_path):
         _come_to(step, signal.SIGKILL, commit, tmp_path)
-        decided = visible(LITE)[0] - 100 if form == "last_resource" else commits()
+        decided = visible(DECIDERS[form])[0] - 100 if form in DECIDERS else commits()
 
         recover(form)
 
@@ -83,7 +95,10 @@ def test_caller_killed_before_the_decision_aborts(form, commit, tmp_path):
 
 @pytest.mark.sample(5)
 @pytest.mark.parametrize("form", FORMS)
-def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, commit, tmp_path):
+def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, commit, tmp_path, settings):
+    is_timed_by_server = DECIDERS.get(form, LITE) != LITE
+    if is_timed_by_server:
+        set_time_limit(settings, 2)
     for step in failpoints(commit, tmp_path):
         before = commits()
         pid = _come_to(step, signal.SIGSTOP, commit, tmp_path)
@@ -91,6 +106,8 @@ def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, commit, 
             execute("default", EXPIRED)
             execute(LITE, "PRAGMA busy_timeout = 10")  # the frozen caller has the write lock
             all_ended()
+            if is_timed_by_server:
+                until(all_ended)
         finally:
             os.kill(pid, signal.SIGCONT)
         _, status = os.waitpid(pid, 0)
@@ -118,6 +135,7 @@ def test_caller_reports_the_real_outcome_after_a_server_crash(form, commit, tmp_
 
 
 @pytest.mark.parametrize("form", ["both_prepared", "last_resource"])
+@pytest.mark.usefixtures("through_coordinator")
 def test_lost_transaction_is_found_in_databases_without_participants(form, commit, tmp_path):
     registry._registry.clear()
     _come_to("branch.finish.before", signal.SIGKILL, commit, tmp_path)

@@ -1,4 +1,4 @@
-"""The sweeper frees the rows of a block whose caller has died, long before the deadline."""
+"""The sweeper frees the rows of a coordinated block whose caller has died, before the deadline."""
 
 import os
 import signal
@@ -14,19 +14,26 @@ from coordination.observing.polling_loop import run_poller
 from coordination.transactions.recovery import dead_callers, sweeper
 from coordination.transactions.stores.tables import Transaction
 from tests.support.connections.pgbouncer import pool
-from tests.support.transactions.block.writes import PAIRS, add, four_ledgers, on_each_pair, visible
+from tests.support.transactions.block.writes import (
+    PAIRS,
+    add,
+    four_ledgers,
+    on_each_pair,
+    through_coordinator,
+    visible,
+)
 from tests.support.transactions.crashes.grid_runner import _come_to, all_ended
 from tests.support.transactions.ledger import ALIASES, execute, prepared
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers", "pool"]
+__all__ = ["four_ledgers", "pool", "through_coordinator"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 AGED = "UPDATE concord_transaction SET created_at = created_at - interval '2 seconds'"
 
 
 @pytest.fixture(autouse=True)
-def long_timers(settings):
+def long_timers(settings, through_coordinator):
     """Leave nothing but the check of the caller to finish a block during a test."""
     timers = settings.COORDINATION["TRANSACTIONS"] | {"DEADLINE": 3600, "PATIENCE": 3600}
     settings.COORDINATION = settings.COORDINATION | {"TRANSACTIONS": timers}
@@ -85,6 +92,7 @@ def test_block_is_committed_if_its_caller_dies_after_the_deciding_commit(pair, t
     assert visible(*pair) == [101, 101]
 
 
+@pytest.mark.core
 def test_slow_caller_is_left_alone_until_it_dies(tmp_path):
     pid = stop_caller(PAIRS["last_agent"], "branch.prepare.after", signal.SIGSTOP, tmp_path)
     try:

@@ -2,7 +2,7 @@
 
 import os
 import secrets
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 from celery import signature
@@ -27,11 +27,13 @@ from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import backend
 from tests.support.queues.consumption import drained
 from tests.support.transactions import broker
+from tests.support.transactions.block.callers import DECIDED, at_step
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
     four_ledgers,
     list_databases,
+    through_coordinator,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
@@ -52,6 +54,7 @@ __all__ = [
     "plain_server",
     "redis_quorum",
     "servers_of_quorum",
+    "through_coordinator",
     "without_foreign_holds",
 ]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
@@ -117,6 +120,7 @@ WAYS = {
 
 
 @pytest.mark.parametrize("way", [pytest.param("directly", marks=pytest.mark.core), *[*WAYS][1:]])
+@pytest.mark.usefixtures("through_coordinator")
 def test_message_waits_for_a_database_that_is_down_during_recovery(way, die_at):
     checkout = Checkout(way)
     die_at("branch.finish.before", lambda: checkout(WAYS[way]))
@@ -157,6 +161,7 @@ def test_message_of_a_killed_caller_has_not_started_before_its_rows(way, die_at,
 
 
 @pytest.mark.parametrize("way", ["directly", "as_a_prepared_branch"])
+@pytest.mark.usefixtures("through_coordinator")
 def test_caller_holds_back_its_message_while_a_database_is_down(way, monkeypatch):
     checkout = Checkout(way)
     name = connections["bank_a"].settings_dict["NAME"]
@@ -179,6 +184,32 @@ def test_caller_holds_back_its_message_while_a_database_is_down(way, monkeypatch
     until(lambda: not tx.pending)
     assert (checkout.started(), visible(*BANKS)) == (1, [101, 101])
     until(all_ended)
+
+
+@pytest.mark.core
+def test_recovery_without_the_coordinator_commits_the_message_last(die_at):
+    checkout = Checkout("directly")
+    die_at(DECIDED, checkout)
+
+    with out_of_reach("bank_b"):
+        all_ended()
+        assert checkout.started() == 0
+    until(all_ended)
+
+    assert (checkout.started(), visible(*BANKS)) == (1, [101, 101])
+    assert_audited()
+
+
+def test_deciding_caller_holds_back_its_message_while_a_database_is_down(monkeypatch):
+    checkout = Checkout("directly")
+
+    with ExitStack() as outage:
+        at_step(monkeypatch, DECIDED, lambda: outage.enter_context(out_of_reach("bank_b")))
+        tx = checkout(deadline=3)
+        assert (tx.pending, checkout.started()) == (("bank_b", "default"), 0)
+
+    until(lambda: not tx.pending)
+    assert (checkout.started(), visible(*BANKS)) == (1, [101, 101])
 
 
 def test_task_in_a_database_that_cannot_prepare_waits_for_a_later_write(
@@ -221,7 +252,7 @@ def test_messages_that_move_keep_their_order_and_their_savepoints():
     assert [message.body for message in drained(emails)] == [1, 2, 3]
 
 
-@pytest.mark.usefixtures("without_foreign_holds")
+@pytest.mark.usefixtures("without_foreign_holds", "through_coordinator")
 def test_operator_commits_the_messages_of_a_lost_transaction_last(die_at):
     checkout = Checkout("directly")
     die_at("branch.finish.before", checkout)

@@ -18,19 +18,19 @@ from django.test import override_settings
 from coordination import CoordinationError, NotSupportedByStore, distributed_atomic, lock, queue
 from coordination.connections.shared_connections import close_idle
 from coordination.queues.outbox import relay
-from coordination.transactions.execution import completion
-from coordination.transactions.stores.tables import Branch
 from tests.support.connections.postgresql_pair import pair
 from tests.support.django_tasks.task_queues import backend
 from tests.support.queues.consumption import one
 from tests.support.runtime.forked_child import fork
 from tests.support.transactions.block.atomic_jobs import attempt, job_on
+from tests.support.transactions.block.callers import DECIDED, at_step
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
     block_on,
     four_ledgers,
     list_databases,
+    recorded,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
@@ -73,7 +73,7 @@ def second_server(django_db_setup, django_db_blocker):
 @pytest.fixture
 def far(second_server):
     connections[FAR].close()
-    execute(FAR, "TRUNCATE ledger, concord_witness, concord_barrier")
+    execute(FAR, "TRUNCATE ledger, concord_witness, concord_barrier, concord_commit")
     execute(FAR, "INSERT INTO ledger VALUES (1, 100)")
     return second_server
 
@@ -100,12 +100,12 @@ def test_one_database_that_cannot_prepare_is_the_last_resource_and_two_are_refus
         add(*BOTH)
 
     assert visible(*BOTH, LITE) == [101, 101, 100]
-    assert Branch.objects.get(using=FAR).form == "pivot"
+    assert recorded().get().branches.get(using=FAR).form == "last"
     assert_audited()
 
 
 def test_commit_that_a_database_cannot_apply_returns_and_delays_hooks_and_locks(far, monkeypatch):
-    monkeypatch.setattr(completion, "hit", lambda _: far.kill())
+    at_step(monkeypatch, DECIDED, far.kill)
     seen = []
 
     with distributed_atomic(*BOTH, deadline=4) as tx, lock(tx.gid):
@@ -149,7 +149,7 @@ def test_atomic_job_succeeds_once_while_its_commit_is_pending(far, job_on, setti
     list_databases(settings, *BOTH, TRANSACTIONS=options)
     job = job_on("default")
     job.send(BOTH)
-    monkeypatch.setattr(completion, "hit", lambda _: far.kill())
+    at_step(monkeypatch, DECIDED, far.kill)
     try:
         first = one(job.queue)
         assert attempt(job, first)

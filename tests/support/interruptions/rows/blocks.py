@@ -10,6 +10,7 @@ from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.transactions.block import listed_databases
+from coordination.transactions.deciding.importing import import_all
 from coordination.transactions.stores.tables import Transaction
 from tests.support.interruptions.rows.transactions import Transfer
 from tests.support.interruptions.table import rows
@@ -23,6 +24,7 @@ class Block(Transfer):
 
     def recover(self):
         database.run("default", database.Statement(EXPIRED))  # this also ends lost sessions
+        import_all()
         return super().recover()
 
     def write(self, *aliases, participant=None):

@@ -8,8 +8,10 @@ from django.db import connections, transaction
 
 from coordination import conf, distributed_atomic
 from coordination.observing.records import Verdict, Violation
+from coordination.transactions.block.ending import BlockEnding
+from coordination.transactions.deciding.importing import import_all
 from coordination.transactions.observe.auditor import AtomicityAuditor
-from coordination.transactions.stores.tables import Transaction
+from coordination.transactions.stores.tables import CommitRecord, Transaction
 from tests.support.observing.till import till
 from tests.support.transactions import broker
 from tests.support.transactions.branch_modes import LITE
@@ -47,6 +49,18 @@ def block_on(request, settings):
     return distributed_atomic if request.param == "explicit" else listed_atomic
 
 
+@pytest.fixture
+def through_coordinator(monkeypatch):
+    """Commit every block through the coordinator, as one with participants does."""
+    monkeypatch.setattr(BlockEnding, "_announcement", lambda *_: None)
+
+
+def recorded():
+    """Return all transactions, after importing the commits that have ended."""
+    import_all()
+    return Transaction.objects.all()
+
+
 def add(*aliases, cents=1):
     for using in aliases:
         execute(using, "UPDATE ledger SET amount = amount + %s WHERE id = 1", cents)
@@ -80,7 +94,8 @@ def visible(*aliases):
 
 def assert_audited():
     """Assert that every transaction has ended, and that the auditor finds them atomic."""
-    assert not Transaction.objects.filter(ended_at=None).exists()
+    assert not recorded().filter(ended_at=None).exists()
+    assert not any(CommitRecord.objects.using(using).exists() for using in ALIASES)
     assert not any(map(prepared, ALIASES))
     auditor = AtomicityAuditor("default", node=conf.current().node)
     while auditor.step():

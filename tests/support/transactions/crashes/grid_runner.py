@@ -45,6 +45,7 @@ from tests.support.waiting import until
 LIMIT_S = 100
 """The maximum lifetime of a child process, so that no test waits for one forever."""
 ENDED_WITHIN_S = 60
+PREPARED_BY_BLOCKS = "SELECT 1 FROM pg_prepared_xacts WHERE gid ^@ 'cd:' AND database = ANY(%s)"
 ONLY = "UPDATE concord_transaction SET next_at = now() + interval '1 hour' WHERE gid <> %s"
 
 Work = Callable[[], object]
@@ -233,4 +234,7 @@ def all_ended() -> bool:
         sweeper.sweep_once()
     orphans.sweep(min_age_s=0)
     _work_off(taken())
+    names = [str(options["NAME"]) for options in connections.settings.values()]
+    if execute("default", PREPARED_BY_BLOCKS, names):
+        return False
     return not Transaction.objects.filter(ended_at=None).exists()

@@ -41,6 +41,7 @@ from tests.support.transactions.block.writes import (
     four_ledgers,
     list_databases,
     on_each_pair,
+    recorded,
     unreachable,
     visible,
 )
@@ -70,7 +71,7 @@ def test_atomic_commits_all_and_then_runs_the_hooks(pair, settings):
         assert visible(*pair) == [100, 100]
 
     assert seen == [(using, [101, 101]) for using in reversed(pair)]
-    assert Transaction.objects.get().name == "test_atomic_commits_all_and_then_runs_the_hooks"
+    assert recorded().get().name == "test_atomic_commits_all_and_then_runs_the_hooks"
     assert_audited()
 
 
@@ -299,7 +300,7 @@ def test_atomic_requests_covers_all_unless_a_view_is_exempt(atomic_requests, mon
 
     assert BaseHandler().make_view_atomic(Checkout.as_view())(rf.get("/")) == [100, 100]
     assert BaseHandler().make_view_atomic(exempt)(rf.get("/")) == [102, 102]
-    assert Transaction.objects.get().name == "Checkout"
+    assert recorded().get().name == "Checkout"
 
 
 def in_migration(call):

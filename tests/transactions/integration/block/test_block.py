@@ -13,23 +13,24 @@ from django.views import View
 
 from coordination import InvalidArgument, OutcomeUnknown, TransactionAborted, distributed_atomic
 from coordination.connections.django_db import atomic_blocks
-from coordination.transactions.block.commit import BlockTransaction
+from coordination.transactions.block import decided_commit
 from coordination.transactions.branches import witness_rows
-from coordination.transactions.execution import completion
-from coordination.transactions.stores.tables import Branch, Transaction
+from tests.support.transactions.block.callers import DECIDED, at_step
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
     elsewhere,
     four_ledgers,
     on_each_pair,
+    recorded,
+    through_coordinator,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import amount, execute, sweep_prepared
 from tests.support.waiting import pass_time, until
 
-__all__ = ["four_ledgers"]
+__all__ = ["four_ledgers", "through_coordinator"]
 pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.every_case]
 
 BOTH = ("default", "bank_a")
@@ -39,7 +40,7 @@ BOTH = ("default", "bank_a")
     "forms",
     [
         {"default": "last", "bank_a": "prepare"},
-        {"bank_a": "prepare", "bank_b": "prepare"},
+        {"bank_a": "last", "bank_b": "prepare"},
         {"default": "prepare", LITE: "pivot", "bank_b": "prepare"},
     ],
 )
@@ -54,8 +55,8 @@ def test_hooks_run_in_order_once_every_database_shows_the_writes(forms):
 
     assert seen == [(using, {101}) for using in order]
     assert tx.pending == ()
-    assert dict(Branch.objects.filter(transaction=tx.gid).values_list("using", "form")) == forms
-    assert Transaction.objects.get().name.startswith("test_hooks_run_in_order")
+    assert dict(recorded().get(gid=tx.gid).branches.values_list("using", "form")) == forms
+    assert recorded().get().name.startswith("test_hooks_run_in_order")
     assert_audited()
 
 
@@ -119,7 +120,7 @@ def test_one_written_database_is_a_plain_commit(written):
         add(written)
 
     assert visible(written) == [101]
-    assert not Transaction.objects.exists()
+    assert not recorded().exists()
 
 
 def test_write_that_its_sql_does_not_show_takes_part():
@@ -129,7 +130,7 @@ def test_write_that_its_sql_does_not_show_takes_part():
         execute("bank_a", "WITH w AS (UPDATE ledger SET amount = 5) SELECT 1")
 
     assert visible("bank_a", "bank_b") == [5, 101]
-    assert {branch.using for branch in Branch.objects.all()} == {"bank_a", "bank_b"}
+    assert {branch.using for branch in recorded().get().branches.all()} == {"bank_a", "bank_b"}
 
 
 @pytest.mark.parametrize(
@@ -154,13 +155,13 @@ def test_shared_commit_is_synchronous_and_keeps_a_stronger_setting(
     default, in_block, expected, monkeypatch
 ):
     seen = []
-    commit = BlockTransaction.commit
+    commit = decided_commit.DecidedCommit.commit
 
     def show_and_commit(*args, **kwargs):
         seen.extend(execute(using, "SHOW synchronous_commit")[0][0] for using in BOTH)
         commit(*args, **kwargs)
 
-    monkeypatch.setattr(BlockTransaction, "commit", show_and_commit)
+    monkeypatch.setattr(decided_commit.DecidedCommit, "commit", show_and_commit)
     for using in BOTH:
         options = connections[using].settings_dict["OPTIONS"]
         monkeypatch.setitem(options, "options", f"-c synchronous_commit={default}")
@@ -380,25 +381,30 @@ def test_sqlite_write_that_bypasses_djangos_cursor_takes_part():
         add("default")
         connections[LITE].connection.execute("UPDATE ledger SET amount = 5")
 
-    assert Branch.objects.get(using=LITE).actual == "committed"
+    assert recorded().get().branches.get(using=LITE).actual == "committed"
 
 
 def test_branch_is_prepared_by_the_sessions_usual_role(monkeypatch):
     owners = []
     read_owners = partial(execute, "default", "SELECT owner = current_user FROM pg_prepared_xacts")
-    monkeypatch.setattr(completion, "hit", lambda _: owners.extend(elsewhere(read_owners)))
+    at_step(monkeypatch, DECIDED, lambda: owners.extend(elsewhere(read_owners)))
 
     with distributed_atomic(*BOTH):
         add(*BOTH)
-        execute("bank_a", "GRANT INSERT ON concord_witness TO pg_database_owner")
+        execute("bank_a", "GRANT INSERT ON concord_witness, concord_commit TO pg_database_owner")
         execute("bank_a", "SET LOCAL ROLE pg_database_owner")
-    execute("bank_a", "REVOKE INSERT ON concord_witness FROM pg_database_owner")
+    execute("bank_a", "REVOKE INSERT ON concord_witness, concord_commit FROM pg_database_owner")
 
     assert owners == [(True,)]
 
 
 @pytest.mark.parametrize("has_tombstone", [False, True])
-def test_branch_that_its_database_has_lost_is_not_reported_as_applied(monkeypatch, has_tombstone):
+def test_branch_that_its_database_has_lost_is_not_reported_as_applied(
+    monkeypatch, has_tombstone, request
+):
+    if has_tombstone:
+        request.getfixturevalue("through_coordinator")
+
     def lose():
         own = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()"
         branches = execute("bank_a", own)
@@ -406,10 +412,10 @@ def test_branch_that_its_database_has_lost_is_not_reported_as_applied(monkeypatc
         for (branch_gid,) in branches if has_tombstone else ():
             witness_rows.write_tombstone("bank_a", branch_gid)
 
-    monkeypatch.setattr(completion, "hit", lambda _: elsewhere(lose))
+    at_step(monkeypatch, DECIDED, lambda: elsewhere(lose))
 
     with pytest.raises(OutcomeUnknown, match="has lost its part"), distributed_atomic(*BOTH):
         add(*BOTH)
         transaction.on_commit(pytest.fail)
 
-    assert Transaction.objects.get().heuristic == "mixed"
+    assert recorded().get().heuristic == "mixed"

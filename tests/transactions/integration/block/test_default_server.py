@@ -3,9 +3,8 @@
 import pytest
 
 from coordination import counter, distributed_atomic, queue
-from coordination.transactions.stores.tables import Branch
 from tests.support.connections.plain_postgresql import plain_queues, plain_server
-from tests.support.transactions.block.writes import add, assert_audited, visible
+from tests.support.transactions.block.writes import add, assert_audited, recorded, visible
 from tests.support.transactions.ledger import execute, ledgers
 
 __all__ = ["plain_queues", "plain_server"]
@@ -25,5 +24,5 @@ def test_coordinators_database_decides_by_its_own_commit(plain_queues, level, fo
 
         assert visible("default", "bank_a") == [101, 101]
     assert (emails.stats().ready, counter("sold", using=plain_queues).get()) == (2, 1)
-    assert Branch.objects.get(participant="concord.atomic:default").form == form
+    assert recorded().get().branches.get(participant="concord.atomic:default").form == form
     assert_audited()

@@ -44,7 +44,7 @@ def long_statement():
 def fetches():
     with connections["default"].chunked_cursor() as cursor:
         cursor.execute("SELECT generate_series(1, %s)", [STEPS])
-        while cursor.fetchone():
+        for _ in iter(cursor.fetchone, None):
             pass_time(0.1)
 
 

@@ -7,8 +7,7 @@ from django.db import transaction
 from django.db.models.signals import post_save
 from django.urls import reverse
 
-from coordination.transactions.stores.tables import Transaction
-from tests.support.transactions.block.writes import add, list_databases
+from tests.support.transactions.block.writes import add, list_databases, recorded
 
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
@@ -25,7 +24,7 @@ def _groups_are_charged(ledgers, settings):
 
 
 def label():
-    return Transaction.objects.get(outcome="committed").name
+    return recorded().get(outcome="committed").name
 
 
 def test_admin_is_labelled_after_its_view(admin_client):

@@ -19,7 +19,6 @@ from coordination import (
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.django_tasks.tables import TaskRow
 from coordination.transactions.branches import xa
-from coordination.transactions.stores.tables import Transaction
 from tests.support.caches.backends import entry
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import backend
@@ -30,6 +29,7 @@ from tests.support.transactions.block.writes import (
     elsewhere,
     four_ledgers,
     list_databases,
+    recorded,
     visible,
 )
 from tests.support.transactions.ledger import execute
@@ -206,7 +206,7 @@ def test_bookkeeping_makes_no_second_database_take_part(cache, name, redis_queue
         emails.publish("hello")
 
     assert (cache.get("balance"), emails.stats().ready) == (None, 1)
-    assert not Transaction.objects.exists()
+    assert not recorded().exists()
 
 
 def test_hook_of_a_caller_that_does_not_wait_runs_after_the_commit():
@@ -242,7 +242,7 @@ def test_hook_in_a_worker_votes_no():
         work_off()
 
     assert tx.result() == "aborted"
-    assert "ctx.after_commit()" in Transaction.objects.get().reason
+    assert "ctx.after_commit()" in recorded().get().reason
 
 
 def test_hook_of_a_step_after_the_pivot_runs_once_with_the_attempt_that_commits():

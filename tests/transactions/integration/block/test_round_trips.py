@@ -1,5 +1,6 @@
 """A shared commit takes a fixed number of round trips, and leaves no reply unread."""
 
+import math
 import secrets
 
 import pytest
@@ -9,6 +10,7 @@ from psycopg.pq import TransactionStatus
 from coordination import distributed_atomic, queue
 from coordination.connections.django_db import pipeline
 from coordination.connections.django_db.pending_query import PendingQuery
+from coordination.transactions.deciding import pruning
 from tests.support.transactions.block.writes import add, assert_audited, four_ledgers
 
 __all__ = ["four_ledgers"]
@@ -38,7 +40,7 @@ def trips(monkeypatch):
     for owner, name, alias_of in [
         (PendingQuery, "__init__", second_argument),
         (pipeline.Pipeline, "send", second_argument),
-        (PendingQuery, "row", None),
+        (PendingQuery, "results", None),
         (pipeline.Pipeline, "pump", None),
     ]:
         monkeypatch.setattr(owner, name, noting(getattr(owner, name), alias_of))
@@ -48,12 +50,13 @@ def trips(monkeypatch):
 @pytest.mark.parametrize(
     ("has_message", "expected"),
     [
-        # Inspect, begin, prepare, decide, commit each prepared database, and record the finish.
-        (False, [[*BOTH], ["default"], ["bank_a"], ["default"], ["bank_a"], ["default"]]),
-        (True, [[*BOTH], ["default"], [*BOTH], ["default"], ["bank_a"], ["default"], ["default"]]),
+        # Inspect, prepare, decide, and commit the prepared database.
+        (False, [[*BOTH], [*BOTH], ["default"], ["bank_a"]]),
+        (True, [[*BOTH], [*BOTH], ["bank_a"], ["default"]]),
     ],
 )
-def test_round_trips_of_a_checkout(has_message, expected, trips):
+def test_round_trips_of_a_checkout(has_message, expected, trips, monkeypatch):
+    monkeypatch.setattr(pruning, "_looked_at", dict.fromkeys(BOTH, math.inf))
     emails = queue(secrets.token_hex(6), using="database")
     seen = []
 
@@ -71,3 +74,11 @@ def test_round_trips_of_a_checkout(has_message, expected, trips):
 
     assert seen == expected
     assert_audited()
+
+
+def test_only_a_turn_to_another_database_adds_a_request(trips):
+    with distributed_atomic(*BOTH):
+        add("default", "default")
+        assert trips == [[]]
+        add("bank_a", "bank_a", "default")
+        assert trips == [["bank_a"], ["default"], []]

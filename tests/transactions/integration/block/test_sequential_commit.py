@@ -7,9 +7,8 @@ from django.db import DatabaseError, IntegrityError, connections, transaction
 
 from coordination import NotSupportedByStore, OutcomeUnknown
 from coordination.connections.django_db import atomic_blocks
-from coordination.transactions.stores.tables import Transaction
 from tests.support.scratch_databases import scratch_database
-from tests.support.transactions.block.writes import add, block_on, visible
+from tests.support.transactions.block.writes import add, block_on, recorded, visible
 from tests.support.transactions.ledger import execute
 
 __all__ = ["block_on"]
@@ -69,7 +68,7 @@ def test_both_commit_before_the_hooks_but_only_with_the_setting(block_on, settin
         write()
 
     assert seen == [visible(*BOTH)] == [[101, 101]]
-    assert not Transaction.objects.exists()
+    assert not recorded().exists()
 
 
 @pytest.mark.usefixtures("unprepared")
@@ -109,4 +108,4 @@ def test_databases_that_can_prepare_still_share_their_commit(block_on, settings)
     with block_on("default", "bank_a"):
         add("default", "bank_a")
 
-    assert Transaction.objects.get().outcome == "committed"
+    assert recorded().get().outcome == "committed"

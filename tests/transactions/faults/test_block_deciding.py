@@ -1,0 +1,126 @@
+"""One of a block's own databases decides its commit."""
+
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+from django.db import NotSupportedError, connections, transaction
+from django.db.transaction import atomic
+
+from coordination import queue
+from coordination.runtime import clock
+from coordination.transactions.deciding import pruning, recovery
+from coordination.transactions.stores.tables import CommitRecord
+from tests.support.transactions.block.callers import DECIDED, kill_at, set_time_limit
+from tests.support.transactions.block.writes import (
+    add,
+    assert_audited,
+    elsewhere,
+    four_ledgers,
+    list_databases,
+    unreachable,
+    visible,
+)
+from tests.support.transactions.branch_modes import LITE
+from tests.support.transactions.ledger import ALIASES, execute
+from tests.support.waiting import until
+
+__all__ = ["four_ledgers"]
+pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
+
+BOTH = ("default", "bank_a")
+BANKS = ("bank_a", "bank_b")
+
+
+@pytest.fixture(autouse=True)
+def _listed(four_ledgers, settings):
+    list_databases(settings, *ALIASES, LITE)
+    set_time_limit(settings, 60)
+
+
+@atomic
+def checkout(aliases=BOTH):
+    add(*aliases)
+
+
+def decisions():
+    return {
+        using: outcome
+        for using in ALIASES
+        for outcome in CommitRecord.objects.using(using)
+        .filter(branch_gid__endswith=":1")
+        .values_list("outcome", flat=True)
+    }
+
+
+def test_shards_commit_on_their_own_sessions_while_default_is_down():
+    with pytest.MonkeyPatch.context() as patch, unreachable("default"), atomic():
+        add(*reversed(BANKS))
+        for using in BANKS:
+            patch.setitem(connections[using].settings_dict, "NAME", "no_second_connection")
+            transaction.on_commit(partial(add, using))
+
+    assert (visible(*BANKS), decisions()) == ([102, 102], {"bank_a": "committed"})
+    assert_audited()
+
+
+def test_never_prepare_lets_a_database_send_notify(settings):
+    @atomic
+    def defer_job():
+        add(*BOTH)
+        queue("jobs", using="database").publish("hello")
+        execute("default", "NOTIFY jobs")
+
+    with pytest.raises(NotSupportedError, match=r"NEVER_PREPARE'\] = \['default'\]"):
+        defer_job()
+    list_databases(settings, *BOTH, NEVER_PREPARE=["default"])
+    defer_job()
+
+    assert (visible(*BOTH), queue("jobs", using="database").stats().ready) == ([101, 101], 1)
+    assert decisions() == {"bank_a": "aborted", "default": "committed"}
+    assert_audited()
+
+
+def test_abort_is_written_only_to_the_database_that_the_branch_names(tmp_path):
+    kill_at(DECIDED, checkout, tmp_path)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(
+            connections["default"].settings_dict,
+            "NAME",
+            connections["bank_b"].settings_dict["NAME"],
+        )
+        assert elsewhere(partial(recovery.recover_database, "bank_a", min_age_s=0)) == 0
+
+    assert decisions() == {"default": "committed"}
+    assert recovery.recover_database("bank_a", min_age_s=0) == 1
+    assert visible(*BOTH) == [101, 101]
+
+
+def expire_records(monkeypatch):
+    later_ms = clock.time_ms() + 10**11
+    monkeypatch.setattr(
+        pruning, "clock", SimpleNamespace(time_ms=lambda: later_ms, monotonic=clock.monotonic)
+    )
+    for using in BOTH:
+        execute(using, "UPDATE concord_commit SET at = at - interval '3 years'")
+
+
+def test_decision_is_not_pruned_while_a_branch_may_be_prepared(tmp_path, monkeypatch):
+    kill_at(DECIDED, checkout, tmp_path)
+    expire_records(monkeypatch)
+
+    assert pruning.prune_database("default") == 0
+    recovery.recover_database("bank_a", min_age_s=0)
+    with unreachable("bank_a"):
+        assert pruning.prune_database("default") == 0
+    assert pruning.prune_database("default") == 1
+
+
+def test_committing_process_prunes_expired_records(monkeypatch):
+    checkout()
+    expire_records(monkeypatch)
+    monkeypatch.setattr(pruning, "_looked_at", {})
+
+    checkout()
+
+    until(lambda: [CommitRecord.objects.using(using).count() for using in BOTH] == [1, 1])

@@ -38,7 +38,8 @@ def listed_database_warnings(aliases: Sequence[str]) -> Iterator[CheckMessage]:
     settings = conf.current()
     listed = settings.atomic_databases
     servers = _ServerLimits()
-    if all(servers.read(alias).prepared_max != 0 for alias in aliases if alias in listed):
+    databases = (servers.read(alias) for alias in aliases if alias in listed)
+    if not any(db.vendor == POSTGRESQL and db.cannot_prepare for db in databases):
         return  # The other listed databases are not contacted.
     for obstacle in obstacles_among(settings, listed, servers.read):
         if obstacle.reason is Reason.CANNOT_PREPARE:

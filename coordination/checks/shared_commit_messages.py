@@ -109,7 +109,9 @@ def _explain(obstacle: Obstacle) -> tuple[str, str]:
 
 def _explain_unprepared(databases: Sequence[DatabaseFacts]) -> tuple[str, str]:
     fixes = []
-    if servers := [db for db in databases if db.vendor == POSTGRESQL]:
+    if chosen := [db for db in databases if db.never_prepares]:
+        fixes.append(f"Remove {_aliases(chosen)} from COORDINATION['NEVER_PREPARE'].")
+    if servers := [db for db in databases if db.prepared_max == 0]:
         fixes.append(f"{ENABLE_PREPARE} The setting is 0 for {_aliases(servers)}.")
     if files := [db for db in databases if db.vendor != POSTGRESQL]:
         fixes.append(f"SQLite cannot prepare, so move {_aliases(files)} to PostgreSQL.")

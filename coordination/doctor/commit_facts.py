@@ -15,7 +15,7 @@ from coordination.doctor.database import required_tables
 
 
 def from_settings(alias: str) -> DatabaseFacts:
-    """Return what DATABASES says about `alias`, without connecting."""
+    """Return what the settings say about `alias`, without connecting."""
     entry = connections.settings[alias]
     try:
         vendor = connections[alias].vendor
@@ -26,6 +26,7 @@ def from_settings(alias: str) -> DatabaseFacts:
         vendor=vendor,
         autocommit=entry["AUTOCOMMIT"],
         mirror_of=entry["TEST"].get("MIRROR"),
+        never_prepares=vendor == POSTGRESQL and alias in conf.current().never_prepare,
     )
 
 

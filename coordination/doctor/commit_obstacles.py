@@ -17,11 +17,18 @@ class DatabaseFacts:
     vendor: str
     autocommit: bool = True
     mirror_of: str | None = None
+    never_prepares: bool = False
+    """Whether NEVER_PREPARE lists it."""
     prepared_max: int | None = None
     """PostgreSQL's `max_prepared_transactions`, or None if it is unknown."""
     missing_tables: tuple[str, ...] = ()
     error: str | None = None
     """Why the server could not be queried."""
+
+    @property
+    def cannot_prepare(self) -> bool:
+        """Return whether it is known that a block does not prepare in this database."""
+        return self.never_prepares or self.vendor == SQLITE or self.prepared_max == 0
 
 
 class Reason(Enum):
@@ -64,7 +71,7 @@ def find_obstacles(
     lacking = [Obstacle(Reason.ENGINE, (db,)) for db in writable if db.vendor not in VENDORS]
     if coordinator.vendor != POSTGRESQL:
         lacking.append(Obstacle(Reason.COORDINATOR, (coordinator,)))
-    unprepared = tuple(db for db in writable if db.vendor == SQLITE or db.prepared_max == 0)
+    unprepared = tuple(db for db in writable if db.cannot_prepare)
     if len(unprepared) > (1 if has_default_register else 0):
         lacking.append(Obstacle(Reason.CANNOT_PREPARE, unprepared))
     if lacking and allows_sequential:

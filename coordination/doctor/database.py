@@ -195,16 +195,18 @@ def check_server(
             "RECONNECT command.",
             id="concord.E136",
         )
+    blocks_prepare = "block" in roles and alias not in conf.current().never_prepare
     if "xa" in roles and status.prepared_max < PREPARED_MIN:
         yield xa_limit_message(alias, status.prepared_max)
-    elif "block" in roles and 0 < status.prepared_max < PREPARED_MIN:  # E292 decides about 0
+    elif blocks_prepare and 0 < status.prepared_max < PREPARED_MIN:  # E292 decides about 0
         yield Warning(
             f"max_prepared_transactions is only {status.prepared_max} in the database {alias!r}, "
             "which is in ATOMIC_DATABASES. Concurrent commits beyond that number fail.",
             hint=ENABLE_PREPARE,
             id="concord.W122",
         )
-    if roles & {"xa", "block"} and status.prepared > PREPARED_SHARE_MAX * status.prepared_max > 0:
+    is_nearly_full = status.prepared > PREPARED_SHARE_MAX * status.prepared_max > 0
+    if is_nearly_full and ("xa" in roles or blocks_prepare):
         yield Warning(
             f"The server of the database {alias!r} has {status.prepared} of {status.prepared_max} "
             "prepared transactions in use. At the limit, every new branch on this server votes "

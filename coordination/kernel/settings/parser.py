@@ -140,10 +140,13 @@ def _database_list(
 ) -> tuple[str, ...]:
     raw = top.get(key)
     where = f"{_ROOT}[{key!r}]"
-    rule = f"{where} must be one flat list of aliases in DATABASES, such as ['default', 'ledger']"
+    may_list_all = key == "ATOMIC_DATABASES"
+    example = ["default", "ledger"] if may_list_all else ["jobs"]
+    rule = f"{where} must be one flat list of aliases in DATABASES, such as {example}"
     # Only the types of containers are shown: an entry of DATABASES has a password.
     if isinstance(raw, Mapping):
-        raise SettingsError(f"{rule}, not a dict. To name every database, write list(DATABASES).")
+        advice = " To name every database, write list(DATABASES)." if may_list_all else ""
+        raise SettingsError(f"{rule}, not a dict.{advice}")
     if isinstance(raw, Collection) and not isinstance(raw, str | bytes):
         for item in raw:
             if not isinstance(item, str):

@@ -253,6 +253,7 @@ class Settings:
     atomic_databases: tuple[str, ...]
     """The aliases in DATABASES that behave as one database for `atomic()`, each listed once."""
     never_prepare: tuple[str, ...]
+    """The aliases in DATABASES that a block treats as unable to prepare a transaction."""
     unsafe_sequential_commit: bool
     """Whether databases that cannot share a commit are committed one after the other."""
     op_id_ttl_ms: int

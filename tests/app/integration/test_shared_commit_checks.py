@@ -9,6 +9,7 @@ from django.db import connections
 
 from config.servers.ports import free_port
 from coordination import checks
+from coordination.checks.prepared_transactions import listed_database_warnings
 from coordination.doctor import database as database_probe
 from coordination.health.server_checks import configured_checks
 from coordination.transactions.block import declarations
@@ -122,6 +123,36 @@ def test_two_sqlite_files_stop_only_a_deployment(add_database, configure, tmp_pa
     assert found(checks.check_atomic_databases) == []
     assert found(checks.check_shared_commits) == [("E294", True)]
     assert [one.id for one in checks.shared_commits.doctor_messages({})] == ["concord.W294"]
+
+
+def test_only_one_listed_database_may_never_prepare(configure):
+    configure("default", "bank_a", NEVER_PREPARE=["bank_a", "bank_b"])
+    assert found(checks.check_atomic_databases) + found(checks.check_shared_commits) == []
+
+    configure("bank_a", "bank_b")
+    (error,) = checks.check_shared_commits(None)
+
+    assert found(checks.check_atomic_databases) == [("E292", False)]
+    assert "Remove 'bank_a' and 'bank_b' from COORDINATION['NEVER_PREPARE']" in error.hint
+    assert "max_prepared_transactions" not in error.hint
+
+
+@pytest.mark.slow
+def test_never_prepare_beside_a_server_that_cannot(unconfigured, add_database, configure):
+    add_database("plain", **unconfigured.database)
+    configure("bank_a", "plain", NEVER_PREPARE=["bank_a"])
+
+    (warning,) = listed_database_warnings(["bank_a"])
+
+    assert "Remove 'bank_a' from" in warning.hint
+    assert "The setting is 0 for 'plain'." in warning.hint
+
+
+def test_database_that_never_prepares_needs_no_slots(configure):
+    configure("default", "bank_a", NEVER_PREPARE=["bank_a"])
+    few = database_probe.PostgresServerStatus(170_000, "17", 5, 5, "on", "on")
+
+    assert list(database_probe.check_server("bank_a", frozenset({"block"}), few)) == []
 
 
 def test_missing_tables_do_not_stop_migrate(configure):

@@ -40,6 +40,7 @@ VALID = {
     "HISTORY": 3_600,
     "DURABLE_DATABASES": ["default"],
     "ATOMIC_DATABASES": ["default", "ledger"],
+    "NEVER_PREPARE": ["ledger"],
     "UNSAFE_SEQUENTIAL_COMMIT": True,
     "METRICS_TOKEN": SECRET,
     "ALERTS": {

@@ -170,6 +170,14 @@ class BoundedPool(Generic[ConnectionT]):
             close_all(self._idle)
         self._timer_wakeup.notify()
 
+    def close_one(self) -> bool:
+        """Close an idle connection, and return whether there was one."""
+        with self._mutex:
+            if not self._idle:
+                return False
+            self._idle.popleft().close()
+            return True
+
     def disown(self) -> list[ConnectionT]:
         """Empty the pool in a forked child, and return the parent's idle connections unclosed."""
         inherited = list(self._idle)

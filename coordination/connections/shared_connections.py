@@ -3,15 +3,19 @@
 Django gives each thread its own connection object. Inside `shared_connections()`, that object
 adopts an idle session instead of connecting, and gives it back at the end. CONN_MAX_AGE does not
 apply. A thread that sends no query to a database borrows nothing there.
+
+A process that visits many databases gives their sessions back sooner; see `visits`.
 """
 
 import atexit
 import math
 import select
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 import django.db
 import psycopg
@@ -22,8 +26,9 @@ from django.db.backends.signals import connection_created
 from psycopg.pq import TransactionStatus
 
 from coordination import runtime
-from coordination.connections import fork_resets
+from coordination.connections import fork_resets, visits
 from coordination.connections.bounded_pool import BoundedPool, Loan, PoolExhausted
+from coordination.connections.database_errors import is_out_of_connections
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.errors import discard, is_read_only
@@ -37,6 +42,10 @@ WAIT_MAX_S = 10.0
 """How long a thread without a deadline waits for a session while the server refuses new ones."""
 READ_ONLY_S = 30.0
 """How long a session with a standby is reused. Its address may lead to the primary by then."""
+URGENT_VISITS_MAX = 4
+"""How many visited databases an urgent block uses at once. Any other block uses one."""
+SLOT_PAUSES_S = (0.002, 0.01, 0.05, 0.2)
+"""The pauses before the attempts to use the slot of a closed session, whose backend must exit."""
 
 
 @dataclass(slots=True, eq=False)
@@ -67,6 +76,8 @@ class _SessionLoan(Loan[_SharedSession]):
     """One block's use of one database."""
 
     pool: BoundedPool[_SharedSession] | None = None
+    block: "list[tuple[Any, _SessionLoan]]" = field(default_factory=list)
+    """All loans of the block, with their connection objects."""
 
     def connect(self, proceed: Proceed, connection: Any) -> None:
         """Adopt an idle session instead of connecting, if there is one."""
@@ -76,7 +87,16 @@ class _SessionLoan(Loan[_SharedSession]):
             _borrow(proceed, connection, self)
 
 
-_pools: dict[tuple[str, ...], BoundedPool[_SharedSession]] = {}
+class _PoolKey(NamedTuple):
+    """An alias and its target, which a test runner changes."""
+
+    alias: str
+    server: str
+    name: str
+    user: str
+
+
+_pools: dict[_PoolKey, BoundedPool[_SharedSession]] = {}
 
 
 @contextmanager
@@ -86,6 +106,9 @@ def shared_connections(*, urgent: bool = False) -> Iterator[None]:
     The block must leave no session state behind, such as SET or LISTEN. A connection that this
     thread already had stays its own, as do those to other kinds of database. Connections from
     Django's pool go back to that pool.
+
+    Outside a transaction, do not keep a cursor while using another database: its session may be
+    given back early.
 
     Args:
         urgent: go first, and wait less for a session in use before opening another.
@@ -106,7 +129,7 @@ def borrowed_sessions(*borrowers: Any, urgent: bool) -> Iterator[None]:
     for connection in borrowers:
         state = patches.state_of(connection)
         if state.loan is None and not connection.in_atomic_block:
-            loans.append((connection, loan := _SessionLoan(urgent)))
+            loans.append((connection, loan := _SessionLoan(urgent, block=loans)))
             state.loan = loan
     try:
         yield
@@ -114,6 +137,7 @@ def borrowed_sessions(*borrowers: Any, urgent: bool) -> Iterator[None]:
         for connection, loan in loans:
             patches.state_of(connection).loan = None
             _return_session(connection, loan)
+        loans.clear()  # a reference cycle
 
 
 def close_idle(using: str | None = None) -> None:
@@ -138,10 +162,13 @@ def _borrow(connect: Proceed, connection: Any, loan: _SessionLoan) -> None:
         _drop_others_if_lost(loan)
         loan.pool.release(loan, reuse=False)
     loan.pool = _pool_of(connection)
+    if connection.alias in visits.current().servers:
+        _end_earlier_visits(loan)
+    opener = partial(_open_or_make_room, open_session, connection, loan)
     # `connect_by` sets the driver's deadline.
     until = getattr(connection.Database, "until", clock.monotonic() + WAIT_MAX_S)
     try:
-        session = loan.pool.acquire(loan, open_session, until)
+        session = loan.pool.acquire(loan, opener, until)
     except BaseException as error:
         loan.pool.release(loan, reuse=True)
         if isinstance(error, PoolExhausted):
@@ -153,10 +180,73 @@ def _borrow(connect: Proceed, connection: Any, loan: _SessionLoan) -> None:
         fork_resets.note_connection(connection=connection)
 
 
+def _end_earlier_visits(loan: _SessionLoan) -> None:
+    """Give back the block's oldest sessions, or a loop over all databases would hold them all."""
+    visited = visits.current().servers
+    earlier = [
+        (connection, held) for connection, held in _resting(loan) if connection.alias in visited
+    ]
+    staying = URGENT_VISITS_MAX - 1 if loan.is_urgent else 0
+    for connection, held in earlier[staying:]:
+        _return_session(connection, held)
+
+
+def _resting(loan: _SessionLoan) -> list[tuple[Any, _SessionLoan]]:
+    """Return the block's loans whose sessions have no transaction or statement, newest first."""
+    resting = [
+        (connection, held)
+        for connection, held in loan.block
+        if held.connection is not None
+        and not connection.in_atomic_block
+        and patches.state_of(connection).pending is None
+        and held.connection.raw.pgconn.transaction_status == TransactionStatus.IDLE
+    ]
+    return sorted(resting, key=lambda pair: -pair[1].busy_since)
+
+
+def _open_or_make_room(
+    open_session: Callable[[], _SharedSession], connection: Any, loan: _SessionLoan
+) -> _SharedSession:
+    """Open a session. On a full server, urgent work takes the slot of another database's."""
+    try:
+        return open_session()
+    except psycopg.OperationalError as error:
+        if not (visits.current().servers and is_out_of_connections(error)):
+            raise
+        if not loan.is_urgent or _pool_of(connection).size or not _close_neighbor(connection):
+            # Two threads could otherwise each wait for the session that the other holds.
+            for other, held in _resting(loan):
+                _return_session(other, held)
+            raise
+    for pause_s in SLOT_PAUSES_S:
+        with suppress(psycopg.OperationalError):
+            return open_session()
+        time.sleep(pause_s)
+    return open_session()
+
+
+def _close_neighbor(connection: Any) -> bool:
+    """Close an idle session with a visited database of the same server, if there is one."""
+    server = _key_of(connection).server
+    return any(
+        pool.close_one()
+        for key, pool in list(_pools.items())
+        if key.server == server and key.alias in visits.current().servers
+    )
+
+
+def _key_of(connection: Any) -> _PoolKey:
+    entry = connection.settings_dict
+    return _PoolKey(
+        alias=connection.alias,
+        server=visits.address_of(entry),
+        name=str(entry["NAME"]),
+        user=str(entry["USER"]),
+    )
+
+
 def _pool_of(connection: Any) -> BoundedPool[_SharedSession]:
-    # A test runner changes the settings of an alias.
-    target = (str(connection.settings_dict[name]) for name in ("NAME", "HOST", "PORT", "USER"))
-    key = (connection.alias, *target)
+    key = _key_of(connection)
     return _pools.get(key) or _pools.setdefault(key, _new_pool(connection.alias))
 
 
@@ -186,7 +276,9 @@ def _return_session(connection: Any, loan: _SessionLoan) -> None:
         elif raw is not None and (loan.pool or connection.errors_occurred or is_pooled(connection)):
             connection.close()
     if loan.pool is not None:
-        loan.pool.release(loan, reuse=is_detached)
+        is_transient = visits.current().is_transient(connection.alias)
+        loan.pool.release(loan, reuse=is_detached and not is_transient)
+        loan.pool = None
 
 
 def _drop_others_if_lost(loan: _SessionLoan) -> None:

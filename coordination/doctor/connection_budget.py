@@ -65,19 +65,21 @@ def project_needs(roles: Mapping[str, frozenset[str]]) -> Needs:
     """Estimate the needs of one `concord run` and the web server, given each database's `roles`."""
     # System checks import this module, and must not pay for loading Celery and the consumers.
     from coordination.queues.declared_consumers import declared_consumers
-    from coordination.supervisor import connection_needs, project
+    from coordination.supervisor import connection_needs, project, visit_plans
 
     facts = project.read_facts()
     consumers = [consumer.options for consumer in declared_consumers().values()]
     with_models = {DEFAULT_DB_ALIAS, *(options.atomic for options in consumers)}
     configured = os.environ.get("WEB_CONCURRENCY", "").strip()
     web_workers = int(configured) if configured.isdecimal() else 1
+    plan = visit_plans.of_sweeper()
     needs = {}
     for alias, its_roles in roles.items():
         use = connection_needs.DatabaseUse(
             has_models=alias in with_models or bool(its_roles - {"locks", "coordinator"}),
             has_store="locks" in its_roles,
             is_coordinator="coordinator" in its_roles,
+            is_transient=plan.is_transient(alias),
         )
         needs[alias] = connection_needs.of_roles(facts, consumers, use)
         needs[alias][f"web at WEB_CONCURRENCY={web_workers}"] = web_workers * use.of_process(1)

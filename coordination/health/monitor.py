@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from coordination import conf, runtime
+from coordination.connections import visits
 from coordination.health import assessment
 from coordination.health.causes import KEY_CHECK_ID, Cause
 from coordination.health.facts import (
@@ -16,13 +17,15 @@ from coordination.health.facts import (
 )
 from coordination.health.findings import RawProblem
 from coordination.health.probes.background_probe import HUNG_S, BackgroundProbe
-from coordination.health.probes.inspections import DEADLINE_MS, Inspection
+from coordination.health.probes.inspections import DEADLINE_MS, Inspection, ServerCheck
+from coordination.health.probes.visiting_probe import VisitingProbe
 from coordination.health.reachability import ProbeHistory
 from coordination.health.server_checks import configured_checks
 from coordination.health.types import Health
 from coordination.runtime import clock
 from coordination.supervisor import project
 from coordination.supervisor.roles import CHECK_IDS, needed_roles, on_demand_roles
+from coordination.transactions.recovery.lanes import Lanes
 from coordination.workers import key_fingerprints
 from coordination.workers.heartbeat_store import sends_heartbeats
 
@@ -46,7 +49,8 @@ class HealthMonitor:
 
     def __init__(self) -> None:
         self._needs = _read_needs()
-        self._probes = [BackgroundProbe(check) for check in configured_checks()]
+        lanes = Lanes()
+        self._probes = [_make_probe(check, lanes) for check in configured_checks()]
         self._mutex = runtime.mutex()
         self._recent: assessment.Sightings = {}
         self._health: Health | None = None
@@ -101,6 +105,14 @@ class HealthMonitor:
         inspections = [each.inspection for each in self._probes if each.inspection]
         by_server = {server: histories[probe] for probe in histories if (server := probe.server)}
         return _to_facts(self._needs, by_server, inspections, clock.monotonic(), clock.time_ms())
+
+
+def _make_probe(check: ServerCheck, lanes: Lanes) -> BackgroundProbe:
+    server = check.server
+    if server is None or server.cause is not Cause.DATABASE_UNREACHABLE:
+        return BackgroundProbe(check)
+    is_transient = visits.current().is_transient(server.alias)
+    return VisitingProbe(check, lanes) if is_transient else BackgroundProbe(check)
 
 
 def _read_needs() -> ProjectNeeds:

@@ -22,10 +22,11 @@ class ProbeHistory:
     failing_since: float = 0.0
     error: str = ""
     is_down: bool = False
+    current_s: float = CURRENT_S
 
     def after_success(self, result: Any, now: float) -> Self:
         """Return a copy of this history, updated with a successful health check of the server."""
-        return type(self)(result=result, succeeded_at=now)
+        return type(self)(result=result, succeeded_at=now, current_s=self.current_s)
 
     def after_failure(self, error: str, started_at: float, now: float) -> Self:
         """Return the history after a check that began at `started_at` has failed.
@@ -49,4 +50,4 @@ class ProbeHistory:
 
     def is_current(self, now: float) -> bool:
         """Return whether the last successful `result` is recent and the server is not down."""
-        return not self.is_down and now - self.succeeded_at < CURRENT_S
+        return not self.is_down and now - self.succeeded_at < self.current_s

@@ -15,6 +15,7 @@ from django.db import connections
 
 from coordination import conf
 from coordination.celery_support import application
+from coordination.connections import visits
 from coordination.connections.backend_settings import cache_aliases, task_entries
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.connections.redis.address import is_redis
@@ -33,6 +34,7 @@ from coordination.health.probes.module_inspection import ModuleInspection
 from coordination.health.probes.schedule_inspection import ScheduleInspection
 from coordination.health.probes.stall_inspection import StallInspection
 from coordination.health.probes.store_pings import address_of
+from coordination.health.probes.visiting_probe import SharedSessionPool
 from coordination.kernel.settings.values import (
     DATABASE,
     Settings,
@@ -74,6 +76,12 @@ def database_pool(alias: str) -> PostgreSQLPool:
     return PostgreSQLPool(alias, store=alias, rarely_blocks=True)
 
 
+def _probe_pool(alias: str) -> PostgreSQLPool:
+    if alias in visits.current().servers:
+        return SharedSessionPool(alias, store=alias)
+    return database_pool(alias)
+
+
 def _is_essential(store: StoreSettings, settings: Settings) -> bool:
     named = {settings.default, settings.transactions.register, *(r.store for r in settings.routes)}
     supporting = {settings.transactions.mailbox, *settings.consensus.acceptors}
@@ -107,7 +115,7 @@ def _database_checks(settings: Settings) -> Iterator[ServerCheck]:
             holds_heartbeats=is_coordinator and settings.transactions.mailbox is None,
         )
         if vendor == "postgresql":
-            pool = database_pool(alias)
+            pool = _probe_pool(alias)
             inspection = PostgreSQLInspection(alias, pool, is_used=True)
             run: Callable[[], object] = partial(database_pings.ping_postgresql, pool)
             if server.is_coordinator:
@@ -138,7 +146,7 @@ def _unnamed_database_check(alias: str, blocks: BlockDatabases) -> ServerCheck:
     )
     run: Callable[[], object] = partial(database_pings.ping_with_django, alias)
     if connections[alias].vendor == "postgresql":
-        run = partial(blocks.ping, database_pool(alias))
+        run = partial(blocks.ping, _probe_pool(alias))
     current_use = partial(blocks.current_use, server)
     return replace(_outbox_check(alias), server=server, run=run, current_use=current_use)
 
@@ -146,7 +154,7 @@ def _unnamed_database_check(alias: str, blocks: BlockDatabases) -> ServerCheck:
 def _outbox_check(alias: str) -> ServerCheck:
     if connections[alias].vendor != "postgresql":
         return ServerCheck(None, close=connections.close_all, inspection=OutboxInspection(alias))
-    pool = database_pool(alias)
+    pool = _probe_pool(alias)
     has_inbox = alias in project.atomic_databases()
     inspection = PostgreSQLInspection(alias, pool, is_used=False, has_inbox=has_inbox)
     return ServerCheck(None, close=pool.drop, inspection=inspection)

@@ -25,6 +25,8 @@ class DatabaseUse:
     """Whether handlers, tasks and requests query it through Django."""
     has_store: bool
     is_coordinator: bool
+    is_transient: bool = False
+    """Whether the background loops only visit it, with connections that others account for."""
 
     @property
     def per_process(self) -> int:
@@ -49,7 +51,7 @@ def of_roles(
             needs[role] = sum(use.of_process(count) for count in threads if count)
         elif role in QUEUE_SUFFIXES:
             needs[role] = _of_children(facts.worker_concurrency or CONCURRENCY[role], use)
-        else:
+        elif not use.is_transient:
             needs[role] = LOOPS_ON_COORDINATOR[role] if use.is_coordinator else LOOPS_ELSEWHERE
     return needs
 

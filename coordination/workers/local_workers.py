@@ -5,7 +5,7 @@ workers. Without a broker, these threads receive the tasks and run the same code
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -13,7 +13,9 @@ from django.db import connections
 
 from coordination import conf
 from coordination.celery_support import application, routing
+from coordination.connections.shared_connections import shared_connections
 from coordination.runtime.attempt_context import run_worker_job
+from coordination.transactions.core.types import Phase
 from coordination.transactions.execution import worker
 from coordination.transactions.messaging import dispatch
 from coordination.transactions.participants.effect_providers import load_clients
@@ -59,8 +61,12 @@ def _receive(lanes: Lanes, queue: str, task: str, arguments: dict[str, Any]) -> 
 
 
 def _run(lanes: Lanes, lane: str, task: str, arguments: dict[str, Any]) -> None:
+    phase = _PHASES[task]
+    # The requests that wait for a prepared branch may have taken all other connections.
+    sessions = nullcontext() if phase is Phase.PREPARE else shared_connections(urgent=True)
     try:
-        run_worker_job(partial(worker.handle_message, _PHASES[task], **arguments))
+        with sessions:
+            run_worker_job(partial(worker.handle_message, phase, **arguments))
     except BaseException:
         connections.close_all()
         raise

@@ -3,9 +3,7 @@ Redis.
 """
 
 import logging
-import threading
 from datetime import timedelta
-from functools import partial
 from typing import TYPE_CHECKING
 
 import django.db
@@ -19,8 +17,8 @@ from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.django_db.replicas import is_replica
 from coordination.exceptions import CoordinationError
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import DueWork, run_when_due
+from coordination.observing.database_jobs import DatabaseJob
+from coordination.observing.polling_loop import DueWork
 from coordination.runtime import clock
 
 if TYPE_CHECKING:
@@ -111,9 +109,8 @@ def _try_sweep(using: str) -> int:
     return 0
 
 
-def run(stop: threading.Event, using: str, poller: Poller | None = None) -> None:
-    """Keep completing one database's unfinished `delete_on_commit` calls until `stop` is set."""
+def job() -> DatabaseJob:
+    """Return the job that completes a database's unfinished `delete_on_commit` calls."""
     sql = NEXT_DUE.format(grace_s=GRACE.total_seconds())
     work = DueWork(sql=sql, poll_s=IDLE_S, batch=BATCH, table=CacheRemoval._meta.db_table)
-    step = partial(_try_sweep, using)
-    run_when_due(f"Deleting the cache keys of {using!r}", step, work, poller=poller, stop=stop)
+    return DatabaseJob(name="Deleting the cache keys of", step=_try_sweep, work=work)

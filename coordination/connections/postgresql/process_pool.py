@@ -11,6 +11,7 @@ from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.signals import connection_created
 
 from coordination import runtime
+from coordination.connections import visits
 from coordination.connections.bounded_pool import BoundedPool, Loan, PoolExhausted
 from coordination.connections.django_db.connecting import Host
 from coordination.connections.django_db.errors import StatementError
@@ -78,8 +79,8 @@ class ProcessPool(BoundedPool[PostgreSQLConnection]):
         return bool(has_spare)
 
     def release(self, loan: Loan[PostgreSQLConnection], *, reuse: bool) -> None:
-        """End a loan. Keep no connection while Django drops a test database."""
-        super().release(loan, reuse=reuse)
+        """End a loan. Keep no connection to a visited database, or while Django drops one."""
+        super().release(loan, reuse=reuse and self._alias not in visits.current().servers)
         # Checked afterwards, so that either this thread or `drop_all` closes the connection.
         if _no_db_connection is not None and _no_db_connection.connection is not None:
             self.drop()

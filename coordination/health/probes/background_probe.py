@@ -98,7 +98,7 @@ class BackgroundProbe:
                 self._thread.changed.notify_all()
             return self._has_work()
 
-    def _attempt(self) -> None:
+    def _attempt(self, *, retries: bool = True) -> None:
         started_at, result, error = clock.monotonic(), None, None
         try:
             if self.inspection is not None:
@@ -114,7 +114,7 @@ class BackgroundProbe:
                 self._history = self._history.after_success(result, now)
             else:
                 self._history = self._history.after_failure(error, started_at, now)
-            if error is None or self.server is None or self._history.is_down:
+            if error is None or self.server is None or self._history.is_down or not retries:
                 self._attempt_at = None
                 self._thread.changed.notify_all()
             else:

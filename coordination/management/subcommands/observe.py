@@ -12,6 +12,7 @@ from typing import Any
 
 from coordination import conf, registry
 from coordination.caches.observe import pipeline as caches
+from coordination.connections import visits
 from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.django_db import database
 from coordination.counters.observe import pipeline as counters
@@ -36,6 +37,7 @@ from coordination.observing.storage.compaction import HistoryCompactor
 from coordination.observing.work_share import WorkShare
 from coordination.queues.observe import pipeline as queues
 from coordination.runtime.shutdown import stop_on_signal
+from coordination.supervisor import visit_plans
 from coordination.transactions.deciding import importing
 from coordination.transactions.observe import pipeline as transactions
 from coordination.workers.heartbeat import send_heartbeats_until
@@ -158,7 +160,7 @@ def _run_once() -> None:
 
 def _run_until_stopped() -> None:
     gc.set_threshold(GC_ALLOCATIONS)
-    with stop_on_signal() as stop:
+    with stop_on_signal() as stop, visits.following(visit_plans.of_observer()):
         threads = [make_observer_thread(_using(), _make_loops, stop)]
         threads += make_incident_threads(_using(), stop)
         for thread in threads:

@@ -3,8 +3,8 @@
 import logging
 import threading
 from argparse import ArgumentParser
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -12,17 +12,21 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
 from coordination.caches.client import pending_deletions
+from coordination.connections import visits
 from coordination.connections.django_db import database
 from coordination.connections.django_db.introspection import writable_aliases
 from coordination.exceptions import CoordinationError
 from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.incident_threads import make_incident_threads
+from coordination.management.visiting.visitor import DatabaseVisitor
+from coordination.observing.database_jobs import DatabaseJob
 from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import run_poller
 from coordination.queues.app_modules import TASK_MODULES, load_declarations
 from coordination.queues.bulk import runner
 from coordination.queues.outbox import relay
 from coordination.runtime import clock, deadlines, shutdown
+from coordination.supervisor import visit_plans
 from coordination.supervisor.project import task_queues
 from coordination.supervisor.skipped_modules import skipped_modules
 from coordination.transactions.recovery import orphans, retention_loop, sweeper
@@ -64,9 +68,10 @@ def handle(options: Mapping[str, Any]) -> None:
         for job in _task_jobs({}):
             job.step()
         return
-    pollers = _make_pollers()
-    loops = _make_loops(pollers, using if is_coordinator else None)
     with shutdown.stop_on_signal() as stop, ExitStack() as running:
+        running.enter_context(visits.following(visit_plans.of_sweeper()))
+        jobs = running.enter_context(_database_jobs(stop, has_coordinator=is_coordinator))
+        loops = _make_loops(_make_pollers(), jobs, using if is_coordinator else None)
         running.enter_context(local_workers.unless_broker(finish_queued=False))
         threads = [
             threading.Thread(target=run, args=(stop,), name=name) for name, run in loops.items()
@@ -93,11 +98,20 @@ def _report_skipped_modules() -> None:
 
 
 def _make_pollers() -> dict[str, Poller | None]:
-    """Return the databases to sweep. Only PostgreSQL has a poller; elsewhere each loop polls."""
+    """Return the databases that have their own loops. Only PostgreSQL has a poller."""
     return {
         using: Poller(using) if database.is_postgresql(using) else None
         for using in writable_aliases()
+        if using not in visits.current().servers
     }
+
+
+@contextmanager
+def _database_jobs(stop: threading.Event, *, has_coordinator: bool) -> Iterator[list[DatabaseJob]]:
+    """Yield the work that each database needs."""
+    jobs = [relay.job(stop), pending_deletions.job()]
+    with sweeper.orphan_job() as orphan_job:
+        yield [*jobs, orphan_job] if has_coordinator else jobs
 
 
 def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | TaskScheduler]":
@@ -125,24 +139,24 @@ def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | T
 
 
 def _make_loops(
-    pollers: Mapping[str, Poller | None], coordinator: str | None
+    pollers: Mapping[str, Poller | None], jobs: Sequence[DatabaseJob], coordinator: str | None
 ) -> dict[str, SweepLoop]:
-    """Return the loops by name. Each database has its own, so a silent one delays no other."""
+    """Return the loops by name. No database has to wait for a silent one."""
     loops: dict[str, SweepLoop] = {
         "heartbeats": partial(heartbeat.send_heartbeats_until, kind=ProcessKind.SWEEP)
     }
     for using, poller in pollers.items():
-        loops[f"outbox of {using}"] = partial(relay.run, using=using, poller=poller)
-        loops[f"cache keys of {using}"] = partial(pending_deletions.run, using=using, poller=poller)
+        for job in jobs:
+            if poller is not None or job.work.table:  # Only PostgreSQL has prepared branches.
+                loops[f"{job.name} {using}"] = partial(job.run, using=using, poller=poller)
         if poller is not None:
             loops[f"poller of {using}"] = partial(run_poller, poller)
-    for job in _task_jobs(pollers):
-        loops[job.name] = job.run
+    if (plan := visits.current()).servers:
+        loops["other databases"] = lambda stop: DatabaseVisitor(plan, jobs, stop).run()
+    for task_job in _task_jobs(pollers):
+        loops[task_job.name] = task_job.run
     if coordinator is None:
         return loops
-    for using in orphans.aliases():
-        scans = partial(sweeper.run_orphan_scans, using=using, poller=pollers.get(using))
-        loops[f"orphans of {using}"] = scans
     poller = pollers.get(coordinator)
     return loops | {
         "transactions": partial(sweeper.run, poller=poller),

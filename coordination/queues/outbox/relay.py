@@ -29,8 +29,8 @@ from coordination.exceptions import (
     Unroutable,
 )
 from coordination.failpoints import hit
-from coordination.observing.poller import Poller
-from coordination.observing.polling_loop import DueWork, run_when_due
+from coordination.observing.database_jobs import DatabaseJob
+from coordination.observing.polling_loop import DueWork
 from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.outbox.carried_options import declare_carried
 from coordination.queues.outbox.tables import OutboxMessage
@@ -98,11 +98,13 @@ def relay_all() -> int:
     return sum(_relay_database(using) for using in connections.settings)
 
 
-def run(stop: threading.Event, using: str, poller: Poller | None = None) -> None:
-    """Publish the outbox messages of one database to their queues until `stop` is set."""
-    work = DueWork(sql=NEXT_DUE, poll_s=IDLE_S, batch=BATCH_SIZE, table="concord_outbox")
-    step = partial(_relay_database, using, stop)
-    run_when_due(f"Relaying the outbox of {using!r}", step, work, poller=poller, stop=stop)
+def job(stop: threading.Event) -> DatabaseJob:
+    """Return the job that publishes a database's outbox messages. `stop` ends a batch early."""
+    return DatabaseJob(
+        name="Relaying the outbox of",
+        step=partial(_relay_database, stop=stop),
+        work=DueWork(sql=NEXT_DUE, poll_s=IDLE_S, batch=BATCH_SIZE, table="concord_outbox"),
+    )
 
 
 def _relay_database(using: str, stop: threading.Event | None = None) -> int:

@@ -37,14 +37,18 @@ class Lanes:
         self._changed = threading.Condition()
         self._is_closed = False
 
-    def submit(self, lane: str, key: str, job: Job) -> None:
-        """Queue `job` in place of a queued one with the same `key`. Drop it if one is running."""
+    def submit(self, lane: str, key: str, job: Job) -> bool:
+        """Queue `job` in place of a queued one with the same `key`, and return True.
+
+        Drop it and return False if such a job is running.
+        """
         with self._changed:
             if self._is_closed or (lane, key) in self._running:
-                return
+                return False
             self._queued[lane][key] = job
             self._start_thread(lane)
             self._changed.notify_all()
+            return True
 
     def has_work(self, lane: str) -> bool:
         """Return whether a job waits for one of the lane's threads."""

@@ -67,9 +67,6 @@ FROM pg_prepared_xacts
 WHERE database = current_database() AND starts_with(gid, %s) AND NOT pg_is_in_recovery()
     AND clock_timestamp() - prepared >= %s * interval '1 second'
 ORDER BY prepared"""
-NEXT_DUE = """
-SELECT min(prepared) + interval '{age_s} s' FROM pg_prepared_xacts
-WHERE database = current_database() AND starts_with(gid, 'cc:{node}-')"""
 UNKNOWN = """
 SELECT x.gid FROM unnest(%s::text[]) AS x(gid)
 WHERE (SELECT true FROM concord_transaction t WHERE t.gid = x.gid) IS NULL
@@ -138,11 +135,6 @@ def _declared_aliases() -> list[str]:
         for using in used
         if using in connections and connections[using].vendor == "postgresql"
     )
-
-
-def next_due_sql() -> str:
-    """Return the SQL that selects the time from which `sweep_database` may find work."""
-    return NEXT_DUE.format(age_s=QUORUM_MIN_AGE_S, node=conf.current().node)
 
 
 def prepared(using: str, *, min_age_s: float = 0) -> list[PreparedBranch]:

@@ -11,10 +11,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 
+from coordination import conf
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
+from coordination.observing.database_jobs import DatabaseJob, prepared_branch_job
 from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.runtime.attempt_context import run_worker_job
@@ -102,12 +104,17 @@ def run(stop: threading.Event, poller: Poller | None = None) -> None:
         run_when_due("Recovering transactions", step, work, poller=poller, stop=stop)
 
 
-def run_orphan_scans(stop: threading.Event, using: str, poller: Poller | None = None) -> None:
-    """Keep finishing one database's orphaned branches, also while the coordinator is down."""
-    work = DueWork(sql=orphans.next_due_sql(), poll_s=ORPHANS_EVERY_S)
+@contextmanager
+def orphan_job() -> Iterator[DatabaseJob]:
+    """Yield the job that finishes a database's orphans, also while the coordinator is down."""
     with _lanes() as submit:
-        step = partial(orphans.sweep_database, using, submit=submit)
-        run_when_due(f"Finishing the orphans of {using!r}", step, work, poller=poller, stop=stop)
+        yield prepared_branch_job(
+            "Finishing the orphans of",
+            partial(orphans.sweep_database, submit=submit),
+            prefix=f"cc:{conf.current().node}-",
+            age_s=orphans.QUORUM_MIN_AGE_S,
+            poll_s=ORPHANS_EVERY_S,
+        )
 
 
 @contextmanager

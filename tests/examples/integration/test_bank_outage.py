@@ -15,6 +15,7 @@ from examples.bank.seed_data import seed
 from examples.bank.statistics import LoadResult, LoadSample
 from examples.bank.totals import settled_total
 from tests.support.examples.bank_worker import bank_worker
+from tests.support.management.sweep_loops import run_orphan_scans
 
 pytestmark = [
     pytest.mark.slow,
@@ -28,9 +29,7 @@ def healing(process_environment: dict[str, str], tmp_path: Path) -> Iterator[Non
     stop = threading.Event()
 
     threads = [threading.Thread(target=sweeper.run, args=(stop,))]
-    threads += [
-        threading.Thread(target=sweeper.run_orphan_scans, args=(stop, it)) for it in ALIASES
-    ]
+    threads += [threading.Thread(target=run_orphan_scans, args=(stop, it)) for it in ALIASES]
     for thread in threads:
         thread.start()
     try:

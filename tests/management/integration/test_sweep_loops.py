@@ -134,7 +134,7 @@ def test_each_kind_of_pending_row_wakes_its_loop(steps, monkeypatch):
         for state in ("granted", "timed_out", "running"):
             wakes("Recovering continuations", partial(continuation, state))
         prepare = "BEGIN; PREPARE TRANSACTION 'cc:bank-" + uuid4().hex + "'"
-        wakes("Finishing the orphans of 'bank_a'", partial(ledger.execute, "bank_a", prepare))
+        wakes("Finishing the orphans of 'default'", partial(ledger.execute, "default", prepare))
 
 
 @pytest.mark.slow

@@ -200,8 +200,8 @@ def test_database_frozen_after_a_failed_body_does_not_block_the_caller(
 @pytest.mark.parametrize(
     "duty",
     [
-        partial(outboxes.run, using="default"),
-        partial(pending_deletions.run, using="default"),
+        lambda stop: outboxes.job(stop).run(stop, "default"),
+        partial(pending_deletions.job().run, using="default"),
         sweeps.run,
         keep,
         keep_results,

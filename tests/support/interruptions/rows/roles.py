@@ -33,6 +33,7 @@ from coordination.workers import beat
 from tests.support.guarded.models import Owner
 from tests.support.interruptions.rows.transactions import Transfer, make_due
 from tests.support.interruptions.table import ACTOR, Scene, rows
+from tests.support.management.sweep_loops import run_orphan_scans
 from tests.support.transactions import ledger, recovery
 
 
@@ -77,7 +78,7 @@ class Sweeper(Transfer):
     def run(self):
         sweeper.run(OnePass(0.05))
         for using in orphans.aliases():
-            sweeper.run_orphan_scans(OnePass(), using)
+            run_orphan_scans(OnePass(), using)
 
     def once(self):
         sweeper.sweep_once()
@@ -155,7 +156,7 @@ class Invalidations(Role):
         CacheRemoval.objects.update(created_at=timezone.now() - timedelta(minutes=1))
 
     def run(self):
-        pending_deletions.run(OnePass(), "default")
+        pending_deletions.job().run(OnePass(), "default")
 
     def state(self):
         with self.cache.reading("linearizable"):

@@ -1,0 +1,1 @@
+"""Sweeps many databases with a few threads and connections for each server."""

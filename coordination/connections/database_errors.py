@@ -147,13 +147,6 @@ def is_transient(error: BaseException | None) -> bool:
     return classify(error) in _TRANSIENT
 
 
-def is_out_of_connections(error: BaseException) -> bool:
-    """Return whether a PostgreSQL server or role has reached its limit of connections."""
-    # libpq reports no SQLSTATE while it connects.
-    texts = ("too many clients", "connection slots are reserved", "too many connections for role")
-    return any(text in str(error) for text in texts)
-
-
 def sqlstate_of(error: BaseException | None) -> str:
     """Return the SQLSTATE that the server sent for `error`, or "" if it sent none."""
     cause = driver_error(error)

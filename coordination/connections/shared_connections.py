@@ -28,12 +28,12 @@ from psycopg.pq import TransactionStatus
 from coordination import runtime
 from coordination.connections import fork_resets, visits
 from coordination.connections.bounded_pool import BoundedPool, Loan, PoolExhausted
-from coordination.connections.database_errors import is_out_of_connections
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.errors import discard, is_read_only
 from coordination.connections.django_db.lifecycle import expire_if_read_only, is_pooled
 from coordination.connections.postgresql import process_pool
+from coordination.connections.postgresql.connection_limits import is_refusal
 from coordination.runtime import clock
 
 IDLE_S = 120.0
@@ -211,7 +211,7 @@ def _open_or_make_room(
     try:
         return open_session()
     except psycopg.OperationalError as error:
-        if not (visits.current().servers and is_out_of_connections(error)):
+        if not (visits.current().servers and is_refusal(error)):
             raise
         if not loan.is_urgent or _pool_of(connection).size or not _close_neighbor(connection):
             # Two threads could otherwise each wait for the session that the other holds.

@@ -23,8 +23,9 @@ class DatabaseJob:
 
     def run(self, stop: threading.Event, using: str, poller: Poller | None = None) -> None:
         """Do the work of one database in this thread, until `stop` is set."""
+        name = f"{self.name} {using!r}"
         step = partial(self.step, using)
-        run_when_due(f"{self.name} {using!r}", step, self.work, poller=poller, stop=stop)
+        run_when_due(name, step, self.work, poller=poller, stop=stop)
 
 
 def prepared_branch_job(
@@ -37,6 +38,6 @@ def prepared_branch_job(
     return DatabaseJob(
         name=name,
         step=step,
-        work=DueWork(sql=next_due, poll_s=poll_s),
+        work=DueWork(sql=next_due, poll_s=poll_s, is_urgent=True),
         due_databases_sql=f"SELECT database {branches} AND {due_at} <= clock_timestamp()",
     )

@@ -162,6 +162,8 @@ class DueWork:
     """A step that processed this many items is followed by the next one at once."""
     table: str | None = None
     """The table that `sql` reads, if the database may lack it."""
+    is_urgent: bool = False
+    """Whether requests may be waiting for the work, so that it gets a session first."""
 
 
 def run_when_due(
@@ -189,6 +191,7 @@ def run_when_due(
         stop=stop,
         is_behind=lambda: done >= work.batch,
         wakeup=wakeup,
+        is_urgent=lambda: work.is_urgent,
     )
 
 

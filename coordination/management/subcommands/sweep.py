@@ -109,7 +109,7 @@ def _make_pollers() -> dict[str, Poller | None]:
 @contextmanager
 def _database_jobs(stop: threading.Event, *, has_coordinator: bool) -> Iterator[list[DatabaseJob]]:
     """Yield the work that each database needs."""
-    jobs = [relay.job(stop), pending_deletions.job()]
+    jobs = [relay.job(stop), pending_deletions.job(), sweeper.abandoned_commit_job()]
     with sweeper.orphan_job() as orphan_job:
         yield [*jobs, orphan_job] if has_coordinator else jobs
 

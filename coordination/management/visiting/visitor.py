@@ -30,6 +30,8 @@ logger = logging.getLogger(__name__)
 
 THREADS: Final = 2
 """The threads of each lane."""
+URGENT_THREADS: Final = 6
+"""The same for recovery, which may wait for a silent database on another server."""
 SLOW_S: Final = 1.0
 BACKLOG_S: Final = 3.0
 """How long a job may go on with full batches before other databases get its thread."""
@@ -52,6 +54,7 @@ class DatabaseVisitor:
         self._jobs = {job.name: job for job in jobs}
         self._stop = stop
         self._lanes = Lanes(threads=THREADS)
+        self._urgent_lanes = Lanes(threads=URGENT_THREADS)
         self._mutex = threading.Lock()
         self._calls: dict[tuple[str, str], _CallState] = {}
         self._paused_until: dict[tuple[str, str], float] = {}
@@ -67,7 +70,7 @@ class DatabaseVisitor:
 
     def run(self) -> None:
         """Keep starting the due polls until `stop` is set."""
-        with closing(self._lanes):
+        with closing(self._lanes), closing(self._urgent_lanes):
             while not self._stop.is_set():
                 self._submit_polls()
                 self._stop.wait(poller.INTERVAL_S)
@@ -106,8 +109,7 @@ class DatabaseVisitor:
         started_at = clock.monotonic()
         # Work can stay due although no step can do it yet.
         self._paused_until[job.name, visited.alias] = started_at + job.work.poll_s
-        frees_locks = job.due_databases_sql is not None
-        with shared_connections(urgent=frees_locks), statement_deadlines():
+        with shared_connections(urgent=job.work.is_urgent), statement_deadlines():
             while done := job.step(visited.alias):
                 with self._mutex:
                     self._paused_until.pop((job.name, visited.alias), None)
@@ -123,7 +125,9 @@ class DatabaseVisitor:
             return
         lane = f"{name} {visited.address}{' (slow)' if state.was_slow else ''}"
         timed = partial(self._run_timed, f"{name} {visited.alias!r}", state, call)
-        state.is_pending = self._lanes.submit(lane, visited.alias, timed)
+        is_urgent = name in self._jobs and self._jobs[name].work.is_urgent
+        lanes = self._urgent_lanes if is_urgent else self._lanes
+        state.is_pending = lanes.submit(lane, visited.alias, timed)
 
     def _run_timed(self, label: str, state: _CallState, call: Callable[[], None]) -> None:
         started_at = clock.monotonic()

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 
 from django.db import connections
 
 from coordination import conf
 from coordination.kernel.settings.values import DATABASE
 from coordination.observing.polling_loop import JobSequence, PollIntervals, run_loop
+from coordination.transactions.deciding.pruning import prune_database
 from coordination.transactions.participants.registry import registered
+from coordination.transactions.recovery import orphans
 from coordination.transactions.recovery.pruner import TransactionPruner
 from coordination.transactions.recovery.stale_witnesses import StaleWitnessPruner
 from coordination.transactions.recovery.unobserved_transactions import skip_audits
@@ -72,5 +74,6 @@ def _steps(witness_pruner: Callable[[str], StaleWitnessPruner]) -> list[Callable
         skip_audits,
         TransactionPruner().step,
         *(witness_pruner(using).step for using in databases()),
+        *(partial(prune_database, using) for using in orphans.aliases()),
         prune_registers,
     ]

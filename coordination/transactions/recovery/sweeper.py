@@ -21,6 +21,8 @@ from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import DueWork, run_when_due
 from coordination.runtime.attempt_context import run_worker_job
 from coordination.transactions import spans
+from coordination.transactions.core import branch_names
+from coordination.transactions.deciding import recovery
 from coordination.transactions.errors import InDoubt
 from coordination.transactions.execution.action_runner import (
     BROKER,
@@ -37,6 +39,8 @@ logger = logging.getLogger(__name__)
 BATCH = 200
 IDLE_S = 0.5
 ORPHANS_EVERY_S = 5.0
+ABANDONED_EVERY_S = 0.25
+"""Shorter than the time between two polls, so that each poll can start another attempt."""
 LEASE_BASE_MS, LEASE_CAP_MS = 2_000, 8_000
 NEXT_DUE = f"SELECT least(min(next_at), ({dead_callers.NEXT_DUE})) FROM concord_transaction"  # noqa: S608
 
@@ -102,6 +106,17 @@ def run(stop: threading.Event, poller: Poller | None = None) -> None:
     with _lanes() as submit:
         step = partial(_sweep, submit)
         run_when_due("Recovering transactions", step, work, poller=poller, stop=stop)
+
+
+def abandoned_commit_job() -> DatabaseJob:
+    """Return the job that finishes the commits which one of their own databases decides."""
+    return prepared_branch_job(
+        "Finishing the abandoned commits of",
+        recovery.recover_database,
+        prefix=f"{branch_names.PREFIX}{conf.current().node}-",
+        age_s=recovery.MIN_AGE_S,
+        poll_s=ABANDONED_EVERY_S,
+    )
 
 
 @contextmanager

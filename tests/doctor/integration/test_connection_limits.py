@@ -9,6 +9,7 @@ from coordination.doctor import connection_budget
 from coordination.doctor.connection_budget import ConnectionLimit
 from tests.support.connections.unconfigured_postgresql import unconfigured
 from tests.support.supervisor.projects import UserProject
+from tests.support.threads import at_once
 
 __all__ = ["unconfigured"]
 
@@ -35,6 +36,18 @@ def test_warnings_follow_the_tightest_limit(in_use, foreign, needed, warnings):
 
     assert [message.id for message in found] == ["concord.W130"] * warnings
     assert all("the role's CONNECTION LIMIT" in message.hint for message in found)
+
+
+def test_background_roles_need_no_more_connections_for_more_databases(monkeypatch):
+    tenants = [f"tenant{number}" for number in range(50)]
+    for alias in tenants:
+        entry = connections.settings["default"] | {"HOST": "tenants.invalid", "NAME": alias}
+        monkeypatch.setitem(connections.settings, alias, entry)
+
+    roles = dict.fromkeys(tenants, frozenset({"block"}))
+    (needs,) = at_once(lambda: connection_budget.project_needs(roles))
+
+    assert sum(each.get("sweep", 0) + each.get("observe", 0) for each in needs.values()) == 12
 
 
 @pytest.mark.slow

@@ -18,11 +18,11 @@ from coordination import (
 )
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.django_tasks.tables import TaskRow
-from coordination.transactions.branches import xa
 from tests.support.caches.backends import entry
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import backend
 from tests.support.queues.stores import postgresql_queues, redis_queues
+from tests.support.transactions.block.callers import DECIDED, at_step
 from tests.support.transactions.block.writes import (
     add,
     block_on,
@@ -59,8 +59,8 @@ def in_listed_atomic(code, *, commits=True):
     with suppress(NotSupportedError), transaction.atomic():
         code()  # before any database has joined
         add(*BOTH)
-        if not commits:
-            execute("bank_a", "NOTIFY cannot_be_prepared")
+        for using in () if commits else BOTH:
+            execute(using, "NOTIFY cannot_be_prepared")
 
 
 def register(code):
@@ -91,13 +91,7 @@ with_each_outcome = pytest.mark.parametrize("commits", [True, False])
 def before_each_finish(monkeypatch, read):
     """Return a list that receives `read()` just before each prepared branch is finished."""
     seen = []
-    start_finish = xa.start_finish
-
-    def read_and_finish(*args):
-        seen.append(elsewhere(read))
-        return start_finish(*args)
-
-    monkeypatch.setattr(xa, "start_finish", read_and_finish)
+    at_step(monkeypatch, DECIDED, lambda: seen.append(elsewhere(read)))
     return seen
 
 

@@ -115,6 +115,8 @@ def overrule_routers(
         return False
     if db in tenants.current():
         return False  # A copy in a tenant's schema would hide the table in the public schema.
+    if model_name == "commitrecord":  # A project's router may name only the older models.
+        return router.allow_migrate_model(db, apps.get_model(LABEL, "witness"))
     if not router.routers or not _is_required(db):
         return None
     if model_name is None or belongs_in(db, model_name):

@@ -239,6 +239,13 @@ CREATE TABLE concord_heartbeat (
     vacuum_truncate = false);
 
 
+-- --- Commits -------------------------------------------------------------------------------------
+
+-- The primary key's collation already supports LIKE. The table also gets a random comment, which is
+-- part of the database's identity; see transactions/deciding/records.py.
+DROP INDEX concord_commit_branch_gid_cd4b23e0_like;
+
+
 -- --- Audit log -----------------------------------------------------------------------------------
 
 -- loaddata may write a row over an identical one.

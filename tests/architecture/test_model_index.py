@@ -10,6 +10,7 @@ TABLES = sorted(
     path.relative_to(ROOT).as_posix()
     for name in ("tables.py", "records.py")
     for path in (ROOT / "coordination").rglob(name)
+    if "models." in path.read_text()
 )
 
 

@@ -6,6 +6,7 @@ Its processes use a role that owns no table, and that gets no grant after the re
 import json
 import os
 import re
+import signal
 import sys
 from contextlib import ExitStack
 from itertools import count
@@ -33,6 +34,7 @@ PAUSE = """
 from coordination.django_tasks import pause_schedule
 pause_schedule("store.tasks.tick", actor="ada", reason="a test")"""
 PAUSED = "SELECT name FROM concord_schedule WHERE to_timestamp(next_run_us / 1e6) > now() + '1 day'"
+ABANDONED = "SELECT split_part(gid, ':', 2) FROM pg_prepared_xacts WHERE gid ^@ 'cd:' ORDER BY 1"
 NEWER_INCIDENT = """
 INSERT INTO concord_incident (cause, subject, status, params, started_at, last_seen_at)
 VALUES ('module_skipped', 'planted', 'degraded', '{}', now(), now())"""
@@ -44,6 +46,7 @@ class LiveSite:
         self._folder = folder
         self._stack = stack
         self._numbers = count()
+        self.coordination = {}
         for role in ("deploy", "web"):
             server.ask(f"CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}'")
         for alias in ALIASES:
@@ -59,7 +62,7 @@ class LiveSite:
             self.sql(SET_UP, alias)
         return release
 
-    def start(self, command, tree, role):
+    def start(self, command, tree, role, **variables):
         login = {"HOST": "127.0.0.1", "PORT": self._server.port, "USER": role, "PASSWORD": PASSWORD}
         login["ENGINE"] = "django.db.backends.postgresql"
         databases = {alias: login | {"NAME": f"site_{alias}"} for alias in ALIASES}
@@ -67,6 +70,8 @@ class LiveSite:
             "PYTHONPATH": f"{tree}{os.pathsep}{PROJECT}",
             "DJANGO_SETTINGS_MODULE": "settings",
             "SITE_DATABASES": json.dumps(databases),
+            "SITE_COORDINATION": json.dumps(self.coordination),
+            **variables,
         }
         environment.pop("CELERY_BROKER_URL", None)
         folder = self._folder / f"process{next(self._numbers)}"
@@ -138,6 +143,13 @@ class Deployment:
         self.traffic = self._site.start([self._python, "-m", "traffic"], self._tree, "web")
         self.serve()
 
+    def die_in_commit(self, failpoint, folder):
+        """Kill a process in the middle of an order that is named after the failpoint."""
+        (folder / f"{failpoint}.arm").write_text('{"action": "kill"}')
+        command = [self._python, "-m", "traffic", failpoint]
+        caller = self._site.start(command, self._tree, "web", CONCORD_FAILPOINTS_DIR=str(folder))
+        assert caller.process.wait(120) == -signal.SIGKILL, caller.output
+
     def totals(self):
         return [int(total) for total in re.findall(r"placed (\d+)\n", self.traffic.output)]
 
@@ -183,6 +195,34 @@ def test_upgrade_from_0_5_and_the_way_back(site):
     new.migrate("coordination", "0074")
     old.serve(50)
 
+    site.check_outcome(old)
+    old.stop()
+
+
+def test_way_back_to_0_5_finishes_the_commits_of_killed_processes(site, tmp_path):
+    site.coordination = {"ATOMIC_DATABASES": ALIASES, "FAILPOINTS": True}
+    old = site.install("0.5.0")
+    new = Deployment(site)
+    old.start_roles()
+    old.start_traffic()
+
+    new.migrate()
+    new.die_in_commit("branch.commit.before", tmp_path)
+    new.start_traffic()
+    assert new.traffic.stop() == 0, new.traffic.output
+    new.die_in_commit("branch.commit.after", tmp_path)
+    abandoned = site.sql(ABANDONED)
+    finish(old.manage("concord", "sweep", "--once"))
+    assert site.sql(ABANDONED) == abandoned != []
+
+    site.sql("GRANT web TO deploy")  # Only the role that prepared a branch may finish it.
+    new.migrate("coordination", "0074")
+    old.serve()
+
+    assert site.sql(ABANDONED) == []
+    assert site.effects("killed") == site.effects("killed", "bank") == [("branch.commit.after",)]
+    for (gid,) in abandoned:
+        assert site.sql(f"SELECT 1 FROM concord_transaction WHERE gid = '{gid}'")
     site.check_outcome(old)
     old.stop()
 

@@ -1,4 +1,4 @@
-"""The router with invalid settings."""
+"""The router with invalid settings, and beside a project's routers."""
 
 import pytest
 from django.apps import apps
@@ -23,3 +23,16 @@ def test_a_migration_stops(model):
 
     with pytest.raises(ImproperlyConfigured, match="not a valid node name"):
         router.allow_migrate_model("default", historical)
+
+
+class OnlyWitnessesOfBankA:
+    def allow_migrate(self, db, app_label, model_name=None, **hints):
+        return (db, model_name) == ("bank_a", "witness")
+
+
+def test_commit_records_go_where_witnesses_do(settings):
+    settings.DATABASE_ROUTERS = [OnlyWitnessesOfBankA()]
+    record = apps.get_model("coordination", "commitrecord")
+
+    assert router.allow_migrate_model("bank_a", record)
+    assert not router.allow_migrate_model("bank_b", record)

@@ -96,9 +96,8 @@ class Site:
         for alias in self.databases:
             with self.connect(alias) as connection:
                 assert connection.execute("SELECT username FROM auth_user").fetchall() == [("ada",)]
-        with self.connect("default") as connection:
-            outcomes = connection.execute("SELECT outcome FROM concord_transaction").fetchall()
-        assert outcomes == [("committed",)]
+                outcomes = connection.execute("SELECT outcome FROM concord_commit").fetchall()
+            assert outcomes == [("committed",)]
 
 
 @pytest.fixture

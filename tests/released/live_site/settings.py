@@ -13,5 +13,5 @@ INSTALLED_APPS = ["coordination", "store"]
 INSTALLED_APPS += ["django_tasks"] if django.VERSION < (6, 0) else []
 DATABASES = json.loads(os.environ["SITE_DATABASES"])
 DATABASE_ROUTERS = ["coordination.routers.CoordinationRouter"]
-COORDINATION = {"NODE": "store"}
+COORDINATION = {"NODE": "store"} | json.loads(os.environ["SITE_COORDINATION"])
 TASKS = {"default": {"BACKEND": "coordination.django_tasks.QueueBackend"}}

@@ -1,16 +1,18 @@
 """Places orders until SIGTERM. A request that fails ends the process with its traceback."""
 
 import signal
+import sys
 from uuid import uuid4
 
 import django
+from django.conf import settings
 from django.db import transaction
 
 import coordination as concord
 
 
 def block():
-    if hasattr(concord, "distributed_atomic"):
+    if hasattr(concord, "distributed_atomic") and "ATOMIC_DATABASES" not in settings.COORDINATION:
         return concord.distributed_atomic("default", "bank")
     return transaction.atomic()
 
@@ -33,8 +35,19 @@ def place_order(order):
     return total
 
 
+def commit_until_killed(name):
+    from store.tasks import record
+
+    with block():
+        record("killed", name)
+        record("killed", name, "bank")
+    sys.exit("no failpoint has killed this process")
+
+
 if __name__ == "__main__":
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     django.setup()
+    if sys.argv[1:]:
+        commit_until_killed(sys.argv[1])
     while not signal.sigtimedwait([signal.SIGTERM], 0.1):
         print("placed", place_order(uuid4().hex), flush=True)

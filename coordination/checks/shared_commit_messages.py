@@ -6,7 +6,7 @@ from typing import Final
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
 from coordination import conf
-from coordination.doctor.commit_obstacles import POSTGRESQL, DatabaseFacts, Obstacle, Reason
+from coordination.doctor.commit_obstacles import POSTGRESQL, CommitObstacle, DatabaseFacts, Reason
 from coordination.kernel.server_advice import ENABLE_PREPARE
 from coordination.kernel.settings.values import DATABASE
 from coordination.routers import migrate_advice
@@ -26,7 +26,7 @@ _ERROR_IDS: Final = {
 _DEVELOPMENT: Final = "For development only, set COORDINATION['UNSAFE_SEQUENTIAL_COMMIT'] = True."
 
 
-def for_setting(obstacle: Obstacle) -> CheckMessage:
+def for_setting(obstacle: CommitObstacle) -> CheckMessage:
     """Return the message for an obstacle among the databases in ATOMIC_DATABASES."""
     if obstacle.reason is Reason.UNVERIFIED:
         return _unverified(obstacle, SETTING)
@@ -38,7 +38,7 @@ def for_setting(obstacle: Obstacle) -> CheckMessage:
     )
 
 
-def for_decorators(obstacle: Obstacle, functions: Sequence[str]) -> CheckMessage:
+def for_decorators(obstacle: CommitObstacle, functions: Sequence[str]) -> CheckMessage:
     """Return only a warning, because a function may name a database that it never writes to."""
     source = f"@distributed_atomic on {', '.join(functions[:_NAMES_MAX])}"
     if len(functions) > _NAMES_MAX:
@@ -53,7 +53,7 @@ def for_decorators(obstacle: Obstacle, functions: Sequence[str]) -> CheckMessage
     )
 
 
-def _unverified(obstacle: Obstacle, source: str) -> CheckMessage:
+def _unverified(obstacle: CommitObstacle, source: str) -> CheckMessage:
     problem, fix = _explain(obstacle)
     return Warning(
         f"It is unknown whether the databases of {source} can commit together: {problem}",
@@ -62,7 +62,7 @@ def _unverified(obstacle: Obstacle, source: str) -> CheckMessage:
     )
 
 
-def _explain(obstacle: Obstacle) -> tuple[str, str]:
+def _explain(obstacle: CommitObstacle) -> tuple[str, str]:
     """Return the problem and its fix."""
     database = obstacle.databases[0]
     alias = database.alias

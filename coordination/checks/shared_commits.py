@@ -19,7 +19,12 @@ from coordination.checks import shared_commit_messages as messages
 from coordination.checks.capabilities import CAPABILITY_IDS, MissingCapability
 from coordination.checks.registration import TAG, with_settings
 from coordination.doctor import commit_facts
-from coordination.doctor.commit_obstacles import DatabaseFacts, Obstacle, Reason, find_obstacles
+from coordination.doctor.commit_obstacles import (
+    CommitObstacle,
+    DatabaseFacts,
+    Reason,
+    find_obstacles,
+)
 from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.kernel.suggestions import unknown_message
 from coordination.queues.app_modules import load_declarations
@@ -85,11 +90,11 @@ def _check_servers(settings: Settings, read: ReadFacts) -> Iterator[CheckMessage
 
 
 def _check_decorators(
-    settings: Settings, read: ReadFacts, *, reported: Collection[Obstacle]
+    settings: Settings, read: ReadFacts, *, reported: Collection[CommitObstacle]
 ) -> Iterator[CheckMessage]:
     from coordination.transactions.block import declarations
 
-    functions: dict[Obstacle, list[str]] = {}
+    functions: dict[CommitObstacle, list[str]] = {}
     for function, aliases in sorted(declarations.decorated.items()):
         members = {alias for alias in aliases if alias in connections}
         for alias in sorted(set(aliases) - members):
@@ -122,7 +127,7 @@ def _load_decorated_functions() -> Iterator[CheckMessage]:
 
 def obstacles_among(
     settings: Settings, aliases: Collection[str], read: ReadFacts
-) -> list[Obstacle]:
+) -> list[CommitObstacle]:
     """Return what keeps these databases from committing together."""
     if not aliases or settings.transactions.using not in connections:  # E002 reports the latter
         return []

@@ -66,7 +66,7 @@ def wrap_waits(wrap: Callable[[Any, Any], Any]) -> None:
                 return _wait_with_poll(raw, gen, *args, **kwargs)
         return original(raw, gen, *args, **kwargs)
 
-    psycopg.Connection.wait = wait  # type: ignore[method-assign]
+    psycopg.Connection.wait = wait  # type: ignore[method-assign,assignment]
 
 
 def _wait_with_poll(raw: Any, generator: Any, interval: float = 0.1) -> Any:

@@ -44,7 +44,7 @@ class Reason(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Obstacle:
+class CommitObstacle:
     """One reason why a shared commit would fail, and the databases at fault."""
 
     reason: Reason
@@ -57,31 +57,31 @@ def find_obstacles(
     coordinator: DatabaseFacts,
     has_default_register: bool,
     allows_sequential: bool,
-) -> Iterator[Obstacle]:
+) -> Iterator[CommitObstacle]:
     """Yield the obstacles to a block that writes to all of `members`."""
     for member in members:
         if not member.autocommit:
-            yield Obstacle(Reason.AUTOCOMMIT_OFF, (member,))
+            yield CommitObstacle(Reason.AUTOCOMMIT_OFF, (member,))
         if member.mirror_of:
-            yield Obstacle(Reason.MIRROR, (member,))
+            yield CommitObstacle(Reason.MIRROR, (member,))
     writable = [member for member in members if not member.mirror_of]
     if len(writable) < 2:
         return
 
-    lacking = [Obstacle(Reason.ENGINE, (db,)) for db in writable if db.vendor not in VENDORS]
+    lacking = [CommitObstacle(Reason.ENGINE, (db,)) for db in writable if db.vendor not in VENDORS]
     if coordinator.vendor != POSTGRESQL:
-        lacking.append(Obstacle(Reason.COORDINATOR, (coordinator,)))
+        lacking.append(CommitObstacle(Reason.COORDINATOR, (coordinator,)))
     unprepared = tuple(db for db in writable if db.cannot_prepare)
     if len(unprepared) > (1 if has_default_register else 0):
-        lacking.append(Obstacle(Reason.CANNOT_PREPARE, unprepared))
+        lacking.append(CommitObstacle(Reason.CANNOT_PREPARE, unprepared))
     if lacking and allows_sequential:
         return  # Plain commits need neither the coordinator nor Concord's tables.
     yield from lacking
 
     if not coordinator.autocommit and coordinator not in members:
-        yield Obstacle(Reason.AUTOCOMMIT_OFF, (coordinator,))
+        yield CommitObstacle(Reason.AUTOCOMMIT_OFF, (coordinator,))
     for database in dict.fromkeys([*writable, coordinator]):
         if database.error is not None:
-            yield Obstacle(Reason.UNVERIFIED, (database,))
+            yield CommitObstacle(Reason.UNVERIFIED, (database,))
         elif database.missing_tables:
-            yield Obstacle(Reason.MISSING_TABLES, (database,))
+            yield CommitObstacle(Reason.MISSING_TABLES, (database,))

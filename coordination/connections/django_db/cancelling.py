@@ -13,7 +13,7 @@ from coordination.runtime import clock
 CANCEL_S = 1.0
 
 
-class Cancellation:
+class CancelRequest:
     """A request to cancel a statement, which may come too late to have an effect."""
 
     def __init__(self, raw: Any, error: Exception | None) -> None:

@@ -233,12 +233,13 @@ def set_block_limit(
     *,
     until: float,
     overrides: bool,
-    while_busy: Callable[[], None],
+    while_busy: Callable[[float], None],
 ) -> None:
     """Like `custom_deadline`, until `clear_block_limit`. It need not nest with other limits.
 
     A limit that is in effect now takes precedence, unless `overrides`. Whichever applies,
     `while_busy` is called as each request begins, and about ten times a second until it ends.
+    It receives the request's monotonic deadline.
     """
     if connection.vendor == "postgresql":
         innermost = _innermost_limit(connection)
@@ -273,7 +274,7 @@ class _Limit:
     on_slow: Callable[[], object] | None
     until: float
     outer: "_Limit | None"
-    while_busy: Callable[[], None] | None = None
+    while_busy: Callable[[float], None] | None = None
     timed_out: bool = False
 
     def next_deadline(self) -> float:
@@ -412,7 +413,7 @@ def _wait(
             raise StatementTimeout(NO_TIME_LEFT)
         while_busy = state.block_limit and state.block_limit.while_busy
         if while_busy is not None:
-            while_busy()
+            while_busy(limit.next_deadline())
         if limit.custom_s is None:
             return wait_until(raw, limit.next_deadline(), generator)
         # A cancelled COMMIT would report success without waiting for the synchronous standby.
@@ -441,7 +442,7 @@ def _with_limit(
     generator: Generator[Wait, Ready | int, Any],
     limit: _Limit,
     until: float,
-    while_busy: Callable[[], None] | None,
+    while_busy: Callable[[float], None] | None,
 ) -> Generator[Wait, Ready | int, Any]:
     """Wrap psycopg's I/O generator to enforce the limit and call `on_slow` during a long wait.
 
@@ -453,7 +454,7 @@ def _with_limit(
         while True:
             ready = yield awaited
             if while_busy is not None:
-                while_busy()
+                while_busy(deadline)
             if not ready:
                 now = clock.monotonic()
                 if now >= deadline:

@@ -5,7 +5,7 @@
 
 import logging
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -264,7 +264,7 @@ class DecidedCommit:
         self._progress.outcome = Outcome.ABORTED
         spans.record_decision(self.gid, Outcome.ABORTED, self._details.reason)
         with Sessions(own) as sessions:
-            steps = [
+            steps: list[Callable[[], object]] = [
                 partial(recovery.decide, sessions, self._details, Progress()),
                 partial(self._finish_branches, sessions),
             ]

@@ -6,19 +6,22 @@ frozen block therefore still times out.
 
 import math
 from collections.abc import Sequence
+from functools import partial
 
 import django.db
 
 from coordination.connections.django_db import atomic_blocks
-from coordination.connections.django_db.deadlines import STATEMENT_MS, custom_deadline
+from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import DatabaseUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.transactions.block.databases import BlockDatabase
 
 CHECK_EVERY_S = 0.05
 FIRST_PING_S = 0.1
 """How long a session may be silent after the project's statement, which may change its timeout."""
 PINGS_PER_TIMEOUT = 20
+TIME_LEFT_MIN_S = 0.3
+"""No ping begins later than this before a deadline, at which its session would be closed."""
 
 # SHOW takes no snapshot, so the project can still choose an isolation level.
 _PING = "SHOW idle_in_transaction_session_timeout"
@@ -28,7 +31,8 @@ _UNITS_S = {"": 0.001, "ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
 class KeepAlive:
     """The pings of one block."""
 
-    def __init__(self, joined: Sequence[BlockDatabase]) -> None:
+    def __init__(self, joined: Sequence[BlockDatabase], *, due: float) -> None:
+        self._block_due = due
         self._joined = joined
         self._check_at = 0.0
         self._pinged_at: dict[BlockDatabase, float] = {}
@@ -40,16 +44,21 @@ class KeepAlive:
         """Return whether the current request is a ping."""
         return self._check_at == math.inf
 
-    def ping_others(self, busy: BlockDatabase) -> None:
-        """Ping the sessions that are due. This may run during a COMMIT, so it saves its error."""
+    def ping_others(self, busy: BlockDatabase, until: float = math.inf) -> None:
+        """Ping the sessions that are due, by the monotonic time `until` and the block's deadline.
+
+        This may run during a COMMIT, so it saves its error.
+        """
         now = clock.monotonic()
         if now < self._check_at:
             return
+        until = deadlines.cap(min(until, self._block_due))
         try:
             self._check_at = math.inf  # a ping is a request too
             for member in self._joined:
-                if member is not busy and member.has_joined and now >= self._due(member):
-                    self._ping(member)
+                is_due = member is not busy and member.has_joined and now >= self._due(member)
+                if is_due and until - clock.monotonic() > TIME_LEFT_MIN_S:
+                    deadlines.run(partial(self._ping, member), until=until)
         finally:
             self._check_at = now + CHECK_EVERY_S
 
@@ -70,7 +79,7 @@ class KeepAlive:
             member.inspector.poll()
             if not atomic_blocks.is_idle_in_transaction(member.connection):
                 return
-            with custom_deadline(member.connection, STATEMENT_MS / 1000):
+            with statement_deadline(member.alias):
                 (timeout,) = atomic_blocks.run_unobserved(member.connection, _PING)
         except django.db.Error as error:
             self._failure = DatabaseUnavailable(

@@ -82,7 +82,7 @@ class OpenBlock:
         self._levels = Levels()
         self._messages = BlockMessages()
         self._joined = self._levels.joined
-        self._keep_alive = KeepAlive(self._joined)
+        self._keep_alive = KeepAlive(self._joined, due=self._due)
         self._visibility = Visibility(self._levels)
         self._join_callbacks: list[Callable[[Any], None]] = []
         self._write_watch: WriteWatch | None = None
@@ -237,9 +237,9 @@ class OpenBlock:
             self._keep_alive.raise_failure()
         self._visibility.before_statement(member, sql)
 
-    def _while_busy(self, member: BlockDatabase) -> None:
+    def _while_busy(self, member: BlockDatabase, until: float) -> None:
         if not self._keep_alive.is_pinging:
-            self._keep_alive.ping_others(member)
+            self._keep_alive.ping_others(member, until)
             if not self._levels.is_repeating:
                 self._visibility.note_request(member)
 

@@ -67,7 +67,7 @@ _SQLITE_BARRIERS = "SELECT 1 FROM concord_barrier WHERE branch_gid GLOB ? AND op
 
 
 @dataclass(slots=True, eq=False)
-class _Branch:
+class _OtherBranch:
     """Another transaction's prepared branch."""
 
     name: str
@@ -138,7 +138,7 @@ class Visibility:
                 healing.of(member.alias).request(every_s=waiting_statements.CHECK_EVERY_S)
         self._wait_for_recovery(waiter, [each for each in branches if each.was_seen is not False])
 
-    def _was_seen(self, branch: _Branch, *, besides: BlockDatabase) -> bool | None:
+    def _was_seen(self, branch: _OtherBranch, *, besides: BlockDatabase) -> bool | None:
         # A lock in a database that the other block only read leaves no record there.
         answer = None if branch.has_readers else False
         for member, may_query in self._may_query.items():
@@ -150,7 +150,7 @@ class Visibility:
                     answer = None
         return answer
 
-    def _wait_for_recovery(self, waiter: "_Waiter", branches: list[_Branch]) -> None:
+    def _wait_for_recovery(self, waiter: "_Waiter", branches: list[_OtherBranch]) -> None:
         connection = waiter.connection
         healer = healing.of(connection.alias)
         started = clock.monotonic()
@@ -180,7 +180,7 @@ class Visibility:
                 )
 
 
-def _must_wait(branch: _Branch, healer: healing.Healer, started: float) -> bool:
+def _must_wait(branch: _OtherBranch, healer: healing.Healer, started: float) -> bool:
     """Return whether the block still waits for a branch that it has seen, or may have."""
     check = healer.finished
     progress = check.progress.get(branch.name)
@@ -200,7 +200,7 @@ class _Waiter:
         self.connection = connection
         self._is_fresh = is_fresh
 
-    def prepared(self) -> list[_Branch]:
+    def prepared(self) -> list[_OtherBranch]:
         """Return this node's prepared branches."""
         if self._is_fresh:  # this takes the round trip of psycopg's own BEGIN
             sql = f"{psycopg_patches.begin_command(self.connection.connection)}; {_PREPARED}"
@@ -208,7 +208,7 @@ class _Waiter:
             sql = f"{_PREPARED} AND {_IS_READ_COMMITTED}"
         return [branch for (name,) in self._query(sql) if (branch := _parse(name)) is not None]
 
-    def wait(self, branches: list[_Branch], *, since: str, ms: int) -> list[_Branch]:
+    def wait(self, branches: list[_OtherBranch], *, since: str, ms: int) -> list[_OtherBranch]:
         """Wait until `ms` after the SQL expression `since`. Return the branches that are left."""
         if not branches:
             return []
@@ -220,17 +220,19 @@ class _Waiter:
         return _run(self.connection, f"{sql}; ROLLBACK AND CHAIN" if self._is_fresh else sql)[0]
 
 
-def _parse(name: str) -> _Branch | None:
+def _parse(name: str) -> _OtherBranch | None:
     if (decided := branch_names.parse(name)) is not None:
-        branch = _Branch(name, decided.gid, is_coordinated=False, has_readers=decided.has_readers)
+        branch = _OtherBranch(
+            name, decided.gid, is_coordinated=False, has_readers=decided.has_readers
+        )
     elif (parsed := parse_branch_gid(name)) is not None:
-        branch = _Branch(name, parsed[0], is_coordinated=True, has_readers=False)
+        branch = _OtherBranch(name, parsed[0], is_coordinated=True, has_readers=False)
     else:
         return None
     return branch if node_of(branch.gid) == conf.current().node else None
 
 
-def _shows(connection: Any, branch: _Branch) -> bool | None:
+def _shows(connection: Any, branch: _OtherBranch) -> bool | None:
     """Return whether this database has committed a part of the branch's transaction."""
     if connection.vendor != "postgresql":
         may_take_part = connection.vendor == "sqlite" and branch.is_coordinated

@@ -55,7 +55,7 @@ class StuckCommit:
 
 
 @dataclass(slots=True, eq=False)
-class Check:
+class HealingCheck:
     """One check of one database. Waiters read it while it runs."""
 
     sessions: Sessions
@@ -95,7 +95,7 @@ class Healer:
     def __init__(self, using: str) -> None:
         self._using = using
         self._lock = runtime.mutex()
-        self.latest = Check(Sessions(), started_at=-math.inf, is_done=True)
+        self.latest = HealingCheck(Sessions(), started_at=-math.inf, is_done=True)
         self.finished = self.latest
         self.coordinated: set[str] = set()
         """The branches of the coordinator's transactions that the next check is to look up."""
@@ -107,7 +107,7 @@ class Healer:
         with self._lock:
             if not self.latest.is_done or clock.monotonic() - self.latest.started_at < every_s:
                 return
-            check = Check(Sessions())
+            check = HealingCheck(Sessions())
             try:
                 runtime.start_thread(partial(self._run, check), "concord-healer")
             except (ImproperlyConfigured, RuntimeError) as error:
@@ -115,7 +115,7 @@ class Healer:
                 check.is_done = True
             self.latest = check
 
-    def _run(self, check: Check) -> None:
+    def _run(self, check: HealingCheck) -> None:
         try:
             check.run(self._using)
             while self.coordinated:

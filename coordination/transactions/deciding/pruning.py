@@ -44,7 +44,11 @@ def prune_if_due(own_connections: Iterable[object], aliases: Iterable[str]) -> N
     if not due:
         return
     _looked_at.update(dict.fromkeys(due, now))
-    with Sessions(own_connections) as sessions, suppress(Obstacle, ImproperlyConfigured):
+    # The block is committed, so it must not fail because no thread can start.
+    with (
+        Sessions(own_connections) as sessions,
+        suppress(Obstacle, ImproperlyConfigured, RuntimeError),
+    ):
         if found := [alias for alias in due if _expired(sessions, alias, after="", limit=1)]:
             runtime.start_thread(partial(_prune_and_close, found), "concord-commit-pruner")
 

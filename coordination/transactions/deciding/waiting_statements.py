@@ -17,18 +17,18 @@ from django.db import connections
 from coordination.connections import psycopg_patches, sqlstates
 from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.django_db import held_session, patches, slow_waits
-from coordination.connections.django_db.cancelling import Cancellation, waited_for_row
+from coordination.connections.django_db.cancelling import CancelRequest, waited_for_row
 from coordination.connections.django_db.errors import DatabaseUnavailable
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
 from coordination.transactions.deciding import healing
-from coordination.transactions.deciding.healing import Check, Healer, StuckCommit
+from coordination.transactions.deciding.healing import Healer, HealingCheck, StuckCommit
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 
 CHECK_EVERY_S = 0.8
 REPEAT_AFTER_S = 1.5
-REPEAT_FACTOR = 4
-"""How much longer a repeated statement may run if it was not seen to wait for a row."""
+REPEAT_FACTOR = 2
+"""Each repeat may run longer, so that a slow statement ends, or reaches the project's timeout."""
 SACRIFICE_AFTER_S = 1.9
 SACRIFICE_EVERY_S = 0.2
 FALSE_ALARM_PAUSE_S = 10.0
@@ -39,7 +39,7 @@ QUERY_TEXT_MIN = 1000
 
 
 @dataclass(slots=True)
-class _Statement:
+class _RunningStatement:
     cursor: Any
     sql: object
     is_first: bool
@@ -85,7 +85,7 @@ def may_sacrifice(healer: Healer, raw: Any, waited_s: float) -> bool:
 
 def sacrifice(connection: Any, own: Collection[Any]) -> DatabaseUnavailable:
     """Check a database on the waiter's `own` sessions, close them, and return its error."""
-    check = Check(Sessions(own, makes_room=True))
+    check = HealingCheck(Sessions(own, makes_room=True))
     try:
         check.run(connection.alias)
     finally:
@@ -110,13 +110,13 @@ def _on_slow_wait(using: str, raw: Any, started: float) -> None:
     check = healer.finished
     for stuck in check.stuck.values() if check.started_at >= started else ():
         if _is_waiter(stuck, raw, state.statement):
-            state.cancellation = Cancellation(raw, stuck_error(using, stuck.gid, stuck.obstacle))
+            state.cancellation = CancelRequest(raw, stuck_error(using, stuck.gid, stuck.obstacle))
             return
     if state.statement is not None and _must_give_up(state.statement, healer, raw, started):
-        state.cancellation = Cancellation(raw, None)
+        state.cancellation = CancelRequest(raw, None)
 
 
-def _is_waiter(stuck: StuckCommit, raw: Any, statement: _Statement | None) -> bool:
+def _is_waiter(stuck: StuckCommit, raw: Any, statement: _RunningStatement | None) -> bool:
     if raw.pgconn.backend_pid in stuck.waiters:
         return True
     if not held_session.seems_pooled(raw) or statement is None:
@@ -125,7 +125,7 @@ def _is_waiter(stuck: StuckCommit, raw: Any, statement: _Statement | None) -> bo
     return any(query.encode()[:QUERY_TEXT_MIN] == sent for query in stuck.waiters.values())
 
 
-def _must_give_up(statement: _Statement, healer: Healer, raw: Any, started: float) -> bool:
+def _must_give_up(statement: _RunningStatement, healer: Healer, raw: Any, started: float) -> bool:
     if not healer.latest.lacks_connection(is_behind_pooler=held_session.seems_pooled(raw)):
         return False
     if not sql_write_detection.may_wait_for_lock(statement.text):
@@ -147,13 +147,13 @@ def _execute(execute: Callable[[], Any], cursor: Any, sql: object, is_many: bool
     outer = state.statement
     # A block's database that has yet to join may get savepoints and settings on the way.
     is_first = not is_many and state.waiting is None and held_session.is_idle(connection)
-    statement = _Statement(cursor.cursor, sql, is_first)
+    statement = _RunningStatement(cursor.cursor, sql, is_first)
     while True:
         try:
             state.statement = statement
             state.cancellation = None
             result = execute()
-        except django.db.OperationalError as error:
+        except django.db.Error as error:
             if not _was_cancelled(state, error):
                 raise
             state.statement = None
@@ -181,20 +181,19 @@ def _after_error(connection: Any, error: Exception) -> None:
         healing.of(connection.alias).request(every_s=CHECK_EVERY_S)
 
 
-def _use_own_session(connection: Any, statement: _Statement, error: Exception) -> None:
+def _use_own_session(connection: Any, statement: _RunningStatement, error: Exception) -> None:
     """Check the database in place of a cancelled statement. Return if that can be repeated."""
     if not statement.is_repeatable:
         levels = patches.state_of(connection).levels
         own = [connection] if levels is None else levels.postgresql_connections()
         raise _noted(connection, sacrifice(connection, own)) from None
-    check = Check(Sessions([connection], makes_room=True, outwaits_queue=True))
+    check = HealingCheck(Sessions([connection], makes_room=True, outwaits_queue=True))
     check.run(connection.alias)
     is_stuck = bool(check.stuck) and waited_for_row(error)
     if is_stuck or not held_session.is_idle(connection):
         _close([connection])
         raise _noted(connection, _gave_up_error(connection.alias, check)) from None
-    if not waited_for_row(error):
-        statement.repeat_after_s *= REPEAT_FACTOR
+    statement.repeat_after_s *= REPEAT_FACTOR
 
 
 def _close(own: Collection[Any]) -> None:
@@ -211,7 +210,7 @@ def _noted(connection: Any, error: Exception) -> Exception:
     return error
 
 
-def _gave_up_error(using: str, check: Check) -> DatabaseUnavailable:
+def _gave_up_error(using: str, check: HealingCheck) -> DatabaseUnavailable:
     obstacles = [str(each.obstacle) for each in check.progress.values() if each.obstacle]
     finding = f" A commit cannot be finished, because {obstacles[0]}." if obstacles else ""
     return DatabaseUnavailable(

@@ -212,7 +212,7 @@ def check_server(
             "prepared transactions in use. At the limit, every new branch on this server votes "
             "no.",
             hint="List them with SELECT * FROM pg_prepared_xacts ORDER BY prepared. For details "
-            "on Concord's own (cc:...), run manage.py concord resolve.",
+            "on Concord's own (cc:... and cd:...), run manage.py concord resolve.",
             id="concord.W132",
         )
     if roles and status.encoding != "UTF8":

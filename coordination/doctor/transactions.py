@@ -13,6 +13,7 @@ from coordination.connections.django_db.database import UNREACHABLE, Statement, 
 from coordination.doctor import Probe, ProbeFinding
 from coordination.kernel.transaction_ids import parse_branch_gid
 from coordination.transactions.branches import role_ownership
+from coordination.transactions.core import branch_names
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import BlockingBranch
@@ -120,9 +121,11 @@ def _orphan_warning(branch: BlockingBranch) -> CheckMessage:
 
 def _unfinishable_warnings() -> Iterator[CheckMessage]:
     """Warn about prepared transactions that this database user may not commit or roll back."""
+    node = conf.current().node
     for using in orphans.aliases():
         try:
-            branches = role_ownership.foreign_branches(using, f"cc:{conf.current().node}-")
+            branches = role_ownership.foreign_branches(using, f"cc:{node}-")
+            branches += role_ownership.foreign_branches(using, f"{branch_names.PREFIX}{node}-")
         except (StatementError, *UNREACHABLE):
             continue  # the probe of that database reports it
         oldest_by_owner = {branch.owner: branch for branch in reversed(branches)}

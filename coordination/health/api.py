@@ -1,6 +1,7 @@
 """The functions that report Concord's health: its overall status and any current problems."""
 
 import threading
+from collections.abc import Sequence
 
 from coordination import conf, runtime
 from coordination.connections.django_db import database
@@ -10,6 +11,7 @@ from coordination.health.monitor import HealthMonitor
 from coordination.health.probes.background_probe import HUNG_S
 from coordination.health.server_checks import DEADLINE_MS
 from coordination.health.types import Health, ObserverProgress
+from coordination.transactions.core.live_commit import LiveCommit
 
 
 class _SharedMonitor:
@@ -56,6 +58,11 @@ def read_health(*, fresh: bool = False) -> Health:
     skips the cache and waits until every check has a result.
     """
     return _shared.get().read(fresh=fresh)
+
+
+def unfinished_commits() -> Sequence[LiveCommit]:
+    """Return the commits of blocks that `read_health` last found prepared. Does no I/O."""
+    return _shared.get().unfinished_commits()
 
 
 def reset_health() -> None:

@@ -17,6 +17,8 @@ from coordination.health.facts import (
 )
 from coordination.health.findings import RawProblem
 from coordination.health.probes.background_probe import HUNG_S, BackgroundProbe
+from coordination.health.probes.commit_inspection import CommitInspection
+from coordination.health.probes.database_inspection import PostgreSQLInspection
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection, ServerCheck
 from coordination.health.probes.visiting_probe import VisitingProbe
 from coordination.health.reachability import ProbeHistory
@@ -25,6 +27,7 @@ from coordination.health.types import Health
 from coordination.runtime import clock
 from coordination.supervisor import project
 from coordination.supervisor.roles import CHECK_IDS, needed_roles, on_demand_roles
+from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.recovery.lanes import Lanes
 from coordination.workers import key_fingerprints
 from coordination.workers.heartbeat_store import sends_heartbeats
@@ -71,6 +74,13 @@ class HealthMonitor:
                 self._assessed_at = clock.monotonic()
             return self._health
 
+    def unfinished_commits(self) -> Sequence[LiveCommit]:
+        """Return the commits of blocks that the latest inspection found prepared."""
+        inspections = (probe.inspection for probe in self._probes)
+        return next(
+            (each.commits for each in inspections if isinstance(each, CommitInspection)), ()
+        )
+
     def close(self) -> list[threading.Thread]:
         """Tell the threads that check servers to exit, and return those that are still running."""
         return [thread for probe in self._probes if (thread := probe.close()) is not None]
@@ -92,19 +102,30 @@ class HealthMonitor:
             if probe.server and probe not in histories:
                 probe.request()
                 histories[probe] = probe.wait(start + wait_s)
-        for probe in followers:
-            probe.request()
-            # During an outage, it would only wait for the same server again.
-            if not any(history.is_down for history in histories.values()):
-                probe.wait(start + wait_s)
-            elif fresh:
-                probe.wait(clock.monotonic() + INSPECTION_WAIT_S)
+        has_outage = any(history.is_down for history in histories.values())
+        self._follow(followers, until=start + wait_s, fresh=fresh, has_outage=has_outage)
         for probe in self._probes:
             if probe.server is None:
                 probe.wait(start + (wait_s if fresh else min(wait_s, INSPECTION_WAIT_S)))
         inspections = [each.inspection for each in self._probes if each.inspection]
         by_server = {server: histories[probe] for probe in histories if (server := probe.server)}
         return _to_facts(self._needs, by_server, inspections, clock.monotonic(), clock.time_ms())
+
+    def _follow(
+        self, followers: Sequence[BackgroundProbe], *, until: float, fresh: bool, has_outage: bool
+    ) -> None:
+        for probe in self._probes:
+            # A follower may need the inspection of a database that no setting names.
+            if fresh and isinstance(probe.inspection, PostgreSQLInspection):
+                probe.wait(until)
+        for probe in followers:
+            probe.request()
+            # During an outage, it would only wait for the same server again.
+            if not has_outage:
+                probe.wait(until)
+            elif fresh:
+                assert probe.inspection is not None
+                probe.wait(clock.monotonic() + INSPECTION_WAIT_S + probe.inspection.outage_delay_s)
 
 
 def _make_probe(check: ServerCheck, lanes: Lanes) -> BackgroundProbe:

@@ -26,6 +26,7 @@ from coordination.health.probes import database_pings, store_pings
 from coordination.health.probes.attempt_inspection import AttemptInspection
 from coordination.health.probes.block_databases import BlockDatabases
 from coordination.health.probes.broker_check import BrokerConnection, WaitingTaskInspection
+from coordination.health.probes.commit_inspection import CommitInspection
 from coordination.health.probes.database_inspection import OutboxInspection, PostgreSQLInspection
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.probes.key_inspection import KeyInspection
@@ -52,6 +53,9 @@ def configured_checks() -> list[ServerCheck]:
     """Return the checks of the project's databases, stores, caches and broker. Does no I/O."""
     settings = conf.current()
     checks = [*_database_checks(settings), *_store_checks(settings), *_cache_checks()]
+    inspections = [check.inspection for check in checks]
+    databases = [each for each in inspections if isinstance(each, PostgreSQLInspection)]
+    checks.append(ServerCheck(None, inspection=CommitInspection(databases)))
     if application.has_broker():
         broker = BrokerConnection(current_app._get_current_object())  # type: ignore[attr-defined]
         server = ServerUse(cause=Cause.BROKER_UNREACHABLE, address=broker.address)

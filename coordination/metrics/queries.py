@@ -16,7 +16,7 @@ from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
-from coordination.health.api import read_health
+from coordination.health.api import read_health, unfinished_commits
 from coordination.health.types import Health
 from coordination.observing import metric_totals
 from coordination.observing.cursors import FEED_CURSOR
@@ -186,10 +186,11 @@ def read() -> MetricsSnapshot:
     rows: Iterator[list[tuple[Any, ...]]] = iter([reply.rows for reply in replies])
     heartbeats = _read_heartbeats()
     running = [last.report for last in heartbeats or () if not last.is_silent]
+    health = read_health()
     return MetricsSnapshot(
-        health=read_health(),
+        health=health,
         totals=dict(next(rows)),
-        unfinished=UnfinishedTransactionMetrics(*next(rows)[0]),
+        unfinished=_with_commits(UnfinishedTransactionMetrics(*next(rows)[0])),
         silent_s=next((row[0] for row in next(rows)), None),
         verdicts=tuple(
             VerdictMetrics(name, violations, VerdictState(state).after(age_s, period=period_s))
@@ -200,6 +201,27 @@ def read() -> MetricsSnapshot:
         caches=tuple(CacheMetrics(*row) for row in next(rows)),
         workers=None if heartbeats is None else _count_workers(heartbeats),
         task_workers=[report for report in running if report.kind is ProcessKind.PERFORM],
+    )
+
+
+def _with_commits(stored: UnfinishedTransactionMetrics) -> UnfinishedTransactionMetrics:
+    """Add the commits of blocks, which the coordinator knows only once they have ended."""
+    commits = unfinished_commits()
+    if not commits:
+        return stored
+    limits = conf.current().transactions
+    ages_s = [commit.age_ms / 1000 for commit in commits]
+    undecided_s = [commit.age_ms / 1000 for commit in commits if commit.outcome is None]
+    stuck = sum(
+        commit.is_stuck(stuck_ms=limits.stuck_ms, late_ms=limits.resend_after_ms)
+        for commit in commits
+    )
+    return stored._replace(
+        total=stored.total + len(commits),
+        oldest_s=max([stored.oldest_s or 0, *ages_s]),
+        in_doubt=stored.in_doubt + len(undecided_s),
+        in_doubt_s=max([stored.in_doubt_s or 0, *undecided_s]),
+        stuck=stored.stuck + stuck,
     )
 
 

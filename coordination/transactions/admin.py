@@ -2,11 +2,13 @@
 
 from typing import TYPE_CHECKING, Any
 
-from django.contrib import admin
+from django.contrib import admin, messages
+from django.contrib.admin.utils import unquote
 from django.db.models import Q, QuerySet
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import reverse
+from django.utils.translation import get_language, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
-from django.utils.translation import ngettext_lazy
 
 from coordination import conf
 from coordination.admin_base.columns import AdminColumns
@@ -206,6 +208,37 @@ class TransactionAdmin(InterventionAdmin):
     date_hierarchy = "created_at"
     window_column = "created_at"
     inlines = (BranchInline,)
+
+    def changelist_view(
+        self, request: HttpRequest, extra_context: dict[str, Any] | None = None
+    ) -> HttpResponse:
+        """Render the list. A search for a gid also finds a block's commit that has no row yet."""
+        self._report_if_live(request, request.GET.get("q", "").strip())
+        return super().changelist_view(request, extra_context)
+
+    def change_view(
+        self, request: HttpRequest, object_id: str, *args: Any, **kwargs: Any
+    ) -> HttpResponse:
+        """Render a transaction's page, or say in the list why it has none yet."""
+        if self._report_if_live(request, unquote(object_id)):
+            route = "admin:coordination_transaction_changelist"
+            return HttpResponseRedirect(reverse(route, current_app=self.admin_site.name))
+        return super().change_view(request, object_id, *args, **kwargs)
+
+    def _report_if_live(self, request: HttpRequest, gid: str) -> bool:
+        """Import a block's ended commit. Explain any other in a message, and return True."""
+        from coordination.transactions.deciding import lookup
+        from coordination.transactions.diagnostics.stuck_transactions import explain_commit
+
+        commit = lookup.find(gid) if self.has_view_permission(request) else None
+        if commit is None:
+            return False
+        explanation = explain_commit(commit, language=get_language())
+        details = filter(None, [explanation.next, *explanation.causes])
+        text = _("Transaction {gid} is not listed yet. It waits for: {details}.")
+        message = text.format(gid=gid, details="; ".join(details) or "concord run")
+        self.message_user(request, message, messages.WARNING)
+        return True
 
     def always_listed(self, search: str, using: str) -> Q:
         return _NEEDS_ATTENTION | Q(gid=search) | Q(key=search)

@@ -6,6 +6,7 @@ An operator's decision is proposed to the register, the write-once value that ho
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from coordination.admin_base.reasons import require_actor, require_reason
@@ -16,7 +17,9 @@ from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import is_gid
+from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.core.types import Outcome
+from coordination.transactions.deciding import interventions, lookup
 from coordination.transactions.errors import InDoubt
 from coordination.transactions.execution import action_runner
 from coordination.transactions.participants import breakers
@@ -79,7 +82,11 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
     ) as record:
         require_reason(reason)
         with atomic_blocks.outside_transaction(store().using):
-            unfinished = [snapshot for snapshot in store().snapshots(gids) if not snapshot.ended]
+            live = {gid: commit for gid in gids if (commit := lookup.find(gid))}
+            commits = [commit for commit in live.values() if not commit.has_ended]
+            interventions.retry(commits)
+            stored = store().snapshots(gid for gid in gids if gid not in live)
+            unfinished = [snapshot for snapshot in stored if not snapshot.ended]
             for snapshot in unfinished:
                 store().make_due(snapshot.gid)
                 _record_action(snapshot.gid, "retry", actor=actor, reason=reason)
@@ -87,8 +94,9 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
                     action_runner.advance(snapshot.gid, resend=True)
                 except InDoubt as error:  # its register is unreachable; continue with the others
                     logger.warning("Could not advance transaction %s: %s", snapshot.gid, error)
-        record.after = {"retried": len(unfinished)}
-        return len(unfinished)
+        retried = len(unfinished) + len(commits)
+        record.after = {"retried": retried}
+        return retried
 
 
 def retry_all_now(*, actor: str, reason: str) -> int:
@@ -101,7 +109,11 @@ def retry_all_now(*, actor: str, reason: str) -> int:
     ) as record:
         require_reason(reason)
         breakers.reset_all(store().using)
-        done, after = 0, ""
+        commits = lookup.unfinished()
+        interventions.retry(commits)
+        done = len(commits)
+        record.after = {"retried": done}
+        after = ""
         while gids := store().unfinished(after=after, limit=RETRY_BATCH_SIZE):
             done += retry_now(gids, actor=actor, reason=reason)
             after, record.after = gids[-1], {"retried": done}
@@ -139,6 +151,10 @@ def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
 
 def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolution:
     full_reason = f"resolved by {actor}: {reason}"
+    if (commit := lookup.find(gid)) is not None:
+        decided = interventions.decide(commit, requested, reason=full_reason)
+        assert decided.outcome is not None
+        return Resolution(gid=gid, outcome=decided.outcome, changed=decided.decided_now)
     status = (
         action_runner.decide(gid, requested, reason=full_reason, force=True, by=actor)
         if is_gid(gid)
@@ -187,6 +203,12 @@ def mark_done_by_hand(gid: str, *, branch: int, actor: str, reason: str) -> None
         require_actor(actor)
         require_reason(reason)
         with atomic_blocks.outside_transaction(store().using):
+            if lookup.find(gid) is not None:
+                raise InvalidArgument(
+                    f"transaction {gid} has no compensation, confirm or cancel to do by hand. "
+                    f"`concord resolve {gid} --explain` shows what it waits for.",
+                    name=gid,
+                )
             snapshots = store().snapshots([gid]) if is_gid(gid) else []
             chosen = [each for one in snapshots for each in one.branches if each.seq == branch]
             if not chosen:
@@ -214,7 +236,8 @@ def acknowledge(gid: str, *, actor: str, reason: str) -> int:
     ) as record:
         require_actor(actor)
         require_reason(reason)
-        status = store().status(gid) if is_gid(gid) else None
+        is_stored = is_gid(gid) and lookup.find(gid) is None
+        status = store().status(gid) if is_stored else None
         if status is None or not status.ended:
             raise InvalidArgument(
                 f"{short_repr(gid)} cannot be acknowledged: the transaction is unknown or has not "
@@ -244,6 +267,9 @@ def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
     finished. The operator must choose `outcome`, because the stored outcome was lost too. A hold
     can only be released, because the message or amount to apply was in the lost rows.
 
+    This also finishes a block's commit whose deciding database is gone or was replaced, unless a
+    record in any database contradicts `outcome`.
+
     Raises InvalidArgument if the transaction still has a row, if `reason` is missing, or for a
     commit of a transaction that has holds.
     """
@@ -257,13 +283,16 @@ def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
     ) as record:
         require_reason(reason)
         requested = _parse_outcome(outcome)
-        if store().status(gid) is not None:
+        if (commit := lookup.find(gid)) is not None:
+            ended = interventions.force(commit, requested)
+        elif store().status(gid) is None:
+            ended = _finish_orphan(gid, requested, _list_open_work(), actor=actor, reason=reason)
+        else:
             raise InvalidArgument(
                 f"transaction {gid} still has its row in the coordinator's database, so it is "
                 "not an orphan; use resolve(), or leave out --orphan.",
                 name=gid,
             )
-        ended = _finish_orphan(gid, requested, _list_open_work(), actor=actor, reason=reason)
         record.after = {"outcome": requested, "ended": ended}
         return ended
 
@@ -394,6 +423,7 @@ def resolve_orphans(*, actor: str, reason: str) -> list[OrphanResolution]:
             for gid, branch in sorted(branch_by_gid.items())
             if store().status(gid) is None
         ]
+        resolved += [_finish_from_record(commit) for commit in lookup.unfinished() if commit.lost]
         record.after = {
             each.gid: {"outcome": each.outcome, "ended": each.ended} for each in resolved
         }
@@ -415,6 +445,22 @@ def _finish_from_evidence(
         except CoordinationError as error:
             outcome, because = None, str(error)
     return OrphanResolution(gid=gid, outcome=outcome, ended=ended, because=because)
+
+
+def _finish_from_record(commit: LiveCommit) -> OrphanResolution:
+    """Finish a block's commit that has lost a database, if another one shows its outcome."""
+    unchanged = partial(OrphanResolution, gid=commit.gid, outcome=None, ended=0)
+    if commit.outcome is None:  # the original database may still exist, and may have committed
+        return unchanged(
+            because=f"database {commit.decider.alias!r} was removed or replaced, and no record "
+            "shows the outcome; pass the gid, and --commit or --abort"
+        )
+    try:
+        ended = interventions.force(commit, commit.outcome)
+    except CoordinationError as error:
+        return unchanged(because=str(error))
+    because = f"a record shows that it was {commit.outcome}"
+    return OrphanResolution(gid=commit.gid, outcome=commit.outcome, ended=ended, because=because)
 
 
 def _record_action(gid: str, action: str, *, actor: str, reason: str, **more: int) -> None:

@@ -25,7 +25,7 @@ from coordination.transactions.stores import encrypted_values
 from coordination.transactions.stores.tables import Barrier, Branch, Transaction, Witness
 
 PREPARED = """
-SELECT gid FROM pg_prepared_xacts WHERE database = current_database() AND starts_with(gid, 'cc:')"""
+SELECT gid FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^c[cd]:'"""
 PREPARED_WAIT_S, PREPARED_POLL_S = 5.0, 0.05
 """How long a scan waits for the branches that are prepared when it starts, and how it polls."""
 

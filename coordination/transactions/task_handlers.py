@@ -14,8 +14,10 @@ from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import is_gid
 from coordination.security.redaction import redact
 from coordination.transactions.api import distributed_transaction
+from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.core.steps import Step
-from coordination.transactions.core.types import TransactionStatus
+from coordination.transactions.core.types import Outcome, TransactionStatus
+from coordination.transactions.deciding import interventions, lookup
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation
 from coordination.transactions.execution import action_runner
@@ -93,7 +95,7 @@ def _require_in_scope(participant: str, args: dict[str, Any]) -> None:
         callers.require_name(declared["dead_letter"])
 
 
-def _is_out_of_scope(gid: str) -> bool:
+def _is_out_of_scope(gid: str, commit: LiveCommit | None) -> bool:
     """Return whether the calling service lacks permission to use the transaction `gid`.
 
     `SIGNING["CALLERS"]` lists the transaction names that each service may use.
@@ -101,7 +103,9 @@ def _is_out_of_scope(gid: str) -> bool:
     if callers.scope() is None:
         return False
     using, name = store().using, None
-    if is_gid(gid):
+    if commit is not None:
+        name = commit.name
+    elif is_gid(gid):
         with translate_connection_errors(using):
             rows = Transaction.objects.using(using).filter(gid=gid)
             name = rows.values_list("name", flat=True).first()
@@ -116,19 +120,24 @@ def transaction_status(gid: str, *, results: bool = False) -> dict[str, Any]:
     Raises InvalidArgument if the transaction is unknown, and NotPermitted if `SIGNING["CALLERS"]`
     does not allow the calling service to use the transaction's name.
     """
-    if _is_out_of_scope(gid):
+    commit = lookup.find(gid)
+    if _is_out_of_scope(gid, commit):
         raise NotPermitted(
             f"Caller {callers.signer()!r} may not read transaction {gid}, because the "
             "transaction's name matches none of the caller's NAMES in COORDINATION['SIGNING']."
         )
-    response = _status_response(
-        gid, _require_known(gid, store().status(gid) if is_gid(gid) else None)
-    )
-    waits = _waits_response(stuck_transactions.explain_transaction(gid))
+    if commit is None:
+        status = _require_known(gid, store().status(gid) if is_gid(gid) else None)
+        explanation = stuck_transactions.explain_transaction(gid)
+    else:
+        status = commit.status
+        explanation = stuck_transactions.explain_commit(commit)
+    response = _status_response(gid, status) | {"waits": _waits_response(explanation)}
     if not results:
-        return response | {"waits": waits}
-    is_committed = response["outcome"] == "committed"
-    return response | {"waits": waits, "results": _results_response(gid) if is_committed else None}
+        return response
+    if status.outcome is not Outcome.COMMITTED:
+        return response | {"results": None}
+    return response | {"results": [None] * len(commit.parts) if commit else _results_response(gid)}
 
 
 def _results_response(gid: str) -> list[Any]:
@@ -165,17 +174,20 @@ def cancel_transaction(
     """
     if not isinstance(reason, str):
         raise InvalidArgument(f"reason must be a str, not {short_repr(reason)}.")
-    if not _is_out_of_scope(gid):
-        return _cancel(gid, reason)
+    commit = lookup.find(gid)
+    if not _is_out_of_scope(gid, commit):
+        return _cancel(gid, commit, reason)
     action, actor = Action.RESOLVE_TRANSACTION, callers.signer()
     with intervention(action, object="transaction", name=gid, actor=actor, reason=reason) as record:
         callers.require_action(action)
-        response = _cancel(gid, f"resolved by {actor}: {reason}")
+        response = _cancel(gid, commit, f"resolved by {actor}: {reason}")
         record.after = {"outcome": response["outcome"]}
     return response
 
 
-def _cancel(gid: str, reason: str) -> dict[str, Any]:
+def _cancel(gid: str, commit: LiveCommit | None, reason: str) -> dict[str, Any]:
+    if commit is not None:
+        return _status_response(gid, interventions.decide(commit, Outcome.ABORTED, reason=reason))
     status = action_runner.cancel(gid, reason=reason) if is_gid(gid) else None
     return _status_response(gid, _require_known(gid, status))
 

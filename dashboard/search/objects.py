@@ -20,9 +20,10 @@ from coordination.caches.observe.records import CacheRecord
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError
 from coordination.health.records import Incident
-from coordination.kernel.transaction_ids import is_gid, parse_branch_gid
+from coordination.kernel.transaction_ids import is_gid
 from coordination.queues.observe.records import QueueRecord
 from coordination.runtime.retry import RetryBackoff
+from coordination.transactions.core import prepared_names
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.workers.heartbeat_store import get_heartbeat_store
 
@@ -155,7 +156,7 @@ def _transactions(search: ObjectSearch, limit: int) -> Iterator[SearchResult]:
     """Find transactions by gid, branch id, part of a gid or idempotency key."""
     text = search.text
     part = text.lower().lstrip("….")
-    gid = branch[0] if (branch := parse_branch_gid(part)) else part
+    gid = prepared_names.gid_of(part) or part
     records: QuerySet[TransactionRecord]
     if is_gid(gid):
         records = TransactionRecord.objects.using(records_alias()).filter(gid=gid)
@@ -164,7 +165,10 @@ def _transactions(search: ObjectSearch, limit: int) -> Iterator[SearchResult]:
         records = search.covered(transaction_queries.WINDOW, "-begun_at").filter(
             Q(key=text) | by_part
         )
-    for found, name, key in records.values_list("gid", "name", "key")[:limit]:
+    rows = list(records.values_list("gid", "name", "key")[:limit])
+    if not rows and is_gid(gid) and (block := transaction_queries.diagnose_block(gid)):
+        rows = [(gid, block[0].name, None)]
+    for found, name, key in rows:
         is_tail = _ID_TAIL.fullmatch(part) is not None and found.endswith(part)
         yield SearchResult(
             kind=_("Transaction"),

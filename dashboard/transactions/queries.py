@@ -14,9 +14,13 @@ from typing import Final, Self
 
 from django.db.models import BooleanField, Case, F, Func, Q, QuerySet, TextField, Value, When
 from django.db.models.functions import Cast
+from django.utils.translation import get_language
 
 from coordination import conf
+from coordination.exceptions import InvalidArgument
 from coordination.transactions.core.types import Mode
+from coordination.transactions.diagnostics import stuck_transactions
+from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.stores.tables import Transaction
 
@@ -87,6 +91,15 @@ def get_row(gid: str) -> TransactionDisplayRow | None:
     """Return a transaction's row, or None if the observer has not recorded the transaction."""
     row = TransactionRecord.objects.using(records_alias()).filter(gid=gid).values(*_COLUMNS).first()
     return None if row is None else TransactionDisplayRow.from_record(row)
+
+
+def diagnose_block(gid: str) -> tuple[TransactionProgress, Explanation] | None:
+    """Return the current state of a block's commit, or None if `gid` names no such commit."""
+    try:
+        progress, explanation = stuck_transactions.diagnose(gid, language=get_language())
+    except InvalidArgument:
+        return None
+    return (progress, explanation) if progress.is_plain_block else None
 
 
 def get_rows(gids: list[str]) -> dict[str, TransactionDisplayRow]:

@@ -17,7 +17,7 @@ from coordination.connections.django_db.database import StatementError
 from coordination.exceptions import CoordinationError
 from coordination.security.encryption import HIDDEN
 from coordination.transactions import actions
-from coordination.transactions.core.types import BranchSnapshot
+from coordination.transactions.core.types import BranchSnapshot, Outcome
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
 from coordination.transactions.recovery import manual_steps, uncertain_pivots
@@ -47,7 +47,7 @@ from ..web.actions import (
 from ..web.page import render_page
 from ..web.permissions import viewer_required
 from .branch_rows import TransactionBranchRow
-from .queries import LIST, get_row, get_rows
+from .queries import LIST, diagnose_block, get_row, get_rows
 from .rows import (
     TRANSACTION_GRAMMAR,
     TRANSACTION_STATES,
@@ -64,7 +64,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
     """Render a transaction's page."""
     row, events = get_row(gid), event_queries.transaction_events(gid)
     if row is None:
-        raise Http404(_("No transaction {gid} was found.").format(gid=gid))
+        return _unrecorded_commit(request, gid)
     freshness = read_freshness()
     now, progress = freshness.as_of_ms, _progress(row)
     outcome = row.outcome or (progress.outcome if progress else None)
@@ -112,6 +112,46 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
         commit_disabled_reason=_commit_disabled_reason(row),
         awaits_own_commit=_awaits_own_commit(row),
     )
+
+
+def _unrecorded_commit(request: HttpRequest, gid: str) -> HttpResponse:
+    """Render a block's commit from its live state. The observer records only ended ones."""
+    found = diagnose_block(gid)
+    if found is None:
+        raise Http404(_("No transaction {gid} was found.").format(gid=gid))
+    commit, explanation = found
+    finished = _("The transaction has already finished") if commit.ended else ""
+    return render_page(
+        request,
+        "commit.html",
+        title=confirmation_text(gid),
+        current="transactions",
+        crumbs=[(_("Transactions"), reverse_page("transactions"))],
+        data={},
+        commit=commit,
+        row={"gid": gid, "ended_ms": None},
+        state=_state_of(commit, explanation),
+        databases=[branch.using for branch in commit.branches],
+        applied=sum(branch.ended for branch in commit.branches),
+        explanation=explanation if explanation.next else None,
+        manual_steps=[],
+        disabled_reasons={
+            "act": disabled_reason(request, Action.RETRY_ALL_TRANSACTIONS, finished),
+            "retry": disabled_reason(request, Action.RETRY_TRANSACTION, finished),
+        },
+    )
+
+
+def _state_of(commit: TransactionProgress, explanation: Explanation) -> TransactionDisplayState:
+    if commit.outcome is None:
+        return TransactionDisplayState.IN_DOUBT
+    if commit.heuristic or (commit.ended and explanation.stuck):
+        return TransactionDisplayState.HEURISTIC
+    if commit.ended:
+        return TransactionDisplayState(commit.outcome.value)
+    if commit.outcome is Outcome.COMMITTED:
+        return TransactionDisplayState.APPLYING
+    return TransactionDisplayState.UNDOING
 
 
 @require_safe

@@ -27,7 +27,7 @@ SELECT count(*),
 
 _PREPARED = """
 SELECT count(*) FROM pg_prepared_xacts
- WHERE database = current_database() AND gid LIKE 'cc:%'
+ WHERE database = current_database() AND gid ~ '^c[cd]:'
 """
 
 

@@ -29,8 +29,10 @@ from coordination.health.sql import sql_ago, sql_ms
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.routers import CoordinationRouter
 from coordination.runtime import clock
+from coordination.transactions.core import branch_names
 
 OUTBOX_ROWS_MAX: Final = 10_000
+OLD_BRANCH_MS: Final = 1_000
 OTHER_DATABASES_S: Final = 15.0
 """How often a database is inspected in which Concord has at most an outbox."""
 _INBOX_OBJECTS: Final = frozenset({"concord_inbox", "concord_inbox_claim"})
@@ -82,6 +84,9 @@ SELECT json_build_object(
         FROM locks JOIN sessions USING (pid)
         WHERE virtualxid = virtualtransaction AND (%s::int > 0 OR EXISTS (TABLE waiters))) AS x),
     'dead_rows', ({vacuum_queries.DEAD_ROWS}),
+    'has_old_branches', EXISTS (SELECT FROM pg_prepared_xacts
+        WHERE database = current_database() AND starts_with(gid, '{branch_names.PREFIX}')
+            AND prepared < {sql_ago(OLD_BRANCH_MS)}),
     'has_marks', to_regclass('concord_store_mark') IS NOT NULL,
     'has_outbox', has_table_privilege(to_regclass('concord_outbox'), 'SELECT')
         AND NOT current_setting('transaction_read_only')::bool
@@ -113,6 +118,8 @@ class PostgreSQLInspection(Inspection):
     ) -> None:
         super().__init__()
         self._alias, self._pool, self._is_used = alias, pool, is_used
+        self.has_old_branches = False
+        """Whether a branch of a block's commit has been prepared for `OLD_BRANCH_MS`."""
         self._has_inbox = has_inbox
         self._blockers = BlockerWatch()
         self._vacuum = VacuumWatch(alias)
@@ -123,10 +130,16 @@ class PostgreSQLInspection(Inspection):
         if not is_used:
             self.every_s = OTHER_DATABASES_S
 
+    @property
+    def alias(self) -> str:
+        """The database's alias."""
+        return self._alias
+
     def _find(self) -> Iterator[RawProblem]:
         watched = (len(self._blockers),)
         row = self._pool.value(_CATALOGS, watched, deadline_ms=DEADLINE_MS)
         now_ms = clock.time_ms()
+        self.has_old_branches = row["has_old_branches"]
         if row["has_outbox"]:
             with suppress(StoreUnavailable):  # such as a column that a pending migration adds
                 rows: Sequence[Any] = self._pool.rows(_OUTBOX, deadline_ms=DEADLINE_MS)

@@ -23,6 +23,8 @@ class Inspection(ABC):
     every_s = 5.0
     follows_servers = False
     """Whether it starts after the servers' checks, so that it can reuse a pooled connection."""
+    outage_delay_s = 0.0
+    """How much longer a follower takes, if it has findings even while a server is silent."""
     rechecks_findings = True
     """False if a finding already proves that its problem has lasted."""
 

@@ -11,7 +11,7 @@ from coordination.health.causes import Cause, HealthStatus
 from coordination.health.findings import ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command
-from coordination.kernel.transaction_ids import parse_branch_gid
+from coordination.transactions.core import prepared_names
 from coordination.translatable import Text, join_sentences
 
 _SHOWN: Final = ("kind", "name", "user", "application", "database", "age_ms", "transactions")
@@ -97,9 +97,9 @@ def _describe_holder(alias: str, params: Params) -> ProblemDescription:
     owner = ", ".join(filter(None, (params.get("user"), params.get("application"))))
     harm = _("About {count:,} dead rows cannot be removed, so tables grow and calls get slower.")
     command = ""
-    if branch := parse_branch_gid(name):
+    if gid := prepared_names.gid_of(name):
         fix = _("It is a branch of a Concord transaction. Resolve it in the project that began it.")
-        command = concord_command("resolve", branch[0], "--explain")
+        command = concord_command("resolve", gid, "--explain")
     return ProblemDescription(
         format_lazy(_("Vacuum is held back in the database {name}"), name=alias),
         join_sentences(

@@ -12,10 +12,13 @@ from django.core.management.base import CommandError
 from coordination.admin_base.reasons import require_reason
 from coordination.audit.actions import Action
 from coordination.audit.api import record_refusal, system_user
+from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
 from coordination.management.command_origin import command_origin
 from coordination.transactions import operations
 from coordination.transactions.core.types import Outcome
+from coordination.transactions.deciding import lookup
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.recovery import manual_steps, open_holds, orphans
 from coordination.transactions.stores.backends import store
@@ -67,13 +70,14 @@ def add_arguments(parser: ArgumentParser) -> None:
     actions.add_argument(
         "--explain",
         action="store_true",
-        help="Show what the transaction is waiting for. Changes nothing.",
+        help="Show the transaction's outcome, and what it is waiting for. Changes nothing.",
     )
     parser.add_argument(
         "--orphan",
         action="store_true",
-        help="Finish the branches of a transaction whose row was lost. Without a gid, finish all "
-        "such transactions, each with the outcome of its already finished branches.",
+        help="Finish the branches of a transaction whose row or deciding database was lost. "
+        "Without a gid, finish all such transactions, each with the outcome of its already "
+        "finished branches.",
     )
     parser.add_argument(
         "--reason", default="", help="Reason to record in the history (at least ten characters)."
@@ -109,9 +113,33 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
         )
         return {"orphans": [asdict(each) for each in resolved]}
     if gid is None:
-        held, unreachable = open_holds.list_holds()
-        return {"in_doubt": in_doubt(), "held": holds(held), "unseen": [*map(list, unreachable)]}
+        return _listing()
     return _act_on(gid, actor, options)
+
+
+def _listing() -> dict[str, Any]:
+    of_blocks = [
+        {
+            "branch": part.prepared_as,
+            "gid": commit.gid,
+            "database": part.alias,
+            "prepared_s": round(commit.age_ms / 1000, 1),
+            "outcome": commit.outcome,
+            "row": not commit.lost,
+            "waits_for": [other.alias for other in commit.in_the_way],
+        }
+        for commit in lookup.unfinished()
+        for part in commit.prepared
+    ]
+    try:
+        held, unreachable = open_holds.list_holds()
+        unseen = [*map(list, unreachable)]
+        return {"in_doubt": in_doubt() + of_blocks, "held": holds(held), "unseen": unseen}
+    except DATABASE_ERRORS as error:
+        if not of_blocks:
+            raise
+        # An outage is the usual reason why those branches are still prepared.
+        return {"in_doubt": of_blocks, "held": [], "unseen": [], "incomplete": one_line(error)}
 
 
 def _act_on(gid: str, actor: str, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -126,10 +154,12 @@ def _act_on(gid: str, actor: str, options: Mapping[str, Any]) -> dict[str, Any]:
         )
         return {"gid": gid, "retried": count}
     if options["explain"]:
-        explanation = stuck_transactions.explain_transaction(gid)
-        steps = {each.seq: each.participant for each in manual_steps.candidates(gid)}
+        progress, explanation = stuck_transactions.diagnose(gid)
+        candidates = [] if progress.is_plain_block else manual_steps.candidates(gid)
+        steps = {each.seq: each.participant for each in candidates}
         return {
             "gid": gid,
+            "outcome": progress.outcome,
             "waits": explanation.sentence,
             "holds_up": [r.sentence for r in explanation.radius],
         } | ({"can_be_done_by_hand": steps} if steps else {})
@@ -226,6 +256,8 @@ def _as_text(result: dict[str, Any]) -> str:
             for each in result["orphans"]
         ]
         return "\n".join(lines) or "No orphaned branches were found."
+    if "waits" in result:
+        result = result | {"outcome": result["outcome"] or "not known yet"}
     if "in_doubt" not in result:
         return "\n".join(f"{key}: {value}" for key, value in result.items())
     lines = [
@@ -239,8 +271,12 @@ def _as_text(result: dict[str, Any]) -> str:
         for each in result["held"]
     ]
     lines += [f"store {alias} is unreachable: {reason}" for alias, reason in result["unseen"]]
+    if "incomplete" in result:
+        lines.append(f"Other branches could not be listed: {result['incomplete']}")
     return "\n".join(lines) or "No branches are in doubt."
 
 
 def _outcome_text(each: Mapping[str, Any]) -> str:
+    if aliases := each.get("waits_for"):
+        return f"{each['outcome'] or 'outcome unknown'}, waits for database {', '.join(aliases)}"
     return str(each["outcome"] or ("undecided" if each["row"] else NO_ROW))

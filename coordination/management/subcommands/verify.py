@@ -21,6 +21,7 @@ from coordination.observing.dropped_events import recently_dropped
 from coordination.observing.guarantee_checks.replay import ReplayResult
 from coordination.queues.observe.replay import replay as replay_queues
 from coordination.queues.stores import backends
+from coordination.transactions.deciding import importing, lookup
 from coordination.transactions.observe import audit_queries
 from coordination.transactions.observe.checker import AtomicityFinding, CompletedTransaction
 from coordination.transactions.observe.verifier import AtomicityVerifier
@@ -116,7 +117,8 @@ def _pages(gids: list[str] | None) -> Iterator[list[CompletedTransaction]]:
     settings = conf.current().transactions
     using, within_ms = settings.using, settings.retention_ms
     if gids is not None:
-        known = audit_queries.named(using, gids, within_ms=within_ms)
+        stored = [gid for gid in gids if lookup.find(gid) is None]
+        known = audit_queries.named(using, stored, within_ms=within_ms)
         missing = sorted(set(gids) - {transaction.gid for transaction in known})
         if missing:
             raise CommandError(
@@ -125,6 +127,7 @@ def _pages(gids: list[str] | None) -> Iterator[list[CompletedTransaction]]:
             )
         yield known
         return
+    importing.import_all()
     after = ""
     while page := audit_queries.page(using, after=after, limit=PAGE, within_ms=within_ms):
         yield page

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 from django.utils.translation import gettext as _
 
-from coordination.kernel.transaction_ids import parse_branch_gid
 from coordination.security.redaction import redact_text
+from coordination.transactions.core import prepared_names
 
 QUERY_CHARS = 300
 # Takes branch gids and, for each, the holder that its last error names. It follows the waiters to
@@ -75,8 +75,7 @@ class LockHolder:
     @property
     def gid(self) -> str:
         """The distributed transaction of a prepared branch, or "" for any other holder."""
-        parsed = parse_branch_gid(self.prepared_gid)
-        return parsed[0] if parsed else ""
+        return prepared_names.gid_of(self.prepared_gid) or ""
 
     @property
     def label(self) -> str:

@@ -12,7 +12,15 @@ from django.utils.translation import gettext as _
 
 from coordination.kernel.transaction_ids import QuorumSpec, branch_gid
 from coordination.transactions.branches.lock_holders import LockHolder
-from coordination.transactions.core.types import ROW_REGISTER, Form, Mode, Outcome, Phase, Vote
+from coordination.transactions.core.types import (
+    BLOCK_PARTICIPANT,
+    ROW_REGISTER,
+    Form,
+    Mode,
+    Outcome,
+    Phase,
+    Vote,
+)
 
 NAMED_MAX = 3
 UNCONSUMED_MS = 2_000
@@ -119,6 +127,11 @@ class TransactionProgress:
     quorum: QuorumSpec | None = None
     is_pivot_uncertain: bool = False
     """Whether the deadline has passed, and an external pivot may have taken effect."""
+
+    @property
+    def is_plain_block(self) -> bool:
+        """Return whether this is the commit of a block that enlisted no participant."""
+        return all(branch.participant.startswith(BLOCK_PARTICIPANT) for branch in self.branches)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

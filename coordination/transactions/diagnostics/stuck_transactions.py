@@ -16,8 +16,10 @@ from coordination.exceptions import DecryptionFailed, InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import QuorumSpec, branch_gid, is_gid
 from coordination.security.redaction import redact_text
+from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.core.types import Form, Mode, Outcome, Vote
-from coordination.transactions.diagnostics import blocked_sessions
+from coordination.transactions.deciding import lookup
+from coordination.transactions.diagnostics import blocked_sessions, live_commits
 from coordination.transactions.diagnostics.explanation import (
     BlockingBranch,
     BranchProgress,
@@ -69,13 +71,35 @@ def explain_transaction(gid: str, *, language: str | None = None) -> Explanation
     The texts are in English unless `language` is given. Raises InvalidArgument if the transaction
     is unknown.
     """
+    return diagnose(gid, language=language)[1]
+
+
+def diagnose(gid: str, *, language: str | None = None) -> tuple[TransactionProgress, Explanation]:
+    """Return a transaction's state, and the result of `explain_transaction`."""
+    if (commit := lookup.find(gid)) is not None:
+        return live_commits.progress_of(commit), explain_commit(commit, language=language)
     matches = read([gid]) if is_gid(gid) else []
     if not matches:
         raise InvalidArgument(
             f"transaction {short_repr(gid)} is unknown: it was never begun, or was deleted after "
             "its retention period."
         )
-    return _explain(matches[0], language)
+    return matches[0], _explain(matches[0], language)
+
+
+def explain_commit(commit: LiveCommit, *, language: str | None = None) -> Explanation:
+    """Like `explain_transaction`, for a commit that `lookup` has found."""
+    settings = conf.current().transactions
+    with translation.override(language):
+        explanation = live_commits.explain(
+            commit, stuck_ms=settings.stuck_ms, resend_after_ms=settings.resend_after_ms
+        )
+    if not explanation.stuck:
+        return explanation
+    radius: list[BlockingBranch] = []
+    for part in commit.prepared:
+        radius += blocked_sessions.read(part.alias, [part.prepared_as])
+    return replace(explanation, radius=tuple(radius))
 
 
 def stuck(*, limit: int = 20) -> list[Explanation]:

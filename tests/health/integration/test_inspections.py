@@ -22,6 +22,7 @@ from coordination.management.subcommands import doctor
 from coordination.observing.records import Verdict
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.transactions.block import declarations
+from coordination.transactions.deciding import importing
 from coordination.transactions.stores.tables import Branch, Transaction
 from coordination.workers.heartbeat import ProcessHeartbeat
 from coordination.workers.types import ProcessKind, ProcessStatus
@@ -138,6 +139,7 @@ def test_an_unnamed_database_is_down_only_if_blocks_need_it(monkeypatch, evidenc
         with block:
             for using in block.aliases:
                 execute(using, "UPDATE ledger SET amount = 1")
+        importing.import_all()
     elif evidence == "decorator":
         block(problems)
     elif evidence == "incident":

@@ -6,7 +6,7 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from coordination.connections.django_db import patches
+from coordination.connections.django_db import patches, testcase
 from coordination.connections.django_db.deadlines import statement_deadline
 
 _existing_tables: set[tuple[str, str, str]] = set()
@@ -17,7 +17,8 @@ def writable_aliases() -> list[str]:
     aliases = []
     for using, options in connections.settings.items():
         with suppress(ImproperlyConfigured):  # its driver is missing, so nothing uses it
-            if connections[using].vendor and not options["TEST"].get("MIRROR"):
+            is_forbidden = testcase.forbids(connections[using])
+            if not is_forbidden and not options["TEST"].get("MIRROR"):
                 aliases.append(using)
     return aliases
 

@@ -1,6 +1,7 @@
 """Damages each guarantee behind Concord's back, and waits for the alarm that its row names."""
 
 import time
+from contextlib import nullcontext
 
 import pytest
 
@@ -27,13 +28,15 @@ def test_damage_raises_its_alarm_within_a_minute(row, traffic, request, tmp_path
         site.send("work")
         if row.way == "roll_back":
             site.store.back_up()
-            site.send("work")
+            if not row.is_before_import:
+                site.send("work")
         if traffic == "loaded":
             site.send("load")
         site.wait_until_compared()
         assert not site.alarms()
 
-        row.damage(site.store)
+        with site.unobserved_work() if row.is_before_import else nullcontext():
+            row.damage(site.store)
 
         damaged_at = time.monotonic()
         until(lambda: row.alarm in site.alarms(), row.alarm, within_s=60)

@@ -60,12 +60,13 @@ class CommitImporter:
     @property
     def must_poll(self) -> bool:
         """Return whether two databases could commit without a record in the coordinator's."""
-        return len(self._run.identities.keys() - {self._using}) > 1
+        return len(set(self._turns) - {self._using}) > 1
 
     def step(self) -> None:
         """Import a batch from each database that is due."""
-        visited = sorted(self._due.union(self._next_turns(), self._start_run()))
-        visited = [using for using in visited if using in self._turns]
+        failed = self.errors.keys() & self._turns
+        visited = sorted({*self._due, *failed, *self._next_turns()})
+        self._start_run()
         self._due = set()
         self.backlog_s = None
         # All identities come first, because a record may name a database by a former alias.
@@ -74,21 +75,21 @@ class CommitImporter:
 
     def is_unchanged(self) -> bool:
         """Poll the next databases during a rest. Return False if one needs a step."""
+        self._start_run()
         for using in self._next_turns():
-            if using != self._using and using in self._run.identities and self._has_work(using):
+            if using != self._using and self._has_work(using):
                 self._due.add(using)
         return self.is_settled
 
-    def _start_run(self) -> set[str]:
-        """Carry over the errors whose pause goes on, and return the aliases to try again."""
+    def _start_run(self) -> None:
+        """Carry over the identities, and the errors of the databases that are still skipped."""
         now = clock.monotonic()
-        retried = {using for using, at in self._retry_at.items() if at <= now}
         self._retry_at = {using: at for using, at in self._retry_at.items() if at > now}
         last = self._run
-        errors = {using: error for using, error in last.errors.items() if using not in retried}
+        errors = {using: error for using, error in last.errors.items() if using in self._retry_at}
+        # An alias that is not in DATABASES matters only while a record names it.
         needed = last.needed.intersection([*self._turns, *errors])
         self._run = ImportRun(identities=last.identities, errors=errors, needed=needed)
-        return retried
 
     def _next_turns(self) -> list[str]:
         count = max(VISITS_MIN, math.ceil(len(self._turns) / TURNS_MAX))

@@ -1,4 +1,4 @@
-"""The application whose state is damaged: `python -m tests.support.damage.client GUARANTEE`.
+"""The application whose state is damaged: `python -m tests.support.damage.client APPLICATION`.
 
 It reads commands from its input, and prints "done" after each. `work` changes the object "target",
 and `load` starts traffic on that object and on others, which goes on despite errors.
@@ -11,8 +11,10 @@ import traceback
 from itertools import count
 
 import django
+from django.apps import apps
 from django.conf import settings
 from django.core.cache import cache
+from django.db import close_old_connections
 
 import coordination
 from tests.support.waiting import pass_time
@@ -94,12 +96,21 @@ class Transactions:
         transaction.result(until="applied")
 
 
+class Blocks(Transactions):
+    def use(self, name):
+        close_old_connections()  # as a request does; a backup ends the sessions
+        with coordination.distributed_atomic("shop", "bank"):
+            for alias in ("shop", "bank"):
+                apps.get_model("orders.Entry").objects.using(alias).create(cents=1)
+
+
 APPLICATIONS = {
     "counter_history": Counters,
     "mutual_exclusion": Locks,
     "queue_balance": Queues,
     "cache_staleness": Caches,
     "atomicity": Transactions,
+    "blocks": Blocks,
 }
 
 
@@ -116,10 +127,10 @@ def load(application):
         pass_time(0.02)
 
 
-def main(guarantee):
+def main(name):
     _store()["OPTIONS"] = {"DEADLINE": 20}
     django.setup()
-    application = APPLICATIONS[guarantee]()
+    application = APPLICATIONS[name]()
     for command in sys.stdin:
         if command.strip() == "load":
             threading.Thread(target=load, args=[application], daemon=True).start()

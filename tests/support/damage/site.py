@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 from coordination.observing.guarantee_checks.comparisons import saved_comparisons
 from tests.support.damage import stores
 from tests.support.scratch_databases import migrated_template, scratch_database
+from tests.support.stack import frozen_process
 from tests.support.supervisor.projects import UserProject, in_background
 from tests.support.waiting import until
 
@@ -71,6 +72,7 @@ class Site(ExitStack):
         super().__init__()
         self._folder, self._verdict = folder, verdict
         self._databases, self._stores = {}, {}
+        self._application = verdict
 
     def start(self, kind, fixture):
         """Start the store, the observer and the client. `fixture` returns a fixture by name."""
@@ -81,10 +83,10 @@ class Site(ExitStack):
         project = _project(self._folder, **self._settings())
         environment = project.environment | {"DJANGO_SETTINGS_MODULE": "orders.settings"}
         observe = [sys.executable, "manage.py", "concord", "observe"]
-        self.enter_context(in_background(observe, self._folder, environment))
+        self._observer = self.enter_context(in_background(observe, self._folder, environment))
         self._client = self.enter_context(
             subprocess.Popen(
-                [sys.executable, "-m", "tests.support.damage.client", self._verdict],
+                [sys.executable, "-m", "tests.support.damage.client", self._application],
                 cwd=self._folder, env=environment, text=True,
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE,
             )
@@ -95,6 +97,13 @@ class Site(ExitStack):
     def send(self, command):
         print(command, file=self._client.stdin, flush=True)
         assert self._client.stdout.readline() == "done\n"
+
+    @contextmanager
+    def unobserved_work(self):
+        """Do work that the observer sees only after the block."""
+        with frozen_process(self._observer.process.pid):
+            self.send("work")
+            yield
 
     def verdict(self):
         query = (
@@ -158,6 +167,10 @@ class Site(ExitStack):
         if kind == "rabbitmq":
             self._stores["redis"] = self._add_redis().setting
             return self.enter_context(closing(stores.RabbitMQ(fixture("rabbitmq_url"))))
+        if kind.startswith("block_"):
+            self._application = "blocks"
+            decider = self._add_database("shop")
+            return decider if kind.startswith("block_decider") else self.bank
         tables = stores.StoreTables(self.coordinator)
         return {"postgresql": tables, "coordinator": self.coordinator, "participant": self.bank}[
             kind

@@ -25,6 +25,10 @@ class Row(NamedTuple):
     damage: Callable
     alarm: str
 
+    @property
+    def is_before_import(self):
+        return self.store.endswith("_unimported")
+
     def __str__(self):
         return f"{self.verdict}-{self.store}-{self.way}"
 
@@ -241,7 +245,7 @@ def prepare_again(database):
 FIRST_WITNESS = "branch_gid = (SELECT min(branch_gid) FROM concord_witness)"
 rows(
     ATOMICITY,
-    "participant",
+    "participant block_decider block_branch",
     change=(sql(f"UPDATE concord_witness SET kind = 'A' WHERE {FIRST_WITNESS}"), VIOLATED),
     delete=(sql(f"DELETE FROM concord_witness WHERE {FIRST_WITNESS}"), VIOLATED),
     duplicate=(prepare_again, VIOLATED),
@@ -266,4 +270,19 @@ rows(
     ),
     flush=(sql("DELETE FROM concord_branch; DELETE FROM concord_transaction"), LOST),
     roll_back=(ROLL_BACK, LOST),
+)
+
+
+# The commits of blocks before their import. A duplicate is a commit that only one database has.
+
+LAST_RECORD = "branch_gid = (SELECT max(branch_gid) FROM concord_commit)"
+OTHER_GID = "branch_gid = regexp_replace(branch_gid, '[0-9a-f]{16}', repeat('0', 16))"
+rows(
+    ATOMICITY,
+    "block_decider_unimported block_branch_unimported",
+    change=(sql(f"UPDATE concord_commit SET outcome = 'aborted' WHERE {LAST_RECORD}"), VIOLATED),
+    delete=(sql(f"DELETE FROM concord_commit WHERE {LAST_RECORD}"), VIOLATED),
+    duplicate=(duplicate_rows("concord_commit", LAST_RECORD, OTHER_GID), VIOLATED),
+    flush=(sql("DELETE FROM concord_commit; DELETE FROM orders_entry"), VIOLATED),
+    roll_back=(ROLL_BACK, VIOLATED),
 )

@@ -65,7 +65,7 @@ class ImportRun:
     errors: dict[str, str] = field(default_factory=dict)
     """By alias, for the databases that this round does not try again."""
     needed: set[str] = field(default_factory=set)
-    """The aliases on which the import of some record depends."""
+    """The aliases that unexpired records have named."""
     doubts: dict[str, str] = field(default_factory=dict)
     """By gid, why a commit that cannot be imported may be torn."""
     imported: int = 0
@@ -186,10 +186,8 @@ class ImportRun:
     def _write_coordinator(
         self, make_sql: Callable[[Sequence[EndedCommit]], str], commits: Sequence[EndedCommit]
     ) -> None:
-        coordinator = conf.current().transactions.using
-        self.needed.add(coordinator)
         if commits:
-            inbox.write(coordinator, make_sql(commits))
+            inbox.write(conf.current().transactions.using, make_sql(commits))
 
     def _move(self, *, copy: Mapping[str, set[str]], delete: Mapping[str, set[str]]) -> None:
         for alias in sorted({*copy, *delete} - self.errors.keys()):

@@ -162,6 +162,7 @@ class AtomicityAuditor:
         self._importer.step()
         if not self._databases:
             self._databases = self._known_databases()
+        self._databases |= self._importer.databases
         backing_off = self._backing_off()
         batch = audit_queries.unaudited(
             self._using, node=self._node, skip_databases=sorted(backing_off), limit=BATCH_MAX

@@ -43,6 +43,11 @@ class CommitImporter:
         """The age of the oldest commit that the last step had no room for."""
 
     @property
+    def databases(self) -> set[str]:
+        """Return the databases that records have named, also those of unfinished commits."""
+        return self._run.needed.intersection(self._turns)
+
+    @property
     def errors(self) -> dict[str, str]:
         """Return the error of each unreadable database that blocks are known to use."""
         return {using: error for using, error in self._run.errors.items() if self._is_used(using)}
@@ -135,4 +140,4 @@ class CommitImporter:
             self._retry_at.setdefault(using, now + RETRY_FACTOR * (now - started))
 
     def _is_used(self, using: str) -> bool:
-        return using in self._run.needed or using in conf.current().atomic_databases
+        return using in self._run.needed or using in (self._using, *conf.current().atomic_databases)

@@ -174,8 +174,9 @@ def test_importers_that_race_with_commits_store_each_once(monkeypatch):
 
 def test_stuck_commit_is_in_doubt_and_delays_no_other(monkeypatch):
     monkeypatch.setattr(importing, "PAGE", 1)
-    abandon(*BANKS, before="_apply")
-    gid = commit(*BANKS)
+    abandon(*ALIASES, before="_apply")
+    execute("bank_a", f"COMMIT PREPARED '{execute('bank_a', PREPARED)[0][0]}'")
+    gid = commit("default", "bank_a")  # a block in bank_b would finish the stuck commit
 
     evidence = audit().evidence
 

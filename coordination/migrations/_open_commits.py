@@ -29,7 +29,7 @@ from coordination.transactions.core.branch_names import BranchName
 from coordination.transactions.core.deciding import Member
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import importing, records, recovery
-from coordination.transactions.deciding.records import CommitDetails, Prepared
+from coordination.transactions.deciding.records import TABLE_LOCK, CommitDetails, Prepared
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 
 logger = logging.getLogger(__name__)
@@ -41,7 +41,6 @@ POLL_S = 0.2
 PAGE = 1_000
 IMPORT_PASSES = 3
 """A pass skips a database that is slow to reply, or whose own reverse has locked the table."""
-TABLE_LOCK = 0x636F_6E63_6F72_6475
 
 # The first insert adds a page to the index. Neither a rollback nor autovacuum removes it.
 _WAS_USED = "SELECT pg_indexes_size('concord_commit') > current_setting('block_size')::int"

@@ -191,8 +191,9 @@ def test_upgrade_from_0_5_and_the_way_back(site):
 
     old.start_roles()
     old.start_traffic()
-    new.stop()
     new.migrate("coordination", "0074")
+    new.serve()
+    new.stop()
     old.serve(50)
 
     site.check_outcome(old)

@@ -37,7 +37,7 @@ SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('synchronous_commit') = 'off' AND {records.HAS_STANDBYS}, {MAKE_DURABLE}"""  # noqa: S608
 # For a commit that one of the databases decides. The server ends the session of a frozen caller.
 _ANNOUNCE = """,
-    has_table_privilege(to_regclass('concord_commit'), 'INSERT'),
+    {can_record},
     to_regclass('concord_commit')::oid, pg_advisory_xact_lock({lock}),
     CASE WHEN pg_current_xact_id_if_assigned() IS NOT NULL
         THEN set_config('idle_in_transaction_session_timeout', '{idle_ms}', true) END"""
@@ -106,7 +106,9 @@ class Inspector:
             sql = _inspect_sql(role, resets_role=self._first_role is not None)
             if announced is not None:
                 lock = records.caller_lock(announced.gid, self._connection.alias)
-                sql += _ANNOUNCE.format(lock=lock, idle_ms=announced.idle_ms)
+                sql += _ANNOUNCE.format(
+                    can_record=records.CAN_RECORD, lock=lock, idle_ms=announced.idle_ms
+                )
                 if self._connection.connection not in _identity_by_session:
                     sql += f"; SELECT {records.IDENTITY}"
             self._query = PendingQuery(self._connection, sql.encode())

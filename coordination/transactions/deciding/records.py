@@ -29,6 +29,13 @@ IDENTITY = """left(encode(sha256(textsend(concat_ws(' ',
 
 The table's comment is random, and tells servers apart. `system_identifier` may be unreadable.
 """
+TABLE_LOCK = 0x636F_6E63_6F72_6475
+"""The advisory lock that commits share, and that `migrate` takes before it drops the table."""
+# `pg_relation_is_updatable` opens the table, so it notices a drop just before the lock was granted.
+CAN_RECORD = f"""CASE WHEN pg_try_advisory_xact_lock_shared({TABLE_LOCK})
+    THEN pg_relation_is_updatable(to_regclass('concord_commit'), false) > 0
+        AND has_table_privilege(to_regclass('concord_commit'), 'INSERT') END"""
+"""An SQL expression that is true if the table takes records until the transaction ends."""
 HAS_STANDBYS = "current_setting('synchronous_standby_names') <> ''"
 
 _INSERT = "INSERT INTO concord_commit (branch_gid, outcome, details, at)"

@@ -1,6 +1,8 @@
 """Reversing migration 0075 finishes the commits that need a database's records, or refuses."""
 
 import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from itertools import permutations
@@ -16,12 +18,14 @@ from coordination import conf, distributed_atomic
 from coordination.kernel.transaction_ids import GID_RANDOM_BYTES, make_gid
 from coordination.migrations import _open_commits
 from coordination.runtime import clock
+from coordination.transactions.block import decided_commit
 from coordination.transactions.core.branch_names import BranchName
 from coordination.transactions.core.deciding import Member
 from coordination.transactions.deciding import records
 from coordination.transactions.deciding.records import CommitDetails
 from tests.support.databases import ALIASES, PREPARED, replaced_database
 from tests.support.scratch_databases import migrated_template
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
@@ -96,7 +100,7 @@ def abandon(name, *, committed, aliases=ALIASES, node=None):
         unfinished = "ROLLBACK" if seq == 1 else f"PREPARE TRANSACTION '{branch}'"
         statements = [
             f"BEGIN; INSERT INTO effect VALUES ('{name}')",
-            f"SELECT pg_advisory_xact_lock_shared({_open_commits.TABLE_LOCK})",
+            f"SELECT pg_advisory_xact_lock_shared({records.TABLE_LOCK})",
             records.insert_sql(gid, seq, f"'{details.to_json()}'"),
             "COMMIT" if seq <= committed else unfinished,
         ]
@@ -199,4 +203,37 @@ def test_database_without_such_commits_needs_no_other():
     with unreachable("bank_b"):
         reverse("default")
 
+    assert not has_records_table("default")
+
+
+def test_reverse_waits_for_a_block_that_has_seen_the_table(monkeypatch):
+    is_paused = threading.Event()
+    may_continue = threading.Event()
+    waiters = """SELECT pid FROM pg_stat_activity
+        WHERE wait_event = 'advisory' AND datname = current_database()"""
+
+    def pause_once(failpoint):
+        if failpoint == "tx.begin.before" and not is_paused.is_set():
+            is_paused.set()
+            may_continue.wait(60)
+
+    def run_and_close(function, argument):
+        try:
+            function(argument)
+        finally:
+            connections.close_all()
+
+    migration_and_state()
+    monkeypatch.setattr(decided_commit, "hit", pause_once)
+    with ThreadPoolExecutor() as threads:
+        paused = threads.submit(run_and_close, commit, "paused")
+        assert is_paused.wait(60)
+        reversal = threads.submit(run_and_close, reverse, "default")
+        until(lambda: reversal.done() or sql("default", waiters))
+        commit("meanwhile")
+        may_continue.set()
+
+    paused.result()
+    reversal.result()
+    check_finished(["meanwhile", "paused"])
     assert not has_records_table("default")

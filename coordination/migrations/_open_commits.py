@@ -26,7 +26,7 @@ from coordination.migrations._lock_attempts import run_with_short_locks
 from coordination.runtime import clock
 from coordination.transactions.core import branch_names
 from coordination.transactions.core.branch_names import BranchName
-from coordination.transactions.core.deciding import Member
+from coordination.transactions.core.deciding import CommitMember
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import importing, records, recovery
 from coordination.transactions.deciding.records import TABLE_LOCK, CommitDetails, Prepared
@@ -205,7 +205,9 @@ def _delete_records(sessions: Sessions, *, using: str, identity: str) -> None:
                 )
 
 
-def _committed_records(sessions: Sessions, using: str) -> Iterator[dict[str, tuple[Member, ...]]]:
+def _committed_records(
+    sessions: Sessions, using: str
+) -> Iterator[dict[str, tuple[CommitMember, ...]]]:
     """Yield pages that map a record's key to the members of its commit."""
     after = ""
     while True:

@@ -32,7 +32,7 @@ from coordination.transactions.block.refusals import with_advice
 from coordination.transactions.client import hook_runner
 from coordination.transactions.core import branch_names, deciding
 from coordination.transactions.core.branch_names import BranchName
-from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, Member
+from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, CommitMember
 from coordination.transactions.core.types import Outcome, Protocol
 from coordination.transactions.deciding import pruning, records, recovery
 from coordination.transactions.deciding.records import CommitDetails
@@ -109,7 +109,9 @@ class DecidedCommit:
         by_alias = {each.alias: each for each in written}
         members = deciding.in_commit_order(
             [
-                Member(alias=each.alias, identity=status.identity, has_messages=each.has_messages)
+                CommitMember(
+                    alias=each.alias, identity=status.identity, has_messages=each.has_messages
+                )
                 for each, status in written.items()
             ],
             unable=[each.alias for each, status in written.items() if not status.can_prepare],

@@ -18,7 +18,7 @@ DECIDER_SEQ = 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Member:
+class CommitMember:
     """A written database."""
 
     alias: str
@@ -50,11 +50,11 @@ _FINISHED = (BranchState.COMMITTED, BranchState.ABSENT)
 
 
 def in_commit_order(
-    members: Sequence[Member], *, unable: Collection[str], coordinator: str
-) -> list[Member]:
+    members: Sequence[CommitMember], *, unable: Collection[str], coordinator: str
+) -> list[CommitMember]:
     """Put the decider first and the messages last. `unable` has the aliases that cannot prepare."""
 
-    def rank(member: Member) -> tuple[bool, bool, bool]:
+    def rank(member: CommitMember) -> tuple[bool, bool, bool]:
         return member.alias not in unable, member.has_messages, member.alias != coordinator
 
     return sorted(members, key=rank)

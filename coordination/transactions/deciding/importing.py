@@ -21,7 +21,7 @@ from coordination.connections.django_db.introspection import writable_aliases
 from coordination.failpoints import hit
 from coordination.kernel.transaction_ids import is_gid
 from coordination.transactions.core import importing as rules
-from coordination.transactions.core.deciding import DECIDER_SEQ, Member
+from coordination.transactions.core.deciding import DECIDER_SEQ, CommitMember
 from coordination.transactions.core.importing import CommitState, ImportStep
 from coordination.transactions.deciding import imported_rows, inbox, records
 from coordination.transactions.deciding.imported_rows import EndedCommit
@@ -134,7 +134,7 @@ class ImportRun:
             else:
                 yield replace(details, members=tuple(map(self._locate, details.members)))
 
-    def _locate(self, member: Member) -> Member:
+    def _locate(self, member: CommitMember) -> CommitMember:
         """Follow a database whose alias has changed since the commit."""
         if self.identities.get(member.alias) != member.identity:
             for alias, identity in self.identities.items():

@@ -9,7 +9,7 @@ from coordination import conf
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.pending_query import ascii_literal
 from coordination.transactions.core import deciding
-from coordination.transactions.core.deciding import BranchState, Member
+from coordination.transactions.core.deciding import BranchState, CommitMember
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import records
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
@@ -53,7 +53,7 @@ class DatabaseReading:
     outcomes: Mapping[str, Outcome]
     written_us: Mapping[str, int]
 
-    def state(self, key: str, member: Member) -> BranchState:
+    def state(self, key: str, member: CommitMember) -> BranchState:
         """Return the state of one branch."""
         return deciding.branch_state(
             is_prepared=key in self.prepared,

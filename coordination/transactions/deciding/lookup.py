@@ -18,7 +18,7 @@ from coordination.exceptions import StoreUnavailable
 from coordination.kernel.transaction_ids import is_gid, node_of
 from coordination.runtime import clock
 from coordination.security.redaction import redact_text
-from coordination.transactions.core.deciding import DECIDER_SEQ, Member
+from coordination.transactions.core.deciding import DECIDER_SEQ, CommitMember
 from coordination.transactions.core.live_commit import LiveCommit, Part, PartState
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import importing, records, recovery
@@ -141,7 +141,7 @@ def _read(
     members = dict(enumerate(details.members, start=DECIDER_SEQ))
     for seq, branch in traces.prepared.items():
         # A name may list only the first members, and an alias may have been changed since.
-        members[seq] = Member(alias=branch.using, identity="")
+        members[seq] = CommitMember(alias=branch.using, identity="")
     parts = [_read_part(sessions, details.gid, seq, members[seq]) for seq in sorted(members)]
     if traces.prepared:
         age_ms = int(max(branch.age_s for branch in traces.prepared.values()) * 1000)
@@ -158,7 +158,7 @@ def _read(
     )
 
 
-def _read_part(sessions: Sessions, gid: str, seq: int, member: Member) -> Part:
+def _read_part(sessions: Sessions, gid: str, seq: int, member: CommitMember) -> Part:
     part = Part(seq=seq, alias=member.alias, state=PartState.REPLACED)
     if member.alias not in connections.settings:
         return part
@@ -178,7 +178,7 @@ def _read_part(sessions: Sessions, gid: str, seq: int, member: Member) -> Part:
     return replace(part, state=PartState.RECORDED, outcome=reading.outcome)
 
 
-def _is_durable(sessions: Sessions, gid: str, decider: Member) -> bool:
+def _is_durable(sessions: Sessions, gid: str, decider: CommitMember) -> bool:
     try:
         return records.flush(sessions, gid, DECIDER_SEQ, decider.alias)
     except Obstacle:

@@ -16,7 +16,7 @@ from coordination import conf, runtime
 from coordination.kernel.transaction_ids import node_of, parse_branch_gid
 from coordination.runtime import clock
 from coordination.transactions.core import deciding
-from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, Member
+from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, CommitMember
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import records
 from coordination.transactions.deciding.records import CommitDetails
@@ -109,7 +109,7 @@ class _Listings:
         self._identities: dict[str, str | None] = {}
         self._prepared: set[tuple[str, str]] = set()
 
-    def state(self, gid: str, member: Member) -> BranchState:
+    def state(self, gid: str, member: CommitMember) -> BranchState:
         if member.alias not in self._identities:
             self._read(member.alias)
         return deciding.branch_state(

@@ -16,7 +16,7 @@ from coordination.connections.django_db.pending_query import ascii_literal
 from coordination.kernel.transaction_ids import node_of
 from coordination.transactions.core import branch_names, deciding
 from coordination.transactions.core.branch_names import BranchName
-from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, Member
+from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, CommitMember
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 
@@ -58,7 +58,7 @@ class CommitDetails:
 
     gid: str
     name: str
-    members: tuple[Member, ...]
+    members: tuple[CommitMember, ...]
     """In the order of their `seq`, from 1. An abort by recovery may know only the first ones."""
     limit_ms: int
     started_us: int
@@ -85,7 +85,7 @@ class CommitDetails:
         """Undo `to_json`."""
         stored = json.loads(text)
         members = [
-            Member(alias=alias, identity=identity, has_messages=has_messages)
+            CommitMember(alias=alias, identity=identity, has_messages=has_messages)
             for alias, identity, has_messages in stored["members"]
         ]
         return cls(
@@ -167,7 +167,7 @@ def prepared(sessions: Sessions, using: str, gid: str | None = None) -> list[Pre
     ]
 
 
-def read(sessions: Sessions, gid: str, seq: int, member: Member) -> Reading:
+def read(sessions: Sessions, gid: str, seq: int, member: CommitMember) -> Reading:
     """Read a branch in its database. Raises Obstacle, also for a standby, which may lag."""
     statements = (
         _ABOUT,

@@ -7,7 +7,12 @@ from coordination.failpoints import hit
 from coordination.runtime import clock
 from coordination.runtime.process_identity import identity
 from coordination.transactions.core import deciding
-from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, Member, RecoveryStep
+from coordination.transactions.core.deciding import (
+    DECIDER_SEQ,
+    BranchState,
+    CommitMember,
+    RecoveryStep,
+)
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import records
 from coordination.transactions.deciding.records import CommitDetails, Prepared
@@ -76,7 +81,7 @@ def resolve(sessions: Sessions, branch: Prepared, *, reason: str = REASON) -> Pr
         own_identity = records.identity_of(sessions, branch.using)
     except Obstacle as obstacle:
         return replace(progress, obstacle=obstacle)
-    members[name.seq] = Member(
+    members[name.seq] = CommitMember(
         alias=branch.using, identity=own_identity, has_messages=name.has_messages
     )
     apply(sessions, name.gid, members, progress)
@@ -94,8 +99,8 @@ def details_of(branch: Prepared, reason: str = "") -> CommitDetails:
     """Return as much of a commit as the name of one branch shows."""
     name = branch.name
     decider, *others = map(records.alias_of, name.tags)
-    members = [Member(alias=decider, identity=name.decider_identity)]
-    members += [Member(alias=alias, identity="") for alias in others]
+    members = [CommitMember(alias=decider, identity=name.decider_identity)]
+    members += [CommitMember(alias=alias, identity="") for alias in others]
     return CommitDetails(
         gid=name.gid,
         name=name.label or "atomic",
@@ -107,7 +112,7 @@ def details_of(branch: Prepared, reason: str = "") -> CommitDetails:
     )
 
 
-def branches_of(commit: CommitDetails) -> dict[int, Member]:
+def branches_of(commit: CommitDetails) -> dict[int, CommitMember]:
     """Return the members that prepare, by their `seq`."""
     return dict(enumerate(commit.members[1:], start=DECIDER_SEQ + 1))
 
@@ -143,7 +148,9 @@ def decide(sessions: Sessions, commit: CommitDetails, progress: Progress) -> Com
     return reading.details or commit
 
 
-def apply(sessions: Sessions, gid: str, members: dict[int, Member], progress: Progress) -> None:
+def apply(
+    sessions: Sessions, gid: str, members: dict[int, CommitMember], progress: Progress
+) -> None:
     """Finish the branches according to `progress.outcome`, and update their states there."""
     outcome = progress.outcome
     assert outcome is not None
@@ -166,7 +173,7 @@ def apply(sessions: Sessions, gid: str, members: dict[int, Member], progress: Pr
 
 
 def _finish(
-    sessions: Sessions, gid: str, seq: int, member: Member, progress: Progress
+    sessions: Sessions, gid: str, seq: int, member: CommitMember, progress: Progress
 ) -> BranchState:
     assert progress.outcome is not None
     is_committed = progress.outcome is Outcome.COMMITTED
@@ -195,7 +202,7 @@ def _next_step(reading: records.Reading) -> RecoveryStep:
     )
 
 
-def _other_database(gid: str, member: Member) -> Obstacle:
+def _other_database(gid: str, member: CommitMember) -> Obstacle:
     return Obstacle(
         member.alias,
         "is not the database that took part in the commit, but a copy or another one. Point the "

@@ -20,7 +20,7 @@ from coordination.migrations import _open_commits
 from coordination.runtime import clock
 from coordination.transactions.block import decided_commit
 from coordination.transactions.core.branch_names import BranchName
-from coordination.transactions.core.deciding import Member
+from coordination.transactions.core.deciding import CommitMember
 from coordination.transactions.deciding import records
 from coordination.transactions.deciding.records import CommitDetails
 from tests.support.databases import ALIASES, PREPARED, replaced_database
@@ -81,7 +81,7 @@ def abandon(name, *, committed, aliases=ALIASES, node=None):
     node = node or conf.current().node
     gid = make_gid(node, clock.time_ms() // 1000, os.urandom(GID_RANDOM_BYTES))
     members = tuple(
-        Member(
+        CommitMember(
             alias=alias,
             identity=sql(alias, f"SELECT {records.IDENTITY}")[0],
             has_messages=alias == aliases[-1],

@@ -16,13 +16,13 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from coordination.transactions.core import deciding
-from coordination.transactions.core.deciding import BranchState, Member, RecoveryStep
+from coordination.transactions.core.deciding import BranchState, CommitMember, RecoveryStep
 from coordination.transactions.core.types import Outcome
 
 MEMBERS = (
-    Member(alias="default", identity="a", has_messages=True),
-    Member(alias="ledger", identity="b"),
-    Member(alias="jobs", identity="c"),
+    CommitMember(alias="default", identity="a", has_messages=True),
+    CommitMember(alias="ledger", identity="b"),
+    CommitMember(alias="jobs", identity="c"),
 )
 DECIDER = 0
 BRANCHES = (1, 2)

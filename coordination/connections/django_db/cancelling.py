@@ -7,6 +7,7 @@ from typing import Any
 import psycopg
 
 from coordination.connections.django_db.connecting import cancel_within
+from coordination.connections.django_db.durability import StandbyWarning
 from coordination.connections.django_db.errors import DatabaseOutcomeUnknown
 from coordination.runtime import clock
 
@@ -19,14 +20,9 @@ class CancelRequest:
     def __init__(self, raw: Any, error: Exception | None) -> None:
         """Send the request. `error` is to replace the server's, which gives no reason."""
         self.error = error
-        sources: list[str | None] = []
-        self._notice_sources = sources
-
-        def note(notice: psycopg.errors.Diagnostic) -> None:
-            sources.append(notice.source_function)
-
-        raw.add_notice_handler(note)
-        weakref.finalize(self, raw.remove_notice_handler, note)
+        self._warning = StandbyWarning()
+        raw.add_notice_handler(self._warning)
+        weakref.finalize(self, raw.remove_notice_handler, self._warning)
         with suppress(psycopg.Error):
             cancel_within(raw, CANCEL_S)
         self._sent_at = clock.monotonic()
@@ -37,11 +33,8 @@ class CancelRequest:
         return clock.monotonic() - self._sent_at
 
     def require_replicated(self, using: str) -> None:
-        """Raise OutcomeUnknown if the request cut short a wait for a synchronous standby.
-
-        PostgreSQL reports success then.
-        """
-        if "SyncRepWaitForLSN" in self._notice_sources:
+        """Raise OutcomeUnknown if the request cut short a wait for a synchronous standby."""
+        if self._warning.was_sent:
             raise DatabaseOutcomeUnknown(
                 f"A statement has committed in database {using!r}, but no synchronous standby has "
                 "confirmed it, so a failover could lose it. Check the standbys.",

@@ -1,4 +1,6 @@
-"""The SQL that makes one of Concord's commits durable where `synchronous_commit` is off."""
+"""Makes a commit durable where `synchronous_commit` is off, and notices one that is not."""
+
+from psycopg.errors import Diagnostic
 
 MAKE_DURABLE = """
     CASE WHEN current_setting('synchronous_commit') <> 'off' THEN NULL
@@ -9,3 +11,12 @@ MAKE_DURABLE = """
 It tries the session's default first, which may be stronger than `on`. The SQL function
 `concord_make_durable` is the same expression, for the functions that migrations install.
 """
+
+
+class StandbyWarning:
+    """A notice handler. If a commit's wait for a standby is cancelled, PostgreSQL only warns."""
+
+    was_sent = False
+
+    def __call__(self, notice: Diagnostic) -> None:
+        self.was_sent |= notice.source_function == "SyncRepWaitForLSN"

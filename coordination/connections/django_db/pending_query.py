@@ -12,6 +12,7 @@ from psycopg.pq import ExecStatus
 from psycopg.pq.abc import PGresult
 from psycopg.sql import quote
 
+from coordination.connections.django_db.durability import StandbyWarning
 from coordination.connections.django_db.polling import wait_until
 
 __all__ = ["PendingQuery", "TextRows", "ascii_literal", "quote"]
@@ -49,17 +50,29 @@ class PendingQuery:
         """Wait, and return the rows of each statement that has a result.
 
         The monotonic time `until` replaces the connection's limit. At that time the session ends.
+        With it, a commit whose wait for a synchronous standby was cancelled counts as unanswered.
         """
         with self._connection.wrap_database_errors:
             generator = execute(self._raw.pgconn)
             if until is None:
                 self._results += self._raw.wait(generator)
             else:
-                self._results += wait_until(self._raw, until, generator, reports=False)
+                self._results += self._wait_for_commit(generator, until)
             for result in self._results:
                 if result.status == ExecStatus.FATAL_ERROR:
                     raise psycopg.errors.error_from_result(result, encoding="utf-8")
         return [_rows(result) for result in self._results if result.status == ExecStatus.TUPLES_OK]
+
+    def _wait_for_commit(self, generator: Any, until: float) -> list[PGresult]:
+        warning = StandbyWarning()
+        self._raw.add_notice_handler(warning)
+        try:
+            results: list[PGresult] = wait_until(self._raw, until, generator, reports=False)
+        finally:
+            self._raw.remove_notice_handler(warning)
+        if warning.was_sent:
+            raise psycopg.OperationalError("the wait for a synchronous standby was cancelled")
+        return results
 
 
 def _rows(result: PGresult) -> TextRows:

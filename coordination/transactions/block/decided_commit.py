@@ -6,7 +6,7 @@
 import logging
 import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -37,7 +37,7 @@ from coordination.transactions.core.types import Outcome, Protocol
 from coordination.transactions.deciding import pruning, records, recovery
 from coordination.transactions.deciding.records import CommitDetails
 from coordination.transactions.deciding.recovery import Progress
-from coordination.transactions.deciding.sessions import Sessions
+from coordination.transactions.deciding.sessions import Obstacle, Sessions
 from coordination.transactions.errors import aborted_error, lost_part_error, unknown_outcome_error
 from coordination.transactions.participants.commit_hooks import CommitHooks
 
@@ -267,12 +267,16 @@ class DecidedCommit:
         spans.record_decision(self.gid, Outcome.ABORTED, self._details.reason)
         with Sessions(own) as sessions:
             steps: list[Callable[[], object]] = [
-                partial(recovery.decide, sessions, self._details, Progress()),
+                partial(self._record_abort, sessions),
                 partial(self._finish_branches, sessions),
             ]
             # Connecting may use up the time.
             for step in steps if sessions.is_connected(self.decider.alias) else reversed(steps):
                 step()
+
+    def _record_abort(self, sessions: Sessions) -> None:
+        with suppress(Obstacle):
+            records.write_abort(sessions, self._details)
 
     def _finish_branches(self, sessions: Sessions) -> None:
         recovery.apply(sessions, self.gid, recovery.branches_of(self._details), self._progress)

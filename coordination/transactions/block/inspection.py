@@ -41,6 +41,10 @@ _ANNOUNCE = """,
     to_regclass('concord_commit')::oid, pg_advisory_xact_lock({lock}),
     CASE WHEN pg_current_xact_id_if_assigned() IS NOT NULL
         THEN set_config('idle_in_transaction_session_timeout', '{idle_ms}', true) END"""
+# A snapshot that is older than the table would miss its comment.
+_IDENTIFY = f"""
+SELECT coalesce(
+    (SELECT {records.IDENTITY} FROM pg_class WHERE oid = to_regclass('concord_commit')), '')"""  # noqa: S608
 # A write to a foreign table assigns no transaction id. Only its lock shows it, as in the SQL
 # function `concord_reject_foreign_writes`, whose error would also stop a commit of one database.
 _FIND_FOREIGN_WRITE = """
@@ -110,7 +114,7 @@ class Inspector:
                     can_record=records.CAN_RECORD, lock=lock, idle_ms=announced.idle_ms
                 )
                 if self._connection.connection not in _identity_by_session:
-                    sql += f"; SELECT {records.IDENTITY}"
+                    sql += f"; {_IDENTIFY}"
             self._query = PendingQuery(self._connection, sql.encode())
 
     def stop(self) -> None:
@@ -162,10 +166,8 @@ class Inspector:
         if results:
             ((identity,),) = results[0]
         elif table != known_table:  # it was dropped and created again
-            (identity,) = atomic_blocks.run_unobserved(
-                self._connection, f"SELECT {records.IDENTITY}"
-            )
-        if is_direct:
+            (identity,) = atomic_blocks.run_unobserved(self._connection, _IDENTIFY)
+        if is_direct and identity:
             _identity_by_session[session] = (table, identity)
         return identity
 

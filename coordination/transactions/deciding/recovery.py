@@ -1,6 +1,7 @@
 """Finishes commits from their decisions. Any number of processes may do that at any time."""
 
 import logging
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from coordination.failpoints import hit
@@ -36,7 +37,7 @@ class Progress:
     is_undecided: bool = False
     """Whether the caller's transaction in the decider was still open."""
     states: dict[int, BranchState] = field(default_factory=dict)
-    """The branches by their `seq`, without the decider."""
+    """The branches by their `seq`. The decider is among them only if it has lost its part."""
     finished_now: int = 0
     obstacle: Obstacle | None = None
 
@@ -126,10 +127,16 @@ def decide(sessions: Sessions, commit: CommitDetails, progress: Progress) -> Com
     try:
         reading = records.read(sessions, commit.gid, DECIDER_SEQ, decider)
         if _next_step(reading) is RecoveryStep.WRITE_ABORT:
-            hit("tx.decide.before")
-            records.write_abort(sessions, commit)
-            hit("tx.decide.after")
+            applied = _applied_elsewhere(sessions, commit)
+            if applied is None:
+                hit("tx.decide.before")
+                records.write_abort(sessions, commit)
+                hit("tx.decide.after")
             reading = records.read(sessions, commit.gid, DECIDER_SEQ, decider)
+            if applied is not None and reading.outcome is None:
+                progress.states[DECIDER_SEQ] = BranchState.ABSENT
+                progress.outcome = Outcome.COMMITTED
+                return applied
         match _next_step(reading):
             case RecoveryStep.OBEY:
                 progress.outcome = reading.outcome
@@ -146,6 +153,19 @@ def decide(sessions: Sessions, commit: CommitDetails, progress: Progress) -> Com
     if reading.outcome is Outcome.COMMITTED and reading.details is None:
         return replace(commit, members=(decider,))  # it was imported, after all had finished
     return reading.details or commit
+
+
+def _applied_elsewhere(sessions: Sessions, commit: CommitDetails) -> CommitDetails | None:
+    """Return the record of a branch that has committed, which proves what the decision was.
+
+    A decider keeps its identity when a point-in-time restore takes its decision away.
+    """
+    for seq, member in branches_of(commit).items():
+        with suppress(Obstacle):  # a database that is down must not hold up an ordinary abort
+            reading = records.read(sessions, commit.gid, seq, member)
+            if reading.outcome is Outcome.COMMITTED:
+                return reading.details or commit
+    return None
 
 
 def apply(

@@ -1,5 +1,6 @@
 """The database that decides a block's commit fails over, or is restored."""
 
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import environ
@@ -8,11 +9,18 @@ from django.core.management import call_command
 from django.db import connections
 
 from coordination import OutcomeUnknown, distributed_atomic
+from coordination.transactions.client import hook_runner
 from coordination.transactions.deciding import recovery
 from tests.support.connections.postgresql_pair import pair
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.transactions.block.callers import DECIDED, UNDECIDED, kill_at
-from tests.support.transactions.block.writes import add, assert_audited, four_ledgers, visible
+from tests.support.transactions.block.writes import (
+    add,
+    assert_audited,
+    closing,
+    four_ledgers,
+    visible,
+)
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.waiting import until
 
@@ -92,6 +100,24 @@ def test_decision_that_no_standby_has_is_not_obeyed(replicated):
     fail_over(replicated)
     until(recover)
     assert visible(*BOTH) == [100, 100]
+
+
+def test_caller_does_not_obey_a_decision_whose_replication_was_cancelled(replicated):
+    replicated.standby.stop()
+
+    def cancel_waits():
+        replicated.primary.ask(f"SELECT pg_cancel_backend(pid) {WAITING_FOR_STANDBY}")
+        return call.done()
+
+    with ThreadPoolExecutor(1) as thread:
+        call = thread.submit(closing, partial(checkout, deadline=3))
+        until(cancel_waits)
+    seen = visible(*BOTH)
+    replicated.standby.start()
+    until(lambda: not hook_runner._background._runners)
+
+    assert isinstance(call.exception(), OutcomeUnknown)
+    assert (seen, visible(*BOTH)) == ([101, 100], [101, 101])
 
 
 @pytest.mark.parametrize("is_copied_before", [True, False])

@@ -18,11 +18,12 @@ from tests.support.transactions.block.writes import (
     elsewhere,
     four_ledgers,
     list_databases,
+    recorded,
     unreachable,
     visible,
 )
 from tests.support.transactions.branch_modes import LITE
-from tests.support.transactions.ledger import ALIASES, execute
+from tests.support.transactions.ledger import ALIASES, execute, prepared
 from tests.support.waiting import until
 
 __all__ = ["four_ledgers"]
@@ -94,6 +95,17 @@ def test_abort_is_written_only_to_the_database_that_the_branch_names(tmp_path):
     assert decisions() == {"default": "committed"}
     assert recovery.recover_database("bank_a", min_age_s=0) == 1
     assert visible(*BOTH) == [101, 101]
+
+
+def test_committed_branch_proves_a_decision_that_the_decider_has_lost(tmp_path):
+    kill_at(DECIDED, partial(checkout, ALIASES), tmp_path)
+    execute("bank_a", f"COMMIT PREPARED '{prepared('bank_a')[0]}'")
+    execute("default", "DELETE FROM concord_commit")
+
+    recovery.recover_database("bank_b", min_age_s=0)
+
+    assert (visible(*BANKS), decisions()) == ([101, 101], {})
+    assert recorded().get().heuristic
 
 
 def expire_records(monkeypatch):

@@ -132,12 +132,14 @@ def transaction_status(gid: str, *, results: bool = False) -> dict[str, Any]:
     else:
         status = commit.status
         explanation = stuck_transactions.explain_commit(commit)
-    response = _status_response(gid, status) | {"waits": _waits_response(explanation)}
+    response = _status_response(gid, status)
+    waits = _waits_response(explanation)
     if not results:
-        return response
-    if status.outcome is not Outcome.COMMITTED:
-        return response | {"results": None}
-    return response | {"results": [None] * len(commit.parts) if commit else _results_response(gid)}
+        return response | {"waits": waits}
+    values: list[Any] | None = None
+    if status.outcome is Outcome.COMMITTED:
+        values = [None] * len(commit.parts) if commit else _results_response(gid)
+    return response | {"waits": waits, "results": values}
 
 
 def _results_response(gid: str) -> list[Any]:

@@ -34,6 +34,8 @@ T = TypeVar("T")
 REQUEST_S = 2.0
 QUEUE_S = 120.0
 """PgBouncer's own default limit for the wait in its queue."""
+OPEN_MAX = 8
+"""How many sessions an attempt opens at once. With more aliases than this, it leaves none open."""
 RELEASE_S = 0.5
 FREE_SLOT_S = 0.02
 """How long a server may take to notice that a session has ended."""
@@ -66,6 +68,7 @@ class Sessions:
         self._makes_room = makes_room
         self._next_request_s = QUEUE_S if outwaits_queue else REQUEST_S
         self._used: dict[str, Any] = {}
+        self._opened: list[Any] = []
         self._unreachable: dict[str, Obstacle] = {}
         self._cleanup = ExitStack()
         self.was_refused = False
@@ -129,9 +132,18 @@ class Sessions:
         connection = self._given[alias] if self.is_connected(alias) else self._free(alias)
         self._cleanup.callback(_release, connection)
         if not held_session.is_responsive(connection):
+            self._close_later(connection)
             self._connect(connection, until)
         self._used[alias] = connection
         return connection
+
+    def _close_later(self, connection: Any) -> None:
+        """Keep a search through many databases from using up a server's connections."""
+        if len(connections.settings) > OPEN_MAX:
+            self._cleanup.callback(_close, connection)
+            self._opened.append(connection)
+            if len(self._opened) > OPEN_MAX:
+                _close(self._opened.pop(0))
 
     def _free(self, alias: str) -> Any:
         own = connections[alias]
@@ -184,6 +196,12 @@ def _finish(connection: Any, *, name: str, command: str, until: float) -> bool:
         return False
     request.replies()
     return True
+
+
+def _close(connection: Any) -> None:
+    _release(connection)
+    if patches.state_of(connection).loan is None:  # a shared session goes back to its pool
+        connection.close()
 
 
 def _release(connection: Any) -> None:

@@ -11,6 +11,7 @@ from django.test.utils import CaptureQueriesContext
 
 from coordination import queue
 from coordination.connections.django_db import atomic_blocks, introspection
+from coordination.transactions.deciding.sessions import OPEN_MAX, Sessions
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
@@ -68,6 +69,21 @@ def test_block_with_500_aliases(is_wrapped, written, settings, monkeypatch):
         list_databases(settings)
 
     assert (seen, set(visible(*written))) == ([tenants[-1], "default"], {101})
+
+
+@pytest.mark.slow
+def test_search_through_many_databases_keeps_few_sessions_open():
+    tenants = [f"tenant{number}" for number in range(20)]
+
+    def connected():
+        return sum(connections[alias].connection is not None for alias in tenants)
+
+    with more_aliases(tenants):
+        with Sessions() as sessions:
+            for alias in tenants:
+                sessions.query(alias, "SELECT 1")
+            assert connected() == OPEN_MAX
+        assert connected() == 0
 
 
 def test_unconnected_database_looks_like_a_connected_one():

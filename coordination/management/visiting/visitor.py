@@ -15,6 +15,7 @@ from typing import Final
 
 from django.db import connections
 
+from coordination import runtime
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.connections.visits import VisitPlan
@@ -55,7 +56,7 @@ class DatabaseVisitor:
         self._stop = stop
         self._lanes = Lanes(threads=THREADS)
         self._urgent_lanes = Lanes(threads=URGENT_THREADS)
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._calls: dict[tuple[str, str], _CallState] = {}
         self._paused_until: dict[tuple[str, str], float] = {}
         self._databases = [

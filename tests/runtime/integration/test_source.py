@@ -93,10 +93,13 @@ def test_threads_that_start_on_demand_use_the_shared_class():
         "doctor/runner.py",
         "membership/client/heartbeat_thread.py",
         "migrations/_index_builds.py",
+        "migrations/_open_commits.py",
         "observing/pipeline.py",
         "overview/background_reads.py",
         "queues/client/execution/workers.py",
         "transactions/client/hook_runner.py",
+        "transactions/deciding/healing.py",
+        "transactions/deciding/pruning.py",
         "transactions/execution/worker_batch.py",
         "workers/neighbours.py",
     }

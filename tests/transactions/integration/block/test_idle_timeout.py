@@ -7,6 +7,7 @@ from django.db import OperationalError, connections
 from django.db.transaction import atomic
 
 from coordination import queue
+from tests.support.transactions.block.callers import set_time_limit
 from tests.support.transactions.block.writes import add, four_ledgers, list_databases, visible
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import amount, execute
@@ -78,3 +79,25 @@ def test_idle_block_fails_and_names_the_database():
         add("default")
 
     assert visible(*BOTH) == [100, 100]
+
+
+@pytest.mark.slow
+def test_deferred_check_may_outlast_the_time_limit_of_the_commit(settings):
+    set_time_limit(settings, 2)
+    execute(
+        "default",
+        """CREATE FUNCTION slow_check() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep(7); RETURN NULL; END'""",
+    )
+    try:
+        execute(
+            "default",
+            """CREATE CONSTRAINT TRIGGER slow AFTER UPDATE ON ledger INITIALLY DEFERRED
+                FOR EACH ROW EXECUTE FUNCTION slow_check()""",
+        )
+        with atomic():
+            add(*BOTH)
+    finally:
+        execute("default", "DROP FUNCTION slow_check CASCADE")
+
+    assert visible(*BOTH) == [101, 101]

@@ -240,7 +240,8 @@ def test_malformed_records_withhold_the_verdict_and_delay_no_other_commit():
     ("before", "command", "expected"),
     [
         ("_apply", "ROLLBACK", ["committed", "committed", "heuristic_rollback"]),
-        ("_decide", "COMMIT", ["aborted", "aborted", "heuristic_commit"]),
+        # This looks the same as a decider that has lost its commit.
+        ("_decide", "COMMIT", ["heuristic_rollback", "committed", "committed"]),
     ],
 )
 def test_branch_finished_by_hand_is_a_violation(before, command, expected):

@@ -1,24 +1,33 @@
 """Lets one of a block's own databases decide its commit."""
 
-from django.db import migrations, models
+from django.db import models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.state import ProjectState
 
+from coordination.migrations._existing import CreateWhereMissing
 from coordination.migrations._online import OnlineMigration
 from coordination.migrations._postgresql import CopyGrants, RunPostgreSQL, has_table
 
 TABLE = "concord_commit"
 # Unlike a row, the comment survives a flush, and a query can read it whether the table exists or not.
 SET_UP = """
-DO $$ BEGIN
+DO $$ DECLARE
+    v_index regclass;
+BEGIN
     IF obj_description('concord_commit'::regclass, 'pg_class') IS NULL THEN
         EXECUTE format('COMMENT ON TABLE concord_commit IS %L',
             'Do not change: Concord identifies this database as ' || gen_random_uuid());
     END IF;
+    -- With MIGRATION_MODULES, Django has created the table from the model, with its LIKE index.
+    FOR v_index IN SELECT indexrelid FROM pg_index
+        WHERE indrelid = 'concord_commit'::regclass AND indexrelid::regclass::text ~ '_like$'
+    LOOP
+        EXECUTE format('DROP INDEX %s', v_index);
+    END LOOP;
 END $$"""
 
 
-class CreateModelWithoutLikeIndex(migrations.CreateModel):
+class CreateModelWithoutLikeIndex(CreateWhereMissing):
     """Skips Django's second index on a text key. With the collation "C", the first serves LIKE."""
 
     def database_forwards(

@@ -17,8 +17,8 @@ from tests.support.transactions.payments import participants
 
 CODE = Path(__file__).resolve().parents[4] / "coordination"
 HIT = re.compile(r"\bhit\(\s*\"?([^)\"]*)")
-ELSEWHERE = ("forget.", "pack.")
-"""Failpoints outside running transactions; the tests of pruning and packing cover them."""
+ELSEWHERE = ("forget.", "import.", "pack.")
+"""Failpoints outside running transactions; the tests of pruning, import and packing cover them."""
 
 ROW, KEEPER, QUORUM = "database", "keeper", "paxos"
 PROTOCOLS = ("2pc", "3pc", "saga", "paxos")

@@ -79,6 +79,14 @@ _POSTGRESQL_MESSAGES: Final = (
 _WRAPAROUND_FUNCTIONS: Final = ("GetNewTransactionId", "GetNewMultiXactId")
 """These identify a refusal to assign transaction ids, also if the server translates messages."""
 
+# An error while connecting has no SQLSTATE. The last one is PgBouncer's.
+_REFUSALS: Final = (
+    "too many clients",
+    "too many connections",
+    "connection slots",
+    "max_client_conn",
+)
+
 _SQLITE_NAMES: Final[dict[ErrorKind, tuple[str, ...]]] = {
     ErrorKind.UNREACHABLE: ("SQLITE_CANTOPEN", "SQLITE_IOERR", "SQLITE_CORRUPT", "SQLITE_NOTADB"),
     ErrorKind.READ_ONLY: ("SQLITE_READONLY",),
@@ -145,6 +153,11 @@ def is_outage(error: BaseException | None) -> bool:
 def is_transient(error: BaseException | None) -> bool:
     """Return whether the same statement may succeed later: after an outage, conflict or timeout."""
     return classify(error) in _TRANSIENT
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Return whether a server has refused a connection because it has none left."""
+    return any(text in str(error) for text in _REFUSALS)
 
 
 def sqlstate_of(error: BaseException | None) -> str:

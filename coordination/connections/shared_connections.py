@@ -28,12 +28,12 @@ from psycopg.pq import TransactionStatus
 from coordination import runtime
 from coordination.connections import fork_resets, visits
 from coordination.connections.bounded_pool import BoundedPool, Loan, PoolExhausted
+from coordination.connections.database_errors import is_refusal
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.connection_state import Proceed
 from coordination.connections.django_db.errors import discard, is_read_only
 from coordination.connections.django_db.lifecycle import expire_if_read_only, is_pooled
 from coordination.connections.postgresql import process_pool
-from coordination.connections.postgresql.connection_limits import is_refusal
 from coordination.runtime import clock
 
 IDLE_S = 120.0

@@ -19,8 +19,10 @@ from psycopg.conninfo import make_conninfo
 from psycopg.pq import PollingStatus
 
 from coordination.connections import psycopg_patches, tls
+from coordination.connections.database_errors import is_refusal
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.errors import discard
+from coordination.connections.django_db.held_session import seems_pooled
 from coordination.connections.django_db.lifecycle import is_pooled
 from coordination.connections.django_db.polling import (
     NO_TIME_LEFT,
@@ -102,9 +104,17 @@ def cancel_within(raw: psycopg.Connection[Any], seconds: float) -> None:
     # The wheels with libpq 16 would cancel without a timeout.
     params = {each.keyword.decode(): each.val.decode() for each in raw.pgconn.info if each.val}
     params |= {key: str(getattr(raw.info, key)) for key in ADDRESS_KEYS}
-    with closing(DeadlineDriver(clock.monotonic() + seconds).connect(**params)) as other:
-        other.autocommit = True
-        other.execute(_CANCEL, (raw.pgconn.backend_pid, other.pgconn.backend_pid))
+    try:
+        with closing(DeadlineDriver(clock.monotonic() + seconds).connect(**params)) as other:
+            if not seems_pooled(raw):
+                other.autocommit = True
+                other.execute(_CANCEL, (raw.pgconn.backend_pid, other.pgconn.backend_pid))
+                return
+    except psycopg.OperationalError as error:
+        if not is_refusal(error):
+            raise
+    # Only libpq's own request passes a pooler or a full server. Either has just responded.
+    raw.cancel()
 
 
 def one_line(error: Exception) -> str:

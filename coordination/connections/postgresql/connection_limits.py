@@ -24,16 +24,3 @@ SELECT NOT EXISTS (
     SELECT FROM ({SESSIONS_BY_LIMIT}) AS sessions GROUP BY scope, maximum
     HAVING maximum - count(*) <= least(30, maximum / 3))"""  # noqa: S608
 """Selects whether over a third of each limit is free, or over 30 connections."""
-
-# An error while connecting has no SQLSTATE. The last one is PgBouncer's.
-_REFUSALS: Final = (
-    "too many clients",
-    "too many connections",
-    "connection slots",
-    "max_client_conn",
-)
-
-
-def is_refusal(error: BaseException) -> bool:
-    """Return whether a server has refused a connection because it has none left."""
-    return any(text in str(error) for text in _REFUSALS)

@@ -16,6 +16,7 @@ from coordination.connections.database_errors import (
     DATABASE_ERRORS,
     ErrorKind,
     classify,
+    is_refusal,
     sqlstate_of,
 )
 from coordination.connections.django_db import atomic_blocks, database, held_session, patches
@@ -23,7 +24,6 @@ from coordination.connections.django_db.connecting import connect_by, one_line
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.lifecycle import is_pooled, without_pool
 from coordination.connections.django_db.pending_query import TextRows
-from coordination.connections.postgresql.connection_limits import is_refusal
 from coordination.runtime import clock, deadlines
 from coordination.transactions.branches import role_ownership
 from coordination.transactions.core.types import Outcome

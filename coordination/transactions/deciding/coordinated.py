@@ -35,8 +35,8 @@ _FAILURES = (CoordinationError, django.db.Error, *RETRYABLE)
 def resolve(name: str) -> Progress:
     """Commit this prepared branch if its block is committed. The sweeper records the result.
 
-    The branch of a transaction that is not a block counts as undecided. Call this in a thread that
-    has no transaction open.
+    A duplicate, or the branch of a transaction that is not a block, counts as undecided. Call this
+    in a thread that has no transaction open.
     """
     parsed = parse_branch_gid(name)
     assert parsed is not None
@@ -48,6 +48,8 @@ def _resolve(gid: str, seq: int) -> Progress:
     try:
         for snapshot in store().snapshots([gid]):
             if any(branch.is_of_block for branch in snapshot.branches) and _is_committed(snapshot):
+                if _is_duplicate(snapshot, seq):
+                    break
                 for branch in _in_order_up_to(seq, snapshot):
                     using = _outside_pool(branch.using)
                     xa.finish(action_runner.work_of(snapshot, branch), Outcome.COMMITTED)
@@ -77,6 +79,15 @@ def _has_committed(snapshot: TransactionSnapshot, pivot: BranchSnapshot) -> bool
         work.gid, BranchBallot(seq=work.seq, vote=Vote.YES), quorum=None
     )
     return status is not None and status.outcome is Outcome.COMMITTED
+
+
+def _is_duplicate(snapshot: TransactionSnapshot, seq: int) -> bool:
+    """Return whether the branch's work is already visible. The audit reports a second copy."""
+    branch = snapshot.branches[seq - 1]
+    if not branch.finished:
+        return False
+    work = action_runner.work_of(snapshot, branch)
+    return witness_rows.read(_outside_pool(work.using), work.branch_gid) is not None
 
 
 def _in_order_up_to(seq: int, snapshot: TransactionSnapshot) -> list[BranchSnapshot]:

@@ -24,6 +24,7 @@ from tests.support.transactions.block.writes import (
     elsewhere,
     four_ledgers,
     list_databases,
+    recorded,
     unreachable,
     visible,
 )
@@ -138,6 +139,15 @@ def test_commit_whose_decider_is_down_stops_no_unrelated_block(tmp_path):
 
     with unreachable("default"):
         assert read("bank_b", "bank_a") == [100, 100]
+
+
+def test_second_copy_of_an_applied_branch_is_not_committed():
+    checkout()
+    name = f"cc:{recorded().get().gid}:2"
+    for sql in ("BEGIN", "UPDATE ledger SET amount = 5", f"PREPARE TRANSACTION '{name}'"):
+        execute("bank_a", sql)
+
+    assert (read(*BOTH), prepared("bank_a")) == ([101, 101], [name])
 
 
 def test_block_fails_if_it_cannot_see_the_rest_of_a_commit(tmp_path, settings):

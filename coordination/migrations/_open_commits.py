@@ -150,7 +150,8 @@ def _finish_branches(sessions: Sessions, *, using: str, identity: str) -> None:
                 node = node_of(branch.name.gid)
                 raise Obstacle(alias, f"waits for node {node!r} to finish '{branch.name}'")
         # Otherwise a failover could bring a finished branch back.
-        if not records.flush(sessions, "reverse", 0, alias):
+        has_standbys = sessions.query(alias, f"SELECT 1 WHERE {records.HAS_STANDBYS}")[0]
+        if has_standbys and not records.flush(sessions, "reverse", 0, alias):
             raise Obstacle(alias, "waits for a synchronous standby")
 
 

@@ -58,8 +58,9 @@ class OwnRedis:
         """Suspend the server. Its sockets stay open."""
         os.kill(self.process.pid, signal.SIGSTOP)
         # The server keeps running until one of its threads has handled the signal.
-        stat = Path(f"/proc/{self.process.pid}/stat")
-        until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "T")
+        changes = os.WSTOPPED | os.WEXITED | os.WNOWAIT | os.WNOHANG
+        change = until(lambda: os.waitid(os.P_PID, self.process.pid, changes))
+        assert change.si_code == os.CLD_STOPPED, f"Redis has exited: {change}"
 
     def thaw(self) -> None:
         """Resume the server."""

@@ -1,10 +1,10 @@
 """Lets the background threads of a process share a few of Django's PostgreSQL sessions.
 
 Django gives each thread its own connection object. Inside `shared_connections()`, that object
-adopts an idle session instead of connecting, and gives it back at the end. CONN_MAX_AGE does not
+adopts an idle session instead of connecting, and releases it at the end. CONN_MAX_AGE does not
 apply. A thread that sends no query to a database borrows nothing there.
 
-A process that visits many databases gives their sessions back sooner; see `visits`.
+A process that visits many databases releases their sessions sooner; see `visits`.
 """
 
 import atexit
@@ -108,7 +108,7 @@ def shared_connections(*, urgent: bool = False) -> Iterator[None]:
     Django's pool go back to that pool.
 
     Outside a transaction, do not keep a cursor while using another database: its session may be
-    given back early.
+    released early.
 
     Args:
         urgent: go first, and wait less for a session in use before opening another.
@@ -181,7 +181,7 @@ def _borrow(connect: Proceed, connection: Any, loan: _SessionLoan) -> None:
 
 
 def _end_earlier_visits(loan: _SessionLoan) -> None:
-    """Give back the block's oldest sessions, or a loop over all databases would hold them all."""
+    """Release the block's oldest sessions, or a loop over all databases would hold them all."""
     visited = visits.current().servers
     earlier = [
         (connection, held) for connection, held in _resting(loan) if connection.alias in visited

@@ -3,7 +3,6 @@
 `core.deciding` has the protocol. After any failure, the caller goes on as recovery would.
 """
 
-import logging
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack, suppress
@@ -40,8 +39,6 @@ from coordination.transactions.deciding.recovery import Progress
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 from coordination.transactions.errors import aborted_error, lost_part_error, unknown_outcome_error
 from coordination.transactions.participants.commit_hooks import CommitHooks
-
-logger = logging.getLogger(__name__)
 
 RETRY_PAUSE_S = 0.05
 LATE_S = 0.5
@@ -194,7 +191,7 @@ class DecidedCommit:
             hit("branch.finish.after")
         hit("branch.ack.before")
         own = [each.connection for each in self._written]
-        prune = partial(pruning.prune_if_due, own, [each.alias for each in own])
+        prune = partial(pruning.prune_if_due, own)
         deadlines.run(prune, until=clock.monotonic() + LATE_S)
         hit("branch.ack.after")
         self.is_clean = all(map(held_session.is_idle, own))

@@ -172,10 +172,10 @@ class Visibility:
                     obstacle = obstacle or Obstacle(connection.alias, "has not applied it in time")
                     raise waiting_statements.stuck_error(connection.alias, branch.gid, obstacle)
             can_help = any(each.was_seen and not each.is_coordinated for each in branches)
-            if can_help and waiting_statements.may_sacrifice(
+            if can_help and waiting_statements.must_use_own_sessions(
                 healer, connection.connection, waited_s
             ):
-                raise waiting_statements.sacrifice(
+                raise waiting_statements.heal_on_own_sessions(
                     connection, self._levels.postgresql_connections()
                 )
 

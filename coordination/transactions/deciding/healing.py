@@ -99,7 +99,7 @@ class Healer:
         self.finished = self.latest
         self.coordinated: set[str] = set()
         """The branches of the coordinator's transactions that the next check is to look up."""
-        self.next_sacrifice_at = 0.0
+        self.next_own_session_at = 0.0
         """The earliest time at which another statement may fail to free a connection."""
 
     def request(self, *, every_s: float) -> None:

@@ -5,12 +5,13 @@ A process that commits also prunes, so the table is bounded without `concord run
 
 import logging
 import math
-from collections.abc import Iterable
+from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import conf, runtime
 from coordination.kernel.transaction_ids import node_of, parse_branch_gid
@@ -36,10 +37,11 @@ WHERE branch_gid > '{after}' AND branch_gid < 'cc:{node}-{before_s:08x}'
 _looked_at: dict[str, float] = {}
 
 
-def prune_if_due(own_connections: Iterable[object], aliases: Iterable[str]) -> None:
+def prune_if_due(own_connections: Collection[BaseDatabaseWrapper]) -> None:
     """After a commit, look for expired records on its idle sessions, and prune in a thread."""
     now = clock.monotonic()
     every_s = min(EVERY_S, conf.current().transactions.retention_ms / 1000)
+    aliases = [connection.alias for connection in own_connections]
     due = [alias for alias in aliases if now - _looked_at.get(alias, -math.inf) >= every_s]
     if not due:
         return

@@ -1,4 +1,4 @@
-"""The sessions on which one attempt at recovery runs. They never touch a project's transaction."""
+"""The sessions on which one attempt at recovery runs."""
 
 import math
 import time

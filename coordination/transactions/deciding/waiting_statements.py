@@ -29,8 +29,8 @@ CHECK_EVERY_S = 0.8
 REPEAT_AFTER_S = 1.5
 REPEAT_FACTOR = 2
 """Each repeat may run longer, so that a slow statement ends, or reaches the project's timeout."""
-SACRIFICE_AFTER_S = 1.9
-SACRIFICE_EVERY_S = 0.2
+OWN_SESSION_AFTER_S = 1.9
+OWN_SESSION_EVERY_S = 0.2
 FALSE_ALARM_PAUSE_S = 10.0
 CANCEL_EVERY_S = 1.0
 """A pooler ignores the cancellation of a statement that is still in its queue."""
@@ -72,18 +72,18 @@ def stuck_error(using: str, gid: str, obstacle: Obstacle) -> DatabaseUnavailable
     )
 
 
-def may_sacrifice(healer: Healer, raw: Any, waited_s: float) -> bool:
+def must_use_own_sessions(healer: Healer, raw: Any, waited_s: float) -> bool:
     """Return whether a waiter must give up its transaction, and if so, assume that it does."""
     now = clock.monotonic()
-    if waited_s < SACRIFICE_AFTER_S or now < healer.next_sacrifice_at:
+    if waited_s < OWN_SESSION_AFTER_S or now < healer.next_own_session_at:
         return False
     if not healer.latest.lacks_connection(is_behind_pooler=held_session.seems_pooled(raw)):
         return False
-    healer.next_sacrifice_at = now + SACRIFICE_EVERY_S
+    healer.next_own_session_at = now + OWN_SESSION_EVERY_S
     return True
 
 
-def sacrifice(connection: Any, own: Collection[Any]) -> DatabaseUnavailable:
+def heal_on_own_sessions(connection: Any, own: Collection[Any]) -> DatabaseUnavailable:
     """Check a database on the waiter's `own` sessions, close them, and return its error."""
     check = HealingCheck(Sessions(own, makes_room=True))
     try:
@@ -91,7 +91,7 @@ def sacrifice(connection: Any, own: Collection[Any]) -> DatabaseUnavailable:
     finally:
         _close(own)  # or later statements would run without the transaction's earlier ones
     if not check.progress:
-        healing.of(connection.alias).next_sacrifice_at = clock.monotonic() + FALSE_ALARM_PAUSE_S
+        healing.of(connection.alias).next_own_session_at = clock.monotonic() + FALSE_ALARM_PAUSE_S
     return _gave_up_error(connection.alias, check)
 
 
@@ -133,7 +133,7 @@ def _must_give_up(statement: _RunningStatement, healer: Healer, raw: Any, starte
     waited_s = clock.monotonic() - started
     if statement.is_repeatable:
         return waited_s >= statement.repeat_after_s
-    return may_sacrifice(healer, raw, waited_s)
+    return must_use_own_sessions(healer, raw, waited_s)
 
 
 # After it was cancelled
@@ -186,7 +186,7 @@ def _use_own_session(connection: Any, statement: _RunningStatement, error: Excep
     if not statement.is_repeatable:
         levels = patches.state_of(connection).levels
         own = [connection] if levels is None else levels.postgresql_connections()
-        raise _noted(connection, sacrifice(connection, own)) from None
+        raise _noted(connection, heal_on_own_sessions(connection, own)) from None
     check = HealingCheck(Sessions([connection], makes_room=True, outwaits_queue=True))
     check.run(connection.alias)
     is_stuck = bool(check.stuck) and waited_for_row(error)

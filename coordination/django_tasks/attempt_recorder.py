@@ -21,8 +21,8 @@ from coordination.django_tasks.message_body import task_of
 from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError, InvalidArgument
-from coordination.queues.api import Delivery
 from coordination.queues.client.acknowledgements import for_nack
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.handler_failures import capture_after_success
 from coordination.queues.client.handlers import BOOKKEEPING_S
 from coordination.queues.core.resent_ids import original_of
@@ -45,8 +45,9 @@ class UnstorableResult(Exception):
 class AttemptRecorder:
     """Writes the row of one delivery's task, outside any batch."""
 
-    def __init__(self, delivery: Delivery, maintainer: ResultMaintainer) -> None:
-        self._delivery = delivery
+    def __init__(self, attempt: HandlerAttempt, maintainer: ResultMaintainer) -> None:
+        self._attempt = attempt
+        self._delivery = attempt.delivery
         self._using = maintainer.using
         self._shutdown = maintainer.shutdown
 
@@ -108,7 +109,7 @@ class AttemptRecorder:
         return for_orm(datetime.now(UTC) + timedelta(milliseconds=nack.delay_ms))
 
     def _announce_failure(self, result: TaskResult[..., Any], error: BaseException) -> None:
-        self._delivery._attempt.has_logged_error = True
+        self._attempt.progress.has_logged_error = True
         try:
             raise encryption.for_logging(error)
         except BaseException:  # noqa: BLE001 - Django's receiver logs the current exception
@@ -124,10 +125,10 @@ class AttemptRecorder:
             return False
 
     def _persist(self, call: Callable[[], T]) -> T:
-        attempt = self._delivery._attempt
+        attempt = self._attempt
 
         def without_timeout() -> T:
-            if not attempt.is_timed_out:
+            if not attempt.progress.is_timed_out:
                 attempt.restart_timeout(BOOKKEEPING_S)
             return call()
 

@@ -45,6 +45,7 @@ from coordination.exceptions import CoordinationError
 from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.api import Delivery
 from coordination.queues.client import acknowledgements
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.exactly_once import (
     RUNNING_ELSEWHERE,
     is_running_elsewhere,
@@ -116,8 +117,9 @@ class TaskHandler(Handler):
         )
 
     def before_dispatch(
-        self, deliveries: Sequence[Delivery], companion: Companion | None = None
+        self, attempts: Sequence[HandlerAttempt], companion: Companion | None = None
     ) -> None:
+        deliveries = [attempt.delivery for attempt in attempts]
         self._maintainer.add(
             {delivery.receipt: original_of(delivery.id) for delivery in deliveries}
         )
@@ -130,17 +132,18 @@ class TaskHandler(Handler):
                 started |= self._start_separately(unstarted)
             except Exception as error:  # noqa: BLE001 - each task then marks its own row
                 logger.warning("Could not mark %s tasks as running: %s", len(unstarted), error)
-        for delivery in deliveries:
-            delivery._attempt.attachment = _BatchState(started.get(delivery.id))
+        for attempt in attempts:
+            attempt.attachment = _BatchState(started.get(attempt.delivery.id))
 
     def before_settle(
-        self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement]
+        self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]
     ) -> Companion | None:
-        is_shared = self._shares_statements(deliveries[0].queue.store)
+        is_shared = self._shares_statements(attempts[0].delivery.queue.store)
         successes = {}
         releases = {}
-        for delivery, outcome in zip(deliveries, outcomes, strict=True):
-            state = delivery._attempt.attachment
+        for attempt, outcome in zip(attempts, outcomes, strict=True):
+            delivery = attempt.delivery
+            state = attempt.attachment
             may_be_started = is_shared or state is not None
             if state is not None and state.success is not None:
                 successes[original_of(delivery.id)] = state.success
@@ -157,7 +160,7 @@ class TaskHandler(Handler):
             # Even a shutdown waits for a short outage, or these tasks would run again.
             patiently = partial(retry, finish, using=self._using)
             outlast_outage(patiently, using=self._using, stop=shutdown)
-        elif any(map(_is_started_by_batch, deliveries)):
+        elif any(map(_is_started_by_batch, attempts)):
             with suppress(CoordinationError):  # the next attempt then corrects the row
                 outlast_outage(finish, using=self._using, stop=shutdown)
         else:
@@ -166,45 +169,45 @@ class TaskHandler(Handler):
         return None
 
     def after_companion_error(
-        self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement], error: Exception
+        self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement], error: Exception
     ) -> Sequence[Settlement]:
-        pairs = zip(deliveries, outcomes, strict=True)
-        return [self._finish_alone(delivery, outcome) for delivery, outcome in pairs]
+        pairs = zip(attempts, outcomes, strict=True)
+        return [self._finish_alone(attempt, outcome) for attempt, outcome in pairs]
 
-    def after_abort(self, delivery: Delivery, error: BaseException) -> None:
-        recorder = self._recorder(delivery)
+    def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> None:
+        recorder = self._recorder(attempt)
         with suppress(*DATABASE_ERRORS):
             row = recorder.running_row()
             if row is not None:
                 recorder.fail(row, error, is_final=row.is_last)
 
-    def after_settle(self, deliveries: Sequence[Delivery]) -> None:
-        self._maintainer.remove(each.receipt for each in deliveries)
+    def after_settle(self, attempts: Sequence[HandlerAttempt]) -> None:
+        self._maintainer.remove(attempt.delivery.receipt for attempt in attempts)
 
-    def __call__(self, delivery: Delivery) -> None:
+    def __call__(self, attempt: HandlerAttempt) -> None:
         """Run the task in a delivered message.
 
         The consumer acks the message if this returns and nacks it if this raises, unless this
         method has already rejected, nacked or released the message.
         """
-        if not is_call(delivery.body):
-            delivery.reject(
+        if not is_call(attempt.delivery.body):
+            attempt.delivery.reject(
                 error="the message is not a task: it was not published by QueueBackend.enqueue()"
             )
             return
         try:
-            row = self._start(delivery)
+            row = self._start(attempt)
         except DATABASE_ERRORS as error:
             if classify(error) is ErrorKind.BAD_VALUE:
-                delivery.reject(error=error)  # its arguments can never be saved
+                attempt.delivery.reject(error=error)  # its arguments can never be saved
             else:
-                _postpone_unsaved(delivery, error)
+                _postpone_unsaved(attempt, error)
             return
         if row is not None:
-            self._run_task(delivery, row)
+            self._run_task(attempt, row)
 
-    def _recorder(self, delivery: Delivery) -> AttemptRecorder:
-        return AttemptRecorder(delivery, self._maintainer)
+    def _recorder(self, attempt: HandlerAttempt) -> AttemptRecorder:
+        return AttemptRecorder(attempt, self._maintainer)
 
     def _shares_statements(self, store: QueueStore) -> bool:
         return self._is_batched and store.database == self._using
@@ -222,21 +225,23 @@ class TaskHandler(Handler):
         is_last = is_last_attempt(deliveries[0].queue.declared, 1)
         return batched_results.start(receipts, is_last=is_last, using=self._using)
 
-    def _start(self, delivery: Delivery) -> TaskRow | None:
+    def _start(self, attempt: HandlerAttempt) -> TaskRow | None:
         """Return the task's row, which is marked as running, or None if the task must not run."""
-        call, receipt, state = delivery.body, delivery.receipt, delivery._attempt.attachment
+        delivery = attempt.delivery
+        receipt = delivery.receipt
+        state = attempt.attachment
         is_last = is_last_attempt(delivery.queue.declared, delivery.attempts)
         if state is not None and state.started is not None and _is_recent(state.started):
-            row = results.new_row(delivery.id, call)
+            row = results.new_row(delivery.id, delivery.body)
             at, worker = state.started
             at = max(at, row.enqueued_at)
             results.mark_started(row, receipt=receipt, is_last=is_last, at=at, worker=worker)
             return row
         if sender := foreign_sender(delivery, using=self._using, accepted=self._accepted):
-            _hand_back(delivery, sender, self._pace)
+            _hand_back(attempt, sender, self._pace)
             return None
         if self.atomic and delivery.suspect and is_running_elsewhere(delivery, using=self.atomic):
-            delivery._postpone(RUNNING_ELSEWHERE)
+            attempt.postpone(RUNNING_ELSEWHERE)
             return None
         found = results.start_attempt(
             delivery.id,
@@ -249,69 +254,72 @@ class TaskHandler(Handler):
             logger.info("%r has succeeded, or was cancelled or retried; skipping it", delivery)
         return found
 
-    def _run_task(self, delivery: Delivery, row: TaskRow) -> None:
+    def _run_task(self, attempt: HandlerAttempt, row: TaskRow) -> None:
+        delivery = attempt.delivery
         try:
             task = task_of(delivery.body)
         except InvalidTask as error:
             # The enqueuing process may run newer code than this worker.
-            if _leave_to_another_worker(delivery, str(error), self._pace):
-                self._undo_start(delivery, row)
+            if _leave_to_another_worker(attempt, str(error), self._pace):
+                self._undo_start(attempt, row)
                 return
             logger.warning("%r: %s", delivery, error)
             delay_s = UNKNOWN_TASK_DELAY_S * delivery.attempts
-            self._recorder(delivery).fail(row, error, is_final=row.is_last, delay_s=delay_s)
+            self._recorder(attempt).fail(row, error, is_final=row.is_last, delay_s=delay_s)
             delivery.nack(delay=delay_s, error=error)
             return
         try:
             result = results.to_task_result(row, task)
-            run = partial(self._run_or_skip, delivery, row, result)
+            run = partial(self._run_or_skip, attempt, row, result)
             has_succeeded = call_handler(run, what=f"task {task.module_path}")
         except BaseException as error:
-            if delivery._attempt.is_timed_out:
+            if attempt.progress.is_timed_out:
                 raise
-            self._handle_error(delivery, row, error)
+            self._handle_error(attempt, row, error)
             return
-        if delivery._attempt.is_timed_out:
+        if attempt.progress.is_timed_out:
             return
         if has_succeeded:
-            self._succeed(delivery, row, result)
+            self._succeed(attempt, row, result)
         else:
-            self._undo_start(delivery, row)
+            self._undo_start(attempt, row)
 
-    def _handle_error(self, delivery: Delivery, row: TaskRow, error: BaseException) -> None:
+    def _handle_error(self, attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> None:
         """Update the row of a task that has raised. Re-raise if the consumer must nack it."""
         if isinstance(error, UnstorableResult):
-            self._reject(delivery, row, error.reason)  # a retry would return the same
-        elif postpone_for(delivery, error, written=self.atomic) is not None:
-            self._undo_start(delivery, row)
+            self._reject(attempt, row, error.reason)  # a retry would return the same
+        elif postpone_for(attempt, error, written=self.atomic) is not None:
+            self._undo_start(attempt, row)
         elif is_rejection(error):
-            if self._fail_at_once(delivery, row, error):
+            if self._fail_at_once(attempt, row, error):
                 raise error
         else:
-            self._recorder(delivery).fail(row, error, is_final=row.is_last)
+            self._recorder(attempt).fail(row, error, is_final=row.is_last)
             raise error
 
-    def _run_or_skip(self, delivery: Delivery, row: TaskRow, result: TaskResult[..., Any]) -> bool:
+    def _run_or_skip(
+        self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]
+    ) -> bool:
         """Run the task and set `row.value`. Return False if it was postponed instead."""
         task = result.task
 
         def run() -> Any:
-            delivery._attempt.restart_timeout()
+            attempt.restart_timeout()
             task_started.send(sender=type(task.get_backend()), task_result=result)
-            call = partial(_call_task, task, result, delivery.headers.get(TENANTS_HEADER))
+            call = partial(_call_task, task, result, attempt.delivery.headers.get(TENANTS_HEADER))
             returned = call_eagerly(call, what=f"task {task.module_path}")
             return return_values.to_stored(returned, task)
 
         try:
             if self.atomic is not None:
-                return self._run_atomically(delivery, row, run, name=task.name)
+                return self._run_atomically(attempt, row, run, name=task.name)
             row.value = run()
             return True
         finally:
-            delivery._attempt.restart_timeout(BOOKKEEPING_S)
+            attempt.restart_timeout(BOOKKEEPING_S)
 
     def _run_atomically(
-        self, delivery: Delivery, row: TaskRow, run: Callable[[], Any], *, name: str
+        self, attempt: HandlerAttempt, row: TaskRow, run: Callable[[], Any], *, name: str
     ) -> bool:
         assert self.atomic is not None
         has_run = False
@@ -322,21 +330,21 @@ class TaskHandler(Handler):
             value = run()
             try:
                 if not return_values.save_before_commit(row, value, using=self._using):
-                    delivery._postpone("Another attempt or an operator has taken the task over.")
+                    attempt.postpone("Another attempt or an operator has taken the task over.")
             except DATABASE_ERRORS as error:
                 # A lost session may be the task's own doing, so `postpone_for` judges an outage.
                 if classify(error) in (ErrorKind.CONFLICT, ErrorKind.TIMEOUT):
-                    _postpone_unsaved(delivery, error)
+                    _postpone_unsaved(attempt, error)
                 raise
 
-        has_taken_effect = run_once(delivery, run_and_save, using=self.atomic, name=name)
+        has_taken_effect = run_once(attempt, run_and_save, using=self.atomic, name=name)
         if has_taken_effect and not has_run:
             return_values.load(row, using=self._using)
         return has_taken_effect
 
-    def _succeed(self, delivery: Delivery, row: TaskRow, result: TaskResult[..., Any]) -> None:
-        state = delivery._attempt.attachment
-        recorder = self._recorder(delivery)
+    def _succeed(self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]) -> None:
+        state = attempt.attachment
+        recorder = self._recorder(attempt)
         if state is not None and _may_save_with_batch(row):
             results.mark_successful(row)
             state.success = batched_results.success_of(row)
@@ -347,14 +355,14 @@ class TaskHandler(Handler):
             if recorder.succeed(row):
                 recorder.announce(results.to_task_result(row, result.task))
         except UnstorableResult as error:
-            self._reject(delivery, row, error.reason)
+            self._reject(attempt, row, error.reason)
         except DATABASE_ERRORS as error:  # the worker is shutting down during an outage
-            _postpone_unsaved(delivery, error)
+            _postpone_unsaved(attempt, error)
 
-    def _finish_alone(self, delivery: Delivery, outcome: Settlement) -> Settlement:
+    def _finish_alone(self, attempt: HandlerAttempt, outcome: Settlement) -> Settlement:
         """Write one row of a batch that the database has refused. Return the message's outcome."""
-        state = delivery._attempt.attachment
-        recorder = self._recorder(delivery)
+        state = attempt.attachment
+        recorder = self._recorder(attempt)
         row = recorder.running_row()
         if row is None:
             return outcome  # another attempt or an operator has taken the task over
@@ -365,31 +373,31 @@ class TaskHandler(Handler):
             try:
                 recorder.succeed(row)
             except UnstorableResult as error:
-                if self._fail_at_once(delivery, row, error.reason):
-                    declared = delivery.queue.declared
-                    receipts = [delivery.receipt]
+                if self._fail_at_once(attempt, row, error.reason):
+                    declared = attempt.delivery.queue.declared
+                    receipts = [attempt.delivery.receipt]
                     return acknowledgements.for_reject(declared, receipts, error=error.reason)[0]
         return outcome
 
-    def _undo_start(self, delivery: Delivery, row: TaskRow) -> None:
-        if not _is_started_by_batch(delivery):  # or `before_settle` does it
-            self._recorder(delivery).postpone(row)
+    def _undo_start(self, attempt: HandlerAttempt, row: TaskRow) -> None:
+        if not _is_started_by_batch(attempt):  # or `before_settle` does it
+            self._recorder(attempt).postpone(row)
 
-    def _reject(self, delivery: Delivery, row: TaskRow, error: Exception) -> None:
-        if self._fail_at_once(delivery, row, error):
-            delivery.reject(error=error)
+    def _reject(self, attempt: HandlerAttempt, row: TaskRow, error: Exception) -> None:
+        if self._fail_at_once(attempt, row, error):
+            attempt.delivery.reject(error=error)
 
-    def _fail_at_once(self, delivery: Delivery, row: TaskRow, error: BaseException) -> bool:
+    def _fail_at_once(self, attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> bool:
         """Record a final failure. Return whether to reject the message, rather than ack it.
 
         Without a dead-letter queue, a rejected message would return. `retry()` needs only the row.
         """
-        is_recorded = self._recorder(delivery).fail(row, error, is_final=True)
-        return delivery.queue.declared.dead_letter is not None or not is_recorded
+        is_recorded = self._recorder(attempt).fail(row, error, is_final=True)
+        return attempt.delivery.queue.declared.dead_letter is not None or not is_recorded
 
 
-def _is_started_by_batch(delivery: Delivery) -> bool:
-    state = delivery._attempt.attachment
+def _is_started_by_batch(attempt: HandlerAttempt) -> bool:
+    state = attempt.attachment
     return state is not None and state.started is not None
 
 
@@ -400,8 +408,8 @@ def _may_save_with_batch(row: TaskRow) -> bool:
     return remote_results.REPLY_TO not in row.call and not has_own_receivers(task_finished)
 
 
-def _postpone_unsaved(delivery: Delivery, error: BaseException) -> None:
-    delivery._postpone(f"The task's result cannot be saved: {error_text(error)}")
+def _postpone_unsaved(attempt: HandlerAttempt, error: BaseException) -> None:
+    attempt.postpone(f"The task's result cannot be saved: {error_text(error)}")
 
 
 def _call_to_store(delivery: Delivery) -> TaskCall:
@@ -415,14 +423,14 @@ def _call_to_store(delivery: Delivery) -> TaskCall:
     return {**call, remote_results.REPLY_TO: remote_results.queue_name(sender)}
 
 
-def _leave_to_another_worker(delivery: Delivery, reason: str, pace: RetryPace) -> bool:
+def _leave_to_another_worker(attempt: HandlerAttempt, reason: str, pace: RetryPace) -> bool:
     """Postpone a task that this worker cannot run. Return False if it has waited for too long."""
-    due_s = delivery.published_at.timestamp()
+    due_s = attempt.delivery.published_at.timestamp()
     with suppress(TypeError, ValueError):  # no `run_after`, or not one that `enqueue` wrote
-        due_s = max(due_s, datetime.fromisoformat(delivery.body["run_after"]).timestamp())
+        due_s = max(due_s, datetime.fromisoformat(attempt.delivery.body["run_after"]).timestamp())
     delay_ms = other_worker_delay_ms(time.time() - due_s)
     if delay_ms is not None:
-        delivery._postpone(reason, delay_ms=delay_ms + round(pace.next_extra_s() * 1000))
+        attempt.postpone(reason, delay_ms=delay_ms + round(pace.next_extra_s() * 1000))
     return delay_ms is not None
 
 
@@ -431,17 +439,17 @@ def _is_recent(started: Start) -> bool:
     return time.time() - started[0].timestamp() < BATCH_START_AGE_MAX_S
 
 
-def _hand_back(delivery: Delivery, sender: str, pace: RetryPace) -> None:
+def _hand_back(attempt: HandlerAttempt, sender: str, pace: RetryPace) -> None:
     """Leave a task to its own project. If that never receives it, it becomes a dead letter."""
     error = (
         f"node {conf.current().node!r} did not run this task, because another project enqueued it: "
         f"{sender}. Give each project its own store or PREFIX, or list the sender in the option "
         "ACCEPT_FROM in TASKS."
     )
-    if _leave_to_another_worker(delivery, error, pace):
+    if _leave_to_another_worker(attempt, error, pace):
         return
-    logger.warning("%r: %s", delivery, error)
-    delivery.nack(delay=FOREIGN_TASK_DELAY_S * delivery.attempts, error=error)
+    logger.warning("%r: %s", attempt.delivery, error)
+    attempt.delivery.nack(delay=FOREIGN_TASK_DELAY_S * attempt.delivery.attempts, error=error)
 
 
 def _call_task(

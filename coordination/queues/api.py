@@ -21,7 +21,7 @@ from coordination.queues.bulk.steps import ProgressCallback, audit_metadata, pic
 from coordination.queues.client import acknowledgements, aio, op_ids, options
 from coordination.queues.client.activity import activity
 from coordination.queues.client.consumer_options import ConsumerOptions, PoolName
-from coordination.queues.client.delivery import Delivery, decode_body
+from coordination.queues.client.delivery import Delivery, decode_body, progress_of
 from coordination.queues.client.handler_failures import capture_failure, log_dead_receipts
 from coordination.queues.client.lease_renewal import confirm_leases
 from coordination.queues.client.message import (
@@ -574,7 +574,7 @@ class Queue:
         direct = [
             (item, outcome)
             for item, outcome in zip(items, batch, strict=True)
-            if not (isinstance(item, Delivery) and item._attempt.intercept(outcome))
+            if not (isinstance(item, Delivery) and progress_of(item).intercept(outcome))
         ]
         if items and not direct:
             return

@@ -31,6 +31,7 @@ from coordination.exceptions import (
 )
 from coordination.kernel.backoff import backoff_ms
 from coordination.queues.client import exactly_once, op_ids
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.process_pool import ChildStarter, child_starter
@@ -118,7 +119,7 @@ class QueueConsumer:
         self._renewer = MessageLeaseRenewer(queue)
         self._inbox = None if handler.atomic is None else InboxRetention(handler.atomic)
         self._settler = MessageSettler(queue, handler, self._renewer, self._inbox, stop)
-        self._buffer = PrefetchBuffer[Delivery](workers=options.workers, stop=stop)
+        self._buffer = PrefetchBuffer[HandlerAttempt](workers=options.workers, stop=stop)
         self._workers = Workers(handler, options, server, self._buffer, self._settler)
         self._companion: Companion | None = None
         """The handler's part of the latest `reserve` call."""
@@ -177,8 +178,8 @@ class QueueConsumer:
             failures = 0
             self._failing_since = math.inf
             self._renewer.add(deliveries)
-            if deliveries := self._admit(deliveries):
-                self._dispatch(deliveries, max(idle_workers, buffer.demand()))
+            if attempts := self._admit([HandlerAttempt(delivery) for delivery in deliveries]):
+                self._dispatch(attempts, max(idle_workers, buffer.demand()))
 
     def _back_off(self, error: Exception, failures: int) -> None:
         if failures % WARN_EVERY == 1:
@@ -212,7 +213,9 @@ class QueueConsumer:
         store = self._queue.store
         with suppress(CoordinationError):
             if store.recover_reserve(self._declared, op=self._op, deadline_ms=LAST_RECOVERY_MS):
-                self._settler.release(self._fetch(count=1))
+                self._settler.release(
+                    [HandlerAttempt(delivery) for delivery in self._fetch(count=1)]
+                )
 
     def _wait_for_idle_workers(self) -> int:
         """Wait briefly until a worker thread needs a message, and return how many threads do.
@@ -263,18 +266,23 @@ class QueueConsumer:
         self._op, self._op_reused = op_ids.new(), False
         return deliveries
 
-    def _admit(self, deliveries: Sequence[Delivery]) -> list[Delivery]:
+    def _admit(self, attempts: Sequence[HandlerAttempt]) -> list[HandlerAttempt]:
         """Return the messages that may start now, and put the others back in the queue."""
-        if (suspect := next((each for each in deliveries if each.suspect), None)) is not None:
-            self._settler.release([each for each in deliveries if each is not suspect])
-            postponed = [] if gate.isolate(suspect) else [suspect]
-            deliveries = [suspect]
+        suspect = next((attempt for attempt in attempts if attempt.delivery.suspect), None)
+        if suspect is not None:
+            self._settler.release([each for each in attempts if each is not suspect])
+            postponed = [] if gate.isolate(suspect.delivery) else [suspect]
+            attempts = [suspect]
         elif gate.suspect is not None:
-            postponed = [m for m in deliveries if is_last_attempt(self._declared, m.attempts)]
+            postponed = [
+                attempt
+                for attempt in attempts
+                if is_last_attempt(self._declared, attempt.delivery.attempts)
+            ]
         else:
-            return list(deliveries)
+            return list(attempts)
         self._settler.release(postponed, delay_ms=POSTPONE_MS)
-        return [each for each in deliveries if each not in postponed]
+        return [each for each in attempts if each not in postponed]
 
     def _adapt_prefetch(self) -> None:
         handled, handler_s = self._buffer.take_timings()
@@ -288,32 +296,32 @@ class QueueConsumer:
             self._requeue_store_prefetch()
         self._peak_prefetch = max(self._peak_prefetch, self._prefetch)
 
-    def _dispatch(self, deliveries: Sequence[Delivery], idle_workers: int) -> None:
-        assigned, surplus = deliveries[:idle_workers], deliveries[idle_workers:]
+    def _dispatch(self, attempts: Sequence[HandlerAttempt], idle_workers: int) -> None:
+        assigned, surplus = attempts[:idle_workers], attempts[idle_workers:]
         prefetched = list(takewhile(self._may_wait, surplus))
         if len(prefetched) < len(surplus):
             # Release before any handler starts, because one of them may crash the process.
             self._stop_prefetching(surplus[len(prefetched) :])
-            if clock.monotonic() >= deliveries[0].trusted_until:
+            if clock.monotonic() >= attempts[0].delivery.trusted_until:
                 # The release waited out an outage, so another consumer may have the rest by now.
                 self._settler.release([*assigned, *prefetched])
                 return
         self._handler.before_dispatch([*assigned, *prefetched], self._companion)
-        deadline = min(clock.monotonic() + HOLD_S, deliveries[0].trusted_until)
+        deadline = min(clock.monotonic() + HOLD_S, attempts[0].delivery.trusted_until)
         self._buffer.fill(assigned, prefetched, deadline=deadline)
 
-    def _may_wait(self, delivery: Delivery) -> bool:
+    def _may_wait(self, attempt: HandlerAttempt) -> bool:
         """Return whether a message can safely wait in this process until a worker thread is free.
 
         A message must not wait if it is about to expire. Nor must it wait on its last attempt,
         because a crash of this process would then dead-letter it before the handler has run.
         """
-        if is_last_attempt(self._declared, delivery.attempts):
+        if is_last_attempt(self._declared, attempt.delivery.attempts):
             return False
-        expires_at = delivery.expires_at
+        expires_at = attempt.delivery.expires_at
         return expires_at is None or expires_at.timestamp() > clock.time_ms() / 1000 + HOLD_S
 
-    def _stop_prefetching(self, unstarted: Sequence[Delivery]) -> None:
+    def _stop_prefetching(self, unstarted: Sequence[HandlerAttempt]) -> None:
         """Return the `unstarted` messages to the queue, and reset the prefetch count to 0."""
         self._settler.release(unstarted)
         self._buffer.take_timings()

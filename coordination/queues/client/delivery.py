@@ -10,10 +10,8 @@ from coordination.kernel import typed_values
 from coordination.kernel.timestamps import from_us
 from coordination.queues.client.options import Seconds
 from coordination.queues.client.queue_handle import QueueHandle
-from coordination.queues.core.attempt import HandlerAttempt
-from coordination.queues.core.types import POSTPONE_MS, ReservedMessage, SettleAction, Settlement
-from coordination.runtime import clock
-from coordination.security.redaction import redact_text
+from coordination.queues.core.attempt import AttemptProgress
+from coordination.queues.core.types import ReservedMessage
 
 _NOT_DECODED: Final = object()
 _DECODER = json.JSONDecoder()
@@ -38,17 +36,16 @@ class Delivery:
         """Whether the lease is known to be lost."""
         self._message = message
         self._body: Any = _NOT_DECODED
-        self._attempt = HandlerAttempt()
-        self._reserved_at = clock.monotonic()
+        self._progress = AttemptProgress()
 
     @property
     def settled(self) -> bool:
         """Whether the message was acked, nacked or rejected, alone or in a batch."""
-        return self._attempt.is_settled
+        return self._progress.is_settled
 
     @settled.setter
     def settled(self, is_settled: bool) -> None:
-        self._attempt.is_settled = is_settled
+        self._progress.is_settled = is_settled
 
     @property
     def id(self) -> str:
@@ -154,18 +151,18 @@ class Delivery:
         """Async version of `extend`."""
         await self.queue.aextend(self, seconds=seconds)
 
-    def _postpone(self, reason: str, *, delay_ms: int | None = None) -> None:
-        """Have the consumer put the message back without counting the attempt.
-
-        Health shows `reason` if this keeps happening.
-        """
-        # The further lines of a database's error may quote a row.
-        shown = redact_text(reason.partition("\n")[0])
-        delay_ms = delay_ms or POSTPONE_MS
-        self._attempt.withdraw(Settlement(self.receipt, SettleAction.RELEASE, delay_ms, shown))
-
     def __repr__(self) -> str:
         return f"<Delivery {self.id} of {self.queue.name}, attempt {self.attempts}>"
+
+
+def progress_of(delivery: Delivery) -> AttemptProgress:
+    """Return the state through which a handler's `ack`, `nack` or `reject` reaches its consumer."""
+    return delivery._progress
+
+
+def message_of(delivery: Delivery) -> ReservedMessage:
+    """Return the message as the store sent it, from which a child process builds its delivery."""
+    return delivery._message
 
 
 def decode_body(body: str | bytes) -> Any:

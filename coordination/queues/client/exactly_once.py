@@ -23,6 +23,7 @@ from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.failpoints import hit
 from coordination.kernel.timestamps import to_us
 from coordination.queues.client import op_ids
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_failures import capture_after_success
 from coordination.queues.client.postponement import postpone_for
@@ -66,7 +67,9 @@ def key_of(delivery: Delivery) -> UUID:
     return repository.key_of(delivery.queue.name, original_of(delivery.id))
 
 
-def run_once(delivery: Delivery, work: Callable[[], object], *, using: str, name: str = "") -> bool:
+def run_once(
+    attempt: HandlerAttempt, work: Callable[[], object], *, using: str, name: str = ""
+) -> bool:
     """Commit `work`'s writes unless the message has taken effect. Return whether it now has.
 
     Otherwise the writes are rolled back, and either this raises or the message is settled: `work`
@@ -74,6 +77,7 @@ def run_once(delivery: Delivery, work: Callable[[], object], *, using: str, name
 
     `name` labels a commit that several databases share.
     """
+    delivery = attempt.delivery
     claim = None
     wants_commit = False
     is_committed = False
@@ -87,20 +91,20 @@ def run_once(delivery: Delivery, work: Callable[[], object], *, using: str, name
         with atomic_with_commit_deadline(using):
             if (claim := _claim(delivery, using)) is Claim.NEW:
                 transaction.on_commit(note_commit, using=using)
-                wants_commit = _work(delivery, work, using, name or delivery.queue.name)
+                wants_commit = _work(attempt, work, using, name or delivery.queue.name)
             if not wants_commit:
                 transaction.set_rollback(True, using=using)
         # The hooks of a decided commit wait while one of its databases is down.
         is_committed = wants_commit
     except Exception as error:
         if claim is None:
-            delivery._postpone(f"The inbox of database {using!r} failed: {error_text(error)}")
+            attempt.postpone(f"The inbox of database {using!r} failed: {error_text(error)}")
             reconnect_after(error, using=using)
             connections[using].close()
         elif is_committed:
             capture_after_success(error, delivery, step="on_commit hook")
         else:
-            postpone_for(delivery, error, written=using)
+            postpone_for(attempt, error, written=using)
             raise
     if is_committed:
         hit("queue.atomic.after")
@@ -110,8 +114,8 @@ def run_once(delivery: Delivery, work: Callable[[], object], *, using: str, name
         return True
     if claim is Claim.BUSY:
         is_running_elsewhere(delivery, using=using)
-        delivery._postpone(RUNNING_ELSEWHERE)
-    elif may_commit(delivery._attempt.state):
+        attempt.postpone(RUNNING_ELSEWHERE)
+    elif may_commit(attempt.progress.state):
         raise TransactionManagementError(
             f"The handler returned, but its transaction on {using!r} was rolled back. Catch a "
             "database error only around an inner atomic() block."
@@ -151,7 +155,7 @@ def _claim(delivery: Delivery, using: str) -> Claim:
     return claim
 
 
-def _work(delivery: Delivery, work: Callable[[], object], using: str, name: str) -> bool:
+def _work(attempt: HandlerAttempt, work: Callable[[], object], using: str, name: str) -> bool:
     """Run the handler, and return whether its transaction may commit."""
     connection = connections[using]
     cleanup = ExitStack()
@@ -160,17 +164,17 @@ def _work(delivery: Delivery, work: Callable[[], object], using: str, name: str)
         if joined.vendor == "sqlite":
             revocable = RevocableTransaction(joined.connection)
             cleanup.callback(revocable.close)
-            delivery._attempt.on_timeout(revocable.revoke)
+            attempt.on_timeout(revocable.revoke)
 
     if (group := transaction_events.group_of(connection)) is not None:
         group.set_name(name)
         group.call_on_join(revoke_on_timeout)
-        group.call_on_join(partial(repository.mark_attempt, key_of(delivery)))
+        group.call_on_join(partial(repository.mark_attempt, key_of(attempt.delivery)))
     with cleanup:
         revoke_on_timeout(connection)
         cleanup.callback(handler_database.reset, handler_database.set(using))
         work()
     hit("queue.atomic.before")
-    if not may_commit(delivery._attempt.state):
+    if not may_commit(attempt.progress.state):
         return False
     return atomic_blocks.can_commit(connection) if group is None else group.can_commit()

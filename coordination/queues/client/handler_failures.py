@@ -4,7 +4,7 @@ import logging
 import sys
 from collections.abc import Iterable, Sequence
 
-from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.delivery import Delivery, progress_of
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.attempt_rules import AttemptState
 from coordination.queues.core.retry_rules import is_last_attempt
@@ -29,14 +29,14 @@ def capture_failure(
     for delivery in deliveries:
         if not isinstance(delivery, Delivery):
             continue
-        attempt = delivery._attempt
-        is_acked = attempt.state is AttemptState.SETTLED and not attempt.has_failed
+        progress = progress_of(delivery)
+        is_acked = progress.state is AttemptState.SETTLED and not progress.has_failed
         is_dead = not is_acked and _is_dead_letter(delivery, is_rejected=is_rejected)
         is_final = is_dead or (is_acked and is_raised)
         site = _site(delivery, "handler", dead_letter=is_dead)
-        attempt.has_failed = True
-        if is_final and not attempt.has_logged_error:
-            attempt.has_logged_error = True
+        progress.has_failed = True
+        if is_final and not progress.has_logged_error:
+            progress.has_logged_error = True
             final_sites.append(site)
         else:
             other_sites.append(site)

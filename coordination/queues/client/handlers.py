@@ -11,6 +11,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel.callables import layers, named_layer, require_sync_function
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client import exactly_once
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_call import call_eagerly
 from coordination.queues.core.types import Declaration, Settlement
@@ -27,22 +28,22 @@ class Handler:
     atomic: str | None = None
     """The database on which `__call__` uses `exactly_once.run_once`."""
 
-    def __call__(self, delivery: Delivery) -> None:
+    def __call__(self, attempt: HandlerAttempt) -> None:
         """Process a message. Returning acks it and raising nacks it, unless it is settled.
 
-        Call `delivery._attempt.restart_timeout()` where the project's code starts.
+        Call `attempt.restart_timeout()` where the project's code starts.
         """
 
     def before_reserve(self, store: QueueStore, declared: Declaration) -> Companion | None:
         """Return a call that must commit together with the next reserve, if any."""
 
     def before_dispatch(
-        self, deliveries: Sequence[Delivery], companion: Companion | None = None
+        self, attempts: Sequence[HandlerAttempt], companion: Companion | None = None
     ) -> None:
         """Prepare a batch, which was reserved with `companion`, to run. This must not raise."""
 
     def before_settle(
-        self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement]
+        self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]
     ) -> Companion | None:
         """React before the consumer sends these outcomes. If this raises, they are not sent.
 
@@ -50,7 +51,7 @@ class Handler:
         """
 
     def after_companion_error(
-        self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement], error: Exception
+        self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement], error: Exception
     ) -> Sequence[Settlement]:
         """Do `before_settle`'s work in another way, because the database has rejected it.
 
@@ -62,10 +63,10 @@ class Handler:
         """Return the name of the code that the message runs, for health. This must not raise."""
         return ""
 
-    def after_abort(self, delivery: Delivery, error: BaseException) -> None:
+    def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> None:
         """React to a call that timed out or crashed."""
 
-    def after_settle(self, deliveries: Sequence[Delivery]) -> None:
+    def after_settle(self, attempts: Sequence[HandlerAttempt]) -> None:
         """React once the consumer no longer holds these messages, for whatever reason."""
 
 
@@ -75,7 +76,7 @@ class FunctionHandler(Handler):
     def __init__(self, function: Callable[[Delivery], object], *, atomic: str | None) -> None:
         """Raises InvalidArgument unless calling `function` runs its code."""
         self.atomic = atomic
-        self._function = function
+        self._function = partial(_call_sync, function)
         self._name = named_layer(function).__qualname__
         if any(map(iscoroutinefunction, layers(function, decorators=False))):
             # Django's async ORM and `apublish` then run in this thread, and so in its transaction.
@@ -87,15 +88,15 @@ class FunctionHandler(Handler):
         else:
             require_sync_function(function, what="handler")
 
-    def __call__(self, delivery: Delivery) -> None:
+    def __call__(self, attempt: HandlerAttempt) -> None:
         def work() -> None:
-            delivery._attempt.restart_timeout()
-            call_eagerly(partial(self._function, delivery), what="handler")
+            attempt.restart_timeout()
+            call_eagerly(partial(self._function, attempt), what="handler")
 
         if self.atomic is None:
             work()
         else:
-            exactly_once.run_once(delivery, work, using=self.atomic, name=self._name)
+            exactly_once.run_once(attempt, work, using=self.atomic, name=self._name)
 
 
 class LoadedHandler(FunctionHandler):
@@ -114,13 +115,17 @@ class LoadedHandler(FunctionHandler):
         return LoadedHandler, (self._load, self.atomic)
 
 
-def _call_async(function: Callable[[Delivery], Any], delivery: Delivery) -> None:
-    async_to_sync(_await)(function, delivery)
+def _call_sync(function: Callable[[Delivery], Any], attempt: HandlerAttempt) -> object:
+    return function(attempt.delivery)
 
 
-async def _await(function: Callable[[Delivery], Any], delivery: Delivery) -> None:
+def _call_async(function: Callable[[Delivery], Any], attempt: HandlerAttempt) -> None:
+    async_to_sync(_await)(function, attempt)
+
+
+async def _await(function: Callable[[Delivery], Any], attempt: HandlerAttempt) -> None:
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None
-    delivery._attempt.on_timeout(partial(loop.call_soon_threadsafe, task.cancel))
-    if not delivery._attempt.is_timed_out:
-        await function(delivery)
+    attempt.on_timeout(partial(loop.call_soon_threadsafe, task.cancel))
+    if not attempt.progress.is_timed_out:
+        await function(attempt.delivery)

@@ -6,6 +6,7 @@ from typing import Final
 
 from coordination.kernel.handler_signals import is_rejection, requested_delay_ms
 from coordination.queues.client import outage_probe
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.core.attempt_rules import may_commit
 from coordination.queues.core.outage_rules import OutageRecord, after_outage
@@ -19,24 +20,25 @@ DELAY_MS_MIN: Final = 50
 
 
 def postpone_for(
-    delivery: Delivery, error: BaseException, *, written: str | None = None
+    attempt: HandlerAttempt, error: BaseException, *, written: str | None = None
 ) -> Settlement | None:
     """Have the consumer release the message, unless `error` is the handler's own failure.
 
     Return the release, or None. Call this after the handler's transaction, on the database
     `written`, has ended. A further call for the same attempt returns the same.
     """
-    attempt = delivery._attempt
-    if may_commit(attempt.state) and not attempt.is_error_examined:
+    if may_commit(attempt.progress.state) and not attempt.is_error_examined:
         attempt.is_error_examined = True
-        if (release := requested_release(delivery, error)) is not None:
-            attempt.withdraw(release)
+        if (release := requested_release(attempt.delivery, error)) is not None:
+            attempt.progress.withdraw(release)
         elif not is_rejection(error):
             try:
-                _postpone_for_outage(delivery, error, written)
+                _postpone_for_outage(attempt, error, written)
             except Exception:  # it must not hide the handler's error
-                logger.warning("Could not probe the databases of %r.", delivery, exc_info=True)
-    requested = attempt.requested
+                logger.warning(
+                    "Could not probe the databases of %r.", attempt.delivery, exc_info=True
+                )
+    requested = attempt.progress.requested
     return requested if requested and requested.action is SettleAction.RELEASE else None
 
 
@@ -48,30 +50,32 @@ def requested_release(delivery: Delivery, error: BaseException) -> Settlement | 
     return Settlement(delivery.receipt, SettleAction.RELEASE, max(delay_ms, DELAY_MS_MIN))
 
 
-def postpone_during_outage(delivery: Delivery, outage: OutageRecord) -> bool:
+def postpone_during_outage(attempt: HandlerAttempt, outage: OutageRecord) -> bool:
     """Put the message back and return True, if the outage that its handler has met goes on.
 
     Another call would only repeat the handler's other effects, such as an email.
     """
     if outage.database is not None and outage_probe.is_still_down(outage.database):
-        delivery._postpone(outage.error, delay_ms=outage.delay_ms)
+        attempt.postpone(outage.error, delay_ms=outage.delay_ms)
         return True
-    delivery._attempt.outage = replace(outage, database=None)
+    attempt.outage = replace(outage, database=None)
     outage_probe.drop_read_only_sessions()
     return False
 
 
-def _postpone_for_outage(delivery: Delivery, error: BaseException, written: str | None) -> None:
+def _postpone_for_outage(
+    attempt: HandlerAttempt, error: BaseException, written: str | None
+) -> None:
     finding = outage_probe.find_outage(error, written=written)
     if finding is None:
         return
     outage = after_outage(
-        delivery._attempt.outage or OutageRecord(),
+        attempt.outage or OutageRecord(),
         finding.evidence,
         error=f"The handler met an outage: {error_text(finding.error)}",
         database=finding.database,
     )
     if outage is not None:
-        delivery._attempt.outage = outage
-        delivery._postpone(outage.error, delay_ms=outage.delay_ms)
+        attempt.outage = outage
+        attempt.postpone(outage.error, delay_ms=outage.delay_ms)
         outage_probe.drop_read_only_sessions()

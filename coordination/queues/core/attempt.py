@@ -1,38 +1,27 @@
 """The state of one attempt at a message, which its handler and its consumer share."""
 
 from collections.abc import Callable
-from contextlib import suppress
-from typing import Any
 
 from coordination.queues.core.attempt_rules import AttemptState
-from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.types import SettleAction, Settlement
 
 
-class HandlerAttempt:
+class AttemptProgress:
     """Records what happens during an attempt. `attempt_rules` decides what follows from it.
 
     The handler's thread and the watchdog write different fields, from which `state` is derived.
     Neither can therefore overwrite the other's change, and no mutex is needed.
     """
 
-    attachment: Any = None
-    """Data of the consumer's `Handler`. It is copied to a child process and back."""
     is_settled = False
     """Whether the handler has settled the message, or has requested that."""
     has_failed = False
     """Whether the handler has raised, nacked or rejected."""
     has_logged_error = False
     """Whether the attempt's final failure is in the log."""
-    is_error_examined = False
-    """Whether it is decided if the handler's exception uses the attempt."""
-    outage: OutageRecord | None = None
-    """The consumer keeps this between deliveries. It is copied to a child process and back."""
     _is_atomic = False
     _requested: Settlement | None = None
     _is_timed_out = False
-    _stoppers: tuple[Callable[[], object], ...] = ()
-    _restart_timer: Callable[[float], object] | None = None
     _settle_in_parent: Callable[[Settlement], None] | None = None
 
     @property
@@ -85,22 +74,6 @@ class HandlerAttempt:
         self._requested = release
         self.is_settled = True
 
-    def use_timer(self, restart: Callable[[float], object] | None) -> None:
-        """Set or remove the function behind `restart_timeout`."""
-        self._restart_timer = restart
-
-    def restart_timeout(self, extra_s: float = 0) -> None:
-        """Let the attempt run for the consumer's `timeout` plus `extra_s`, from now."""
-        if self._restart_timer is not None:
-            self._restart_timer(extra_s)
-
-    def on_timeout(self, stop: Callable[[], object]) -> None:
-        """Have `time_out` call `stop` from another thread. It must not block."""
-        self._stoppers += (stop,)
-
     def time_out(self) -> None:
-        """Take the attempt away from its thread, and stop the handler as far as possible."""
+        """Record that the consumer has taken the attempt away from its thread."""
         self._is_timed_out = True
-        for stop in self._stoppers:
-            with suppress(RuntimeError):  # its event loop has just closed
-                stop()

@@ -26,6 +26,7 @@ from coordination.models import Event
 from coordination.queues import operations
 from coordination.queues.bulk.signals import messages_moved
 from coordination.queues.bulk.tables import BulkAction
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.observe.projection import intervention_row
 from coordination.queues.outbox import relay
 from tests.support.databases import ALIASES
@@ -53,7 +54,7 @@ def handler_of(backend, **options):
 
 def run(backend, delivery, **options):
     try:
-        handler_of(backend, **options)(delivery)
+        handler_of(backend, **options)(HandlerAttempt(delivery))
     except ValueError as error:
         delivery.nack(delay=0, error=error)
     else:
@@ -99,7 +100,7 @@ def test_message_that_was_reserved_before_the_cancel_never_runs(every_store, nam
     rows(every_store).update(forget_at=timezone.now() - DAY)
     ResultMaintainer(every_store.database).step()
 
-    handler_of(every_store).before_dispatch([delivery])
+    handler_of(every_store).before_dispatch([HandlerAttempt(delivery)])
     run(every_store, delivery)
 
     assert state(result) == ["READY" if is_retried else "FAILED", TaskCancelled]
@@ -169,15 +170,16 @@ def test_running_task_is_cancelled_only_once_its_worker_is_lost(database, name, 
     result = add()
     delivery = one(database.queue(name))
     handler = handler_of(database)
-    handler.before_dispatch([delivery])
+    frozen = HandlerAttempt(delivery)
+    handler.before_dispatch([frozen])
     assert not cancel(result.id)
 
     rows(database).update(heard_until=timezone.now() - DAY)
     monkeypatch.setattr(task_handler, "BATCH_START_AGE_MAX_S", 0)
     assert cancel(result.id)
-    handler(delivery)  # the worker was only frozen
+    handler(frozen)  # the worker was only frozen
 
-    assert delivery._attempt.attachment.success is None
+    assert frozen.attachment.success is None
     assert state(result) == ["FAILED", WorkerVanished, TaskCancelled]
     assert "may not have started" in result.errors[0].traceback
 

@@ -9,6 +9,7 @@ from coordination.django_tasks.framework import task
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.task_handler import TaskHandler
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.execution.attempt_runner import AttemptRunner
 from coordination.queues.core.types import SettleAction
 from tests.support.databases import ALIASES
@@ -77,7 +78,7 @@ def test_shutdown_during_an_outage_uses_no_attempt(database, name, refuse, statu
     maintainer = ResultMaintainer("default")
     maintainer.shutdown.set()
 
-    outcome = AttemptRunner(TaskHandler(maintainer)).run(one(database.queue(name)))
+    outcome = AttemptRunner(TaskHandler(maintainer)).run(HandlerAttempt(one(database.queue(name))))
     assert outcome.action is SettleAction.RELEASE
 
 
@@ -129,17 +130,17 @@ def outlive_a_heartbeat():
 def test_atomic_task_does_not_conflict_with_its_heartbeat(database, name, level):
     result = outlive_a_heartbeat.using(queue_name=name).enqueue()
     handler = TaskHandler(ResultMaintainer("default"), atomic="default")
-    delivery = one(database.queue(name))
-    handler.before_dispatch([delivery])
+    attempt = HandlerAttempt(one(database.queue(name)))
+    handler.before_dispatch([attempt])
     sql(f"SET default_transaction_isolation = '{level}'")
     try:
-        handler(delivery)
+        handler(attempt)
     finally:
         connection.close()
 
     # As after a commit whose reply was lost: the next delivery finds the work done.
     results.postpone(TaskRow.objects.get(), using="default")
-    handler.before_dispatch([delivery])
-    handler(delivery)
-    value, _ = delivery._attempt.attachment.success
+    handler.before_dispatch([attempt])
+    handler(attempt)
+    value, _ = attempt.attachment.success
     assert (value, summary(result)) == (7, ["RUNNING", 1])

@@ -13,6 +13,7 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.task_handler import TaskHandler
 from coordination.exceptions import OutcomeUnknown
 from coordination.queues.client import op_ids
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer import prepared_consumer
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.delivery import Delivery
@@ -77,10 +78,13 @@ class SteppedWorker:
         companion = self.handler.before_reserve(q.store, q.declared)
         store = with_companion(q.store, companion)
         batch = Reservation(store, q.declared, op=op_ids.new(), count=count, wait_s=20).run()
-        deliveries = [Delivery(q, m, trusted_until=batch.trusted_until) for m in batch.messages]
+        attempts = [
+            HandlerAttempt(Delivery(q, m, trusted_until=batch.trusted_until))
+            for m in batch.messages
+        ]
         if dispatches:
-            self.handler.before_dispatch(deliveries, companion)
-        return deliveries
+            self.handler.before_dispatch(attempts, companion)
+        return attempts
 
 
 def state(result):
@@ -142,9 +146,9 @@ def test_lost_reply_costs_no_attempt(q, add, monkeypatch, django_assert_num_quer
     worker = SteppedWorker(q)
     with django_assert_num_queries(0):
         result = add.enqueue(1)
-        (delivery,) = worker.reserve(2)
-        worker.handler(delivery)
-        worker.settler.ack([delivery])
+        (attempt,) = worker.reserve(2)
+        worker.handler(attempt)
+        worker.settler.ack([attempt])
 
     assert lost
     assert state(result) == ("SUCCESSFUL", 1)
@@ -183,10 +187,10 @@ def test_release_after_a_lost_lease_leaves_the_next_attempt_running(q, add):
 def test_released_task_has_never_started(q, add, dispatches):
     result = add.enqueue(1)
     worker = SteppedWorker(q)
-    deliveries = worker.reserve(dispatches=dispatches)
+    attempts = worker.reserve(dispatches=dispatches)
     assert state(result) == ("RUNNING", 1)
 
-    worker.settler.release(deliveries)
+    worker.settler.release(attempts)
     assert state(result) == ("READY", 0)
     assert (result.started_at, result.errors, q.stats().ready) == (None, [], 1)
 
@@ -215,8 +219,8 @@ def test_heartbeats_and_pruning_use_no_connection_of_django(q, add, django_asser
     (running,) = SteppedWorker(q).reserve()
     TaskRow.objects.update(forget_at="2000-01-01T00:00Z", heard_until="2000-01-01T00:00Z")
     maintainer = ResultMaintainer("default")
-    maintainer.add({running.receipt: running.id})
+    maintainer.add({running.delivery.receipt: running.delivery.id})
 
     with django_assert_num_queries(0):
         maintainer.step()
-    assert TaskRow.objects.get().pk == running.id
+    assert TaskRow.objects.get().pk == running.delivery.id

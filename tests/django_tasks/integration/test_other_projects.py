@@ -17,6 +17,7 @@ from coordination.django_tasks.message_body import serialize_call
 from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
 from coordination.django_tasks.tables import TaskRow
 from coordination.doctor import neighbours
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.runtime.retry import RetryPace
 from coordination.security.project_identity import HEADER, ProjectIdentity
 from coordination.workers.neighbours import announce
@@ -67,7 +68,7 @@ def become(request, settings, backend, own_redis, monkeypatch):
 def runs_next_task(*accepted):
     tasks = task_backends["default"]
     delivery = one(tasks.queue("default"))
-    task_handler.TaskHandler(ResultMaintainer(tasks.database), accepted)(delivery)
+    task_handler.TaskHandler(ResultMaintainer(tasks.database), accepted)(HandlerAttempt(delivery))
     if delivery.settled:
         return False
     delivery.ack()
@@ -121,7 +122,9 @@ def test_another_projects_backlog_does_not_starve_an_own_task(become, monkeypatc
     own = add.enqueue(1)
 
     handler = task_handler.TaskHandler(ResultMaintainer(tasks.database))
-    with running(tasks.queue("default"), handler, concurrency=1):
+    with running(
+        tasks.queue("default"), lambda message: handler(HandlerAttempt(message)), concurrency=1
+    ):
         until(lambda: tasks.get_result(own.id).status == "SUCCESSFUL")
 
 

@@ -7,6 +7,7 @@ from coordination.django_tasks.framework import task_finished
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.task_handler import TaskHandler
 from coordination.exceptions import HandlerTimeout
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.execution import attempt_runner
 from coordination.queues.core.types import SettleAction
 from tests.support.databases import ALIASES
@@ -39,7 +40,7 @@ def handler(database):
 
 
 def run(handler, delivery):
-    return attempt_runner.AttemptRunner(handler).run(delivery)
+    return attempt_runner.AttemptRunner(handler).run(HandlerAttempt(delivery))
 
 
 def test_exception_is_logged_once(last_attempt, handler, caplog):
@@ -78,9 +79,9 @@ def test_failing_receiver_does_not_fail_a_successful_task(last_attempt, handler,
 
 
 def test_timeout_is_logged_once(last_attempt, handler, caplog):
-    delivery = last_attempt(task_bodies.endless)
-    handler.before_dispatch([delivery])
+    attempt = HandlerAttempt(last_attempt(task_bodies.endless))
+    handler.before_dispatch([attempt])
     with pytest.raises(HandlerTimeout) as raised:
         raise HandlerTimeout("too slow")
-    attempt_runner.abort(handler, delivery, raised.value)
+    attempt_runner.abort(handler, attempt, raised.value)
     assert logged_errors(caplog) == ["HandlerTimeout"]

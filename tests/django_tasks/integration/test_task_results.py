@@ -20,6 +20,7 @@ from coordination.django_tasks.framework import TaskResultStatus
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.task_handler import TaskHandler
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.execution.attempt_runner import AttemptRunner
 from coordination.queues.core.types import SettleAction
 from coordination.testing.child_processes import start
@@ -42,8 +43,8 @@ def test_task_whose_ack_was_lost_does_not_run_again(database: QueueBackend, name
     q.stats()
     result = task_bodies.group.using(queue_name=name).enqueue("x")
     perform = TaskHandler(ResultMaintainer(database.database))
-    perform(one(q))
-    perform(one(q))
+    perform(HandlerAttempt(one(q)))
+    perform(HandlerAttempt(one(q)))
     assert Group.objects.filter(name="x").count() == 1
     assert task_bodies.group.get_result(result.id).attempts == 1
 
@@ -134,7 +135,7 @@ def away(redis_queues: str, backend: Backend) -> Iterator[QueueBackend]:
 @pytest.mark.slow
 def test_task_survives_a_database_outage(away: QueueBackend, name: str) -> None:
     result, q = task_bodies.add.using(queue_name=name).enqueue(1), away.queue(name)
-    TaskHandler(ResultMaintainer("away"))(one(q))
+    TaskHandler(ResultMaintainer("away"))(HandlerAttempt(one(q)))
     result.refresh()
     assert (result.return_value, result.attempts) == (1, 1)
 
@@ -145,7 +146,7 @@ def test_long_database_outage_does_not_use_up_an_attempt(
     monkeypatch.setattr(database_retry, "RETRY_TIMEOUT_S", 0)
     task_bodies.add.using(queue_name=name).enqueue(1)
     q = away.queue(name)
-    outcome = AttemptRunner(TaskHandler(ResultMaintainer("away"))).run(one(q))
+    outcome = AttemptRunner(TaskHandler(ResultMaintainer("away"))).run(HandlerAttempt(one(q)))
     assert outcome is not None
     assert outcome.action is SettleAction.RELEASE
     assert "database 'away'" in outcome.error

@@ -10,6 +10,7 @@ from coordination.django_tasks import task_handler
 from coordination.django_tasks.backend import worker_options
 from coordination.django_tasks.framework import task_finished
 from coordination.django_tasks.tables import TaskRow
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.core.types import SettleAction, Settlement
 from tests.support.connections.pool_statements import statements
 from tests.support.databases import ALIASES
@@ -60,16 +61,20 @@ def test_batch_from_redis_takes_two_statements_and_a_release_undoes_its_start(
     q = backend(redis_queues).queue(name)
     results = [task_bodies.add.using(queue_name=name).enqueue(number) for number in range(20)]
     handler = task_handler.TaskHandler(task_handler.ResultMaintainer("default"))
-    *batch, unstarted = deliveries = q.reserve(20)
+    *batch, unstarted = attempts = [HandlerAttempt(delivery) for delivery in q.reserve(20)]
     statements.clear()
     with django_assert_num_queries(0):
-        handler.before_dispatch(deliveries)
+        handler.before_dispatch(attempts)
         for each in batch:
             handler(each)
-        handler.before_settle(batch, [Settlement(each.receipt, SettleAction.ACK) for each in batch])
+        handler.before_settle(
+            batch, [Settlement(each.delivery.receipt, SettleAction.ACK) for each in batch]
+        )
     assert sum("concord_task" in each for each in statements) == 2
-    assert TaskRow.objects.get(pk=unstarted.id).status == "RUNNING"
-    handler.before_settle([unstarted], [Settlement(unstarted.receipt, SettleAction.RELEASE)])
+    assert TaskRow.objects.get(pk=unstarted.delivery.id).status == "RUNNING"
+    handler.before_settle(
+        [unstarted], [Settlement(unstarted.delivery.receipt, SettleAction.RELEASE)]
+    )
     for each in results:
         each.refresh()
     assert [each.return_value for each in results[:-1]] == list(range(19))
@@ -80,15 +85,16 @@ def test_batch_from_redis_takes_two_statements_and_a_release_undoes_its_start(
 def test_receiver_of_task_finished_finds_the_result_saved(database, name):
     task_bodies.add.using(queue_name=name).enqueue(1)
     handler = task_handler.TaskHandler(task_handler.ResultMaintainer("default"))
-    delivery, seen = one(database.queue(name)), []
+    attempt = HandlerAttempt(one(database.queue(name)))
+    seen = []
 
     def receiver(task_result, **_):
         seen.append(TaskRow.objects.get(pk=task_result.id).status)
 
     task_finished.connect(receiver)
     try:
-        handler.before_dispatch([delivery])
-        handler(delivery)
+        handler.before_dispatch([attempt])
+        handler(attempt)
     finally:
         task_finished.disconnect(receiver)
     assert seen == ["SUCCESSFUL"]

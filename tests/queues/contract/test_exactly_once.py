@@ -15,6 +15,7 @@ from coordination import queue
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.models import InboxRecord
 from coordination.queues.client import exactly_once
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.inbox.retention import InboxRetention
 from tests.support.databases import ALIASES
 from tests.support.queues import agents
@@ -44,10 +45,14 @@ def is_empty(q):
 def test_redelivered_message_takes_effect_once(q, effects):
     q.publish("x")
     first = one(q)
-    assert exactly_once.run_once(first, lambda: effects.add("x"), using=effects.alias)
+    assert exactly_once.run_once(
+        HandlerAttempt(first), lambda: effects.add("x"), using=effects.alias
+    )
     first.nack(delay=0)
     second = one(q)
-    assert exactly_once.run_once(second, lambda: effects.add("x"), using=effects.alias)
+    assert exactly_once.run_once(
+        HandlerAttempt(second), lambda: effects.add("x"), using=effects.alias
+    )
     second.ack()
     assert effects.counts() == {"x": 1}
 
@@ -62,7 +67,9 @@ def test_message_is_not_acked_while_another_attempt_can_roll_back(q, effects, th
     def attempt_again():
         again = one(q)
         try:
-            return exactly_once.run_once(again, lambda: effects.add("again"), using=effects.alias)
+            return exactly_once.run_once(
+                HandlerAttempt(again), lambda: effects.add("again"), using=effects.alias
+            )
         finally:
             again.nack(delay=0)
             connections.close_all()
@@ -74,7 +81,9 @@ def test_message_is_not_acked_while_another_attempt_can_roll_back(q, effects, th
         raise ValueError("roll back")
 
     with pytest.raises(ValueError, match="roll back"):
-        exactly_once.run_once(first, fail_after_another_attempt, using=effects.alias)
+        exactly_once.run_once(
+            HandlerAttempt(first), fail_after_another_attempt, using=effects.alias
+        )
     assert attempt_again()
     assert effects.counts() == {"again": 1}
 
@@ -91,7 +100,9 @@ def test_record_lasts_over_a_year_until_the_ack_and_then_for_op_id_ttl(made, eff
         record = InboxRecord.objects.using(effects.alias).get()
         return (record.forget_at - timezone.now()) / timedelta(days=1)
 
-    assert exactly_once.run_once(message, lambda: effects.add("x"), using=effects.alias)
+    assert exactly_once.run_once(
+        HandlerAttempt(message), lambda: effects.add("x"), using=effects.alias
+    )
     assert days_left() == pytest.approx(400, abs=0.1)
     message.nack(delay=0)
     with running(q, lambda message: effects.add("x"), atomic=effects.alias):
@@ -231,7 +242,7 @@ def test_two_attempts_at_once_commit_one(made, effects):
 
     first = threading.Thread(
         target=lambda: (
-            exactly_once.run_once(late, work, using=effects.alias),
+            exactly_once.run_once(HandlerAttempt(late), work, using=effects.alias),
             connections.close_all(),
         )
     )
@@ -275,7 +286,9 @@ def test_op_id_that_is_used_again_after_its_time_is_a_new_message(q, effects, se
     an_hour_later = message._message.published_us + 3_600_000_000
 
     def run():
-        assert exactly_once.run_once(message, lambda: effects.add("x"), using=effects.alias)
+        assert exactly_once.run_once(
+            HandlerAttempt(message), lambda: effects.add("x"), using=effects.alias
+        )
         return effects.counts()["x"]
 
     assert (run(), run()) == (1, 1)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordination.queues.core.attempt import HandlerAttempt
+from coordination.queues.core.attempt import AttemptProgress
 from coordination.queues.core.attempt_rules import AttemptState, HandlerExit, may_commit, outcome
 from coordination.queues.core.types import SettleAction, Settlement
 
@@ -18,7 +18,7 @@ OUTCOMES = {  # after the handler has returned, has raised, or was aborted
 
 
 def started(*, is_atomic):
-    attempt = HandlerAttempt()
+    attempt = AttemptProgress()
     attempt.start(is_atomic=is_atomic)
     return attempt
 

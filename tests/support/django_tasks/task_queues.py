@@ -19,6 +19,7 @@ from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.task_handler import TaskHandler
 from coordination.django_tasks.worker import run_worker
 from coordination.queues.api import Queue
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.execution.attempt_runner import AttemptRunner
 from coordination.queues.client.execution.settler import MessageSettler
@@ -117,7 +118,7 @@ def run_all_tasks(backend: QueueBackend, q: Queue) -> None:
     while q.stats().held:
         delivery = one(q)
         try:
-            perform(delivery)
+            perform(HandlerAttempt(delivery))
         except Exception as error:  # noqa: BLE001
             delivery.nack(delay=0, error=error)
         else:
@@ -130,10 +131,10 @@ def attempt_next(backend, name, *, count=1, **options):
     """Run the next tasks in this thread, and settle them as one batch."""
     q = backend.queue(name)
     handler = TaskHandler(ResultMaintainer(backend.database), **options)
-    deliveries = [one(q) for _ in range(count)]
-    handler.before_dispatch(deliveries)
-    outcomes = {delivery: AttemptRunner(handler).run(delivery) for delivery in deliveries}
-    unsettled = {delivery: outcome for delivery, outcome in outcomes.items() if outcome}
+    attempts = [HandlerAttempt(one(q)) for _ in range(count)]
+    handler.before_dispatch(attempts)
+    outcomes = {attempt: AttemptRunner(handler).run(attempt) for attempt in attempts}
+    unsettled = {attempt: outcome for attempt, outcome in outcomes.items() if outcome}
     if unsettled:
         settler = MessageSettler(q, handler, MessageLeaseRenewer(q), None, threading.Event())
         settler.settle(list(unsettled), list(unsettled.values()))

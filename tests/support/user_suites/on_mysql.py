@@ -19,6 +19,7 @@ from django.test import RequestFactory, TransactionTestCase
 from coordination import distributed_transaction, queue
 from coordination.exceptions import InvalidArgument
 from coordination.models import CacheDeadLetter, InboxRecord, OutboxMessage
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.exactly_once import run_once
 from coordination.queues.inbox.repository import prune
 from coordination.tasks import run_locked
@@ -61,7 +62,7 @@ class OnMySQL(ConcordTestMixin, TransactionTestCase):
                 message.nack(delay=0)
 
         unacked = one(orders)
-        assert run_once(unacked, lambda: handle(unacked), using="default")
+        assert run_once(HandlerAttempt(unacked), lambda: handle(unacked), using="default")
         unacked.nack(delay=0)
         with running(orders, handle, atomic=True):
             until(lambda: orders.stats().totals.acked == 20)

@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 from django.db import OperationalError, connections
 
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.transactions.block import deadlock_check
 from coordination.transactions.stores.tables import Transaction
 from tests.support.django_tasks.task_queues import backend
@@ -94,7 +95,7 @@ def test_worker_killed_at_each_step_of_the_commit(pair, job_on, settings, tmp_pa
     job.queue.redeclare(max_attempts=1000)  # a consumer would not count postponed attempts
     job.send(pair)
     delivery = one(job.queue)
-    assert os.waitpid(_start(partial(job.handler, delivery), tmp_path), 0)[1] == 0
+    assert os.waitpid(_start(partial(job.handler, HandlerAttempt(delivery)), tmp_path), 0)[1] == 0
     delivery.ack()
     steps = sorted(path.stem for path in tmp_path.glob("*.hit"))
     assert {"branch.prepare.after", "branch.finish.before", "queue.atomic.after"} <= set(steps)
@@ -102,7 +103,7 @@ def test_worker_killed_at_each_step_of_the_commit(pair, job_on, settings, tmp_pa
     for balance, step in enumerate(steps, start=102):
         job.send(pair)
         delivery = one(job.queue)
-        _come_to(step, signal.SIGKILL, partial(job.handler, delivery), tmp_path)
+        _come_to(step, signal.SIGKILL, partial(job.handler, HandlerAttempt(delivery)), tmp_path)
         delivery.nack(delay=0)  # as if its lease had expired
         unfinished = list(Transaction.objects.filter(ended_at=None).values_list("gid", flat=True))
 

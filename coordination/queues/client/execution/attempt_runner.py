@@ -9,7 +9,7 @@ from coordination.connections.django_db.lifecycle import reuse_connections
 from coordination.failpoints import hit
 from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.client import acknowledgements, exactly_once
-from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.handler_call import call_handler
 from coordination.queues.client.handler_failures import capture_failure
 from coordination.queues.client.handlers import Handler
@@ -29,39 +29,40 @@ class AttemptRunner:
         self._handler = handler
         self._tenants = tenants.current()
 
-    def run(self, delivery: Delivery) -> Settlement | None:
+    def run(self, attempt: HandlerAttempt) -> Settlement | None:
         """Run the handler. Return the message's outcome, or None if it needs none any more."""
-        return run_attempt(self._run, delivery)
+        return run_attempt(self._run, attempt)
 
-    def _run(self, delivery: Delivery) -> Settlement | None:
+    def _run(self, attempt: HandlerAttempt) -> Settlement | None:
+        delivery = attempt.delivery
         hit("queue.body.before")
-        delivery._attempt.start(is_atomic=self._handler.atomic is not None)
-        outage = delivery._attempt.outage
+        attempt.progress.start(is_atomic=self._handler.atomic is not None)
+        outage = attempt.outage
         try:
-            if outage is not None and postpone_during_outage(delivery, outage):
-                return _settlement(delivery, HandlerExit.RETURNED)
+            if outage is not None and postpone_during_outage(attempt, outage):
+                return _settlement(attempt, HandlerExit.RETURNED)
             # A tenant that one handler selects must not apply to the next message.
             with tenants.activated(self._tenants), handler_span(delivery.queue.name, delivery):
                 call_handler(
-                    lambda: self._call(delivery),
+                    lambda: self._call(attempt),
                     what="handler",
                     after_database_use=self.check_connections,
                 )
         except BaseException as error:  # noqa: BLE001 - it fails the attempt
             # Catch SystemExit too: in a thread it would not end the process, and would go
             # unreported.
-            if not delivery._attempt.is_timed_out:
+            if not attempt.progress.is_timed_out:
                 capture_failure(error, [delivery], is_rejected=is_rejection(error))
-            return _settlement(delivery, HandlerExit.RAISED, error)
+            return _settlement(attempt, HandlerExit.RAISED, error)
         hit("queue.body.after")
-        return _settlement(delivery, HandlerExit.RETURNED)
+        return _settlement(attempt, HandlerExit.RETURNED)
 
-    def _call(self, delivery: Delivery) -> None:
+    def _call(self, attempt: HandlerAttempt) -> None:
         try:
-            self._handler(delivery)
+            self._handler(attempt)
         except Exception as error:
             # Inside the span, which must record no error, and before the connections are reset.
-            if postpone_for(delivery, error) is None:
+            if postpone_for(attempt, error) is None:
                 raise
 
     def check_connections(self) -> None:
@@ -76,31 +77,33 @@ class AttemptRunner:
         connections.close_all()
 
 
-def abort(handler: Handler, delivery: Delivery, error: BaseException) -> Settlement | None:
+def abort(handler: Handler, attempt: HandlerAttempt, error: BaseException) -> Settlement | None:
     """Fail an attempt that timed out or crashed. The result is that of `AttemptRunner.run`."""
     if handler.atomic is not None:
-        exactly_once.end_attempt(delivery, using=handler.atomic)  # which frees its row locks
+        exactly_once.end_attempt(
+            attempt.delivery, using=handler.atomic
+        )  # which frees its row locks
     try:
         # This may call the project's receivers, and may log the error itself.
-        run_attempt(handler.after_abort, delivery, error)
+        run_attempt(handler.after_abort, attempt, error)
     finally:
-        capture_failure(error, [delivery])
-    return _settlement(delivery, HandlerExit.ABORTED, error)
+        capture_failure(error, [attempt.delivery])
+    return _settlement(attempt, HandlerExit.ABORTED, error)
 
 
 def _settlement(
-    delivery: Delivery, handler_exit: HandlerExit, error: BaseException | None = None
+    attempt: HandlerAttempt, handler_exit: HandlerExit, error: BaseException | None = None
 ) -> Settlement | None:
-    receipt = delivery.receipt
-    match outcome(delivery._attempt.state, handler_exit):
+    receipt = attempt.delivery.receipt
+    match outcome(attempt.progress.state, handler_exit):
         case AttemptAction.ACK:
             return Settlement(receipt, SettleAction.ACK)
         case AttemptAction.NACK:
-            declared = delivery.queue.declared
+            declared = attempt.delivery.queue.declared
             if error is not None and is_rejection(error):
                 return acknowledgements.for_reject(declared, [receipt], error=error)[0]
             return acknowledgements.for_nack(declared, [receipt], delay=None, error=error)[0]
         case AttemptAction.AS_REQUESTED:
-            return delivery._attempt.requested
+            return attempt.progress.requested
         case AttemptAction.NOTHING:
             return None

@@ -29,7 +29,8 @@ from coordination.connections.django_db import tenants
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.connections.project_snapshot import ProjectSnapshot
 from coordination.exceptions import CoordinationError, HandlerCrashed, InvalidArgument
-from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.attempt import HandlerAttempt
+from coordination.queues.client.delivery import Delivery, message_of
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
 from coordination.queues.client.execution.child_setup import ParentResources, set_up_child
 from coordination.queues.client.execution.watchdog import timeout_error
@@ -116,23 +117,25 @@ class ChildRunner(AttemptRunner):
         self._server, self._timeout_s = server, timeout_s
         self._child: _Child | None = None
 
-    def run(self, delivery: Delivery) -> Settlement | None:
+    def run(self, attempt: HandlerAttempt) -> Settlement | None:
         """Also raises PoolBroken, before the handler has started."""
         child = self._live_child()
         try:
             try:
-                return child.run(delivery, self._timeout_s)
+                return child.run(attempt, self._timeout_s)
             except TimeoutError:
                 self._child, stack = None, child.kill(dumps_stack=True)[1]
-                error: CoordinationError = timeout_error(delivery, self._timeout_s or 0)
+                error: CoordinationError = timeout_error(attempt.delivery, self._timeout_s or 0)
             except (EOFError, OSError):
                 self._child, (ending, stack) = None, child.kill()
-                error = HandlerCrashed(f"The handler's process {ending}.", name=delivery.queue.name)
+                error = HandlerCrashed(
+                    f"The handler's process {ending}.", name=attempt.delivery.queue.name
+                )
             if stack:
                 error.add_note(stack)
             raise error from None  # only an error that was raised is recorded
         except CoordinationError as failure:
-            return abort(self._handler, delivery, failure)
+            return abort(self._handler, attempt, failure)
 
     def close(self) -> None:
         if self._child is not None:
@@ -163,12 +166,12 @@ class _Child:
     def has_exited(self) -> bool:
         return self._channel.poll(0)  # an idle child sends nothing
 
-    def run(self, delivery: Delivery, timeout_s: float | None) -> Settlement | None:
+    def run(self, attempt: HandlerAttempt, timeout_s: float | None) -> Settlement | None:
         """Raises TimeoutError, and EOFError or OSError if the child has died."""
         timed_from = clock.monotonic() + BOOKKEEPING_S
-        attempt = delivery._attempt
+        delivery = attempt.delivery
         self._channel.send(
-            (delivery._message, delivery.trusted_until, attempt.attachment, attempt.outage)
+            (message_of(delivery), delivery.trusted_until, attempt.attachment, attempt.outage)
         )
         while self._channel.poll(
             None if timeout_s is None else max(0, timed_from + timeout_s - clock.monotonic())
@@ -293,13 +296,14 @@ def _serve(queue: QueueHandle, handler: Handler, channel: Connection[Any, Any]) 
                 runner.check_connections()
             if (request := channel.recv()) is None:
                 break
-            delivery = Delivery(queue, request[0], trusted_until=request[1])
-            delivery._attempt.attachment = request[2]
-            delivery._attempt.outage = request[3]
-            delivery._attempt.settle_through(settle)
-            delivery._attempt.use_timer(lambda extra_s: channel.send(("restart timeout", extra_s)))
+            message, trusted_until, attachment, outage = request
+            attempt = HandlerAttempt(Delivery(queue, message, trusted_until=trusted_until))
+            attempt.attachment = attachment
+            attempt.outage = outage
+            attempt.progress.settle_through(settle)
+            attempt.use_timer(lambda extra_s: channel.send(("restart timeout", extra_s)))
             runner.check_connections()
-            outcome = runner.run(delivery)
+            outcome = runner.run(attempt)
             flush_output()
-            channel.send(("done", outcome, delivery._attempt.attachment, delivery._attempt.outage))
+            channel.send(("done", outcome, attempt.attachment, attempt.outage))
     runner.close()

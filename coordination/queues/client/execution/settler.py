@@ -10,7 +10,7 @@ from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnav
 from coordination.failpoints import hit
 from coordination.queues.client import acknowledgements, exactly_once, op_ids
 from coordination.queues.client.activity import activity
-from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.execution.stall_tracker import StallTracker
 from coordination.queues.client.execution.suspect_gate import gate
 from coordination.queues.client.handlers import Handler
@@ -49,20 +49,22 @@ class MessageSettler:
         self._renewer, self._inbox = renewer, inbox
         self._stalls = StallTracker(queue, handler, stop)
 
-    def ack(self, deliveries: Sequence[Delivery]) -> None:
+    def ack(self, attempts: Sequence[HandlerAttempt]) -> None:
         """Ack messages whose handlers returned."""
-        for start in range(0, len(deliveries), BATCH_MAX):
-            batch = deliveries[start : start + BATCH_MAX]
-            self.settle(batch, acknowledgements.for_ack([each.receipt for each in batch]))
+        for start in range(0, len(attempts), BATCH_MAX):
+            batch = attempts[start : start + BATCH_MAX]
+            receipts = [attempt.delivery.receipt for attempt in batch]
+            self.settle(batch, acknowledgements.for_ack(receipts))
 
-    def settle(self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement]) -> None:
+    def settle(self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]) -> None:
         """Send the ack or nack of each message."""
+        deliveries = [attempt.delivery for attempt in attempts]
         # Read the leases now, as renewals will move them.
         lease_ends = max(each.trusted_until for each in deliveries)
         try:
-            self._stalls.record(deliveries, outcomes)
+            self._stalls.record(attempts, outcomes)
             activity.record(self._queue, deliveries, outcomes)
-            stale = self._send(deliveries, outcomes, retry_until=lease_ends)
+            stale = self._send(attempts, outcomes, retry_until=lease_ends)
             if self._inbox is not None:
                 self._inbox.add(
                     exactly_once.key_of(each)
@@ -80,38 +82,40 @@ class MessageSettler:
                 "%r could not be acked or nacked and will be delivered again", deliveries
             )
         finally:
-            self.drop(deliveries)
+            self.drop(attempts)
 
-    def release(self, deliveries: Sequence[Delivery], *, delay_ms: int = 0) -> None:
+    def release(self, attempts: Sequence[HandlerAttempt], *, delay_ms: int = 0) -> None:
         """Put messages that no handler has seen back in the queue, without counting an attempt."""
-        if not deliveries:
+        if not attempts:
             return
         try:
             releases = [
-                Settlement(each.receipt, SettleAction.RELEASE, delay_ms) for each in deliveries
+                Settlement(attempt.delivery.receipt, SettleAction.RELEASE, delay_ms)
+                for attempt in attempts
             ]
-            self._send(deliveries, releases, retry_until=0)
+            self._send(attempts, releases, retry_until=0)
         except Exception as error:
             logger.warning(
                 "%s: could not release %s messages; they will be redelivered when their leases "
                 "expire: %s",
                 self._queue,
-                len(deliveries),
+                len(attempts),
                 error,
                 exc_info=not isinstance(error, CoordinationError),
             )
         finally:
-            self.drop(deliveries)
+            self.drop(attempts)
 
-    def drop(self, deliveries: Sequence[Delivery]) -> None:
+    def drop(self, attempts: Sequence[HandlerAttempt]) -> None:
         """Stop holding messages that are settled, or whose leases must expire."""
+        deliveries = [attempt.delivery for attempt in attempts]
         self._renewer.remove(deliveries)
         gate.remove(deliveries)
-        self._handler.after_settle(deliveries)
+        self._handler.after_settle(attempts)
 
     def _send(
         self,
-        deliveries: Sequence[Delivery],
+        attempts: Sequence[HandlerAttempt],
         settlements: Sequence[Settlement],
         *,
         retry_until: float,
@@ -122,13 +126,13 @@ class MessageSettler:
         itself, raise instead once `retry_until` has passed.
         """
         try:
-            companion = self._handler.before_settle(deliveries, settlements)
+            companion = self._handler.before_settle(attempts, settlements)
             if companion is not None:
                 return self._retry(settlements, companion, retry_until=retry_until)
         except DATABASE_ERRORS as error:
             if classify(error) not in _REFUSALS:
                 raise
-            settlements = self._handler.after_companion_error(deliveries, settlements, error)
+            settlements = self._handler.after_companion_error(attempts, settlements, error)
         try:
             return self._retry(settlements, None, retry_until=retry_until)
         except DATABASE_ERRORS as error:

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from coordination import runtime
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.queue_handle import QueueHandle
@@ -43,19 +44,20 @@ class StallTracker:
             "concord-stall-report", self._report, is_optional=True, daemon=None
         )
 
-    def record(self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement]) -> None:
+    def record(self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]) -> None:
         """Take note of how the handler's calls for these messages have ended."""
         is_tracking = self._streak is not None or self._postponed
         if not is_tracking and not any(outcome.delay_ms for outcome in outcomes):
             return
         with self._mutex:
             attempted = []
-            for delivery, outcome in zip(deliveries, outcomes, strict=True):
+            for attempt, outcome in zip(attempts, outcomes, strict=True):
+                delivery = attempt.delivery
                 if outcome.action is not SettleAction.RELEASE:
                     attempted.append(delivery.id)
                     self._postponed.pop(delivery.id, None)
                 elif outcome.error:
-                    self._record_release(delivery, outcome.error, outcome.delay_ms)
+                    self._record_release(attempt, outcome.error, outcome.delay_ms)
                 elif outcome.delay_ms:
                     attempted.append(delivery.id)
                     self._record_postponement(delivery, outcome.delay_ms)
@@ -63,20 +65,19 @@ class StallTracker:
                 now = clock.monotonic()
                 self._streak = stall_rules.after_attempts(self._streak, attempted, now=now)
 
-    def _record_release(self, delivery: Delivery, error: str, delay_ms: int) -> None:
+    def _record_release(self, attempt: HandlerAttempt, error: str, delay_ms: int) -> None:
         now = clock.monotonic()
-        reserved_at = delivery._reserved_at
         self._streak = stall_rules.after_release(
             self._streak,
-            delivery.id,
+            attempt.delivery.id,
             error,
-            reserved_at=reserved_at,
+            reserved_at=attempt.reserved_at,
             now=now,
             delay_s=delay_ms / 1000,
         )
         if now >= self._warned_at + WARN_EVERY_S:
             self._warned_at = now
-            logger.warning("%r cannot start, and will be retried. %s", delivery, error)
+            logger.warning("%r cannot start, and will be retried. %s", attempt.delivery, error)
         is_stalled = self._streak.is_stall(now)
         if is_stalled and self._streak.started_at != self._logged_streak:
             self._logged_streak = self._streak.started_at

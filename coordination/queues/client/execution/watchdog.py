@@ -11,12 +11,13 @@ from typing import Any
 
 from coordination import runtime
 from coordination.exceptions import HandlerTimeout
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.attempt_runner import AttemptRunner
 from coordination.queues.client.handlers import BOOKKEEPING_S
 from coordination.runtime import clock
 
-OnTimeout = Callable[[threading.Thread, Delivery, HandlerTimeout], None]
+OnTimeout = Callable[[threading.Thread, HandlerAttempt, HandlerTimeout], None]
 
 
 @dataclass(slots=True)
@@ -34,31 +35,31 @@ class HandlerWatchdog:
         self.stop = threading.Event()
         self._timeout_s, self._on_timeout = timeout_s, on_timeout
         self._mutex = runtime.mutex()
-        self._running: dict[Delivery, _TimedAttempt] = {}
+        self._running: dict[HandlerAttempt, _TimedAttempt] = {}
 
-    def begin(self, delivery: Delivery) -> None:
+    def begin(self, attempt: HandlerAttempt) -> None:
         """Start timing an attempt of the current thread."""
-        delivery._attempt.use_timer(partial(self._restart, delivery))
+        attempt.use_timer(partial(self._restart, attempt))
         greenlet = sys.modules["gevent"].getcurrent() if runtime.uses_greenlets() else None
-        attempt = _TimedAttempt(self._due(BOOKKEEPING_S), threading.current_thread(), greenlet)
+        timed = _TimedAttempt(self._due(BOOKKEEPING_S), threading.current_thread(), greenlet)
         with self._mutex:
-            self._running[delivery] = attempt
+            self._running[attempt] = timed
 
-    def end(self, delivery: Delivery) -> bool:
+    def end(self, attempt: HandlerAttempt) -> bool:
         """Stop timing an attempt. Return False if it has timed out, and so belongs to another."""
-        delivery._attempt.use_timer(None)  # a reference cycle, which would keep the body in memory
+        attempt.use_timer(None)  # a reference cycle, which would keep the body in memory
         with self._mutex:
-            return self._running.pop(delivery, None) is not None
+            return self._running.pop(attempt, None) is not None
 
     def run(self) -> None:
         """Report each overdue attempt until `stop` is set."""
         while not self.stop.wait(self._expire()):
             pass
 
-    def _restart(self, delivery: Delivery, extra_s: float) -> None:
+    def _restart(self, attempt: HandlerAttempt, extra_s: float) -> None:
         with self._mutex:
-            if delivery in self._running:
-                self._running[delivery].due = self._due(extra_s)
+            if attempt in self._running:
+                self._running[attempt].due = self._due(extra_s)
 
     def _due(self, extra_s: float) -> float:
         return clock.monotonic() + self._timeout_s + extra_s
@@ -68,14 +69,15 @@ class HandlerWatchdog:
         now, pause_s = clock.monotonic(), self._timeout_s
         # Under the mutex, so that a thread cannot exit before its replacement exists.
         with self._mutex:
-            for delivery, attempt in list(self._running.items()):
-                if attempt.due > now:
-                    pause_s = min(pause_s, attempt.due - now)
+            for attempt, timed in list(self._running.items()):
+                if timed.due > now:
+                    pause_s = min(pause_s, timed.due - now)
                     continue
-                del self._running[delivery]
-                error = timeout_error(delivery, self._timeout_s).with_traceback(_stack_of(attempt))
-                delivery._attempt.time_out()
-                self._on_timeout(attempt.thread, delivery, error)
+                del self._running[attempt]
+                error = timeout_error(attempt.delivery, self._timeout_s)
+                error.__traceback__ = _stack_of(timed)
+                attempt.time_out()
+                self._on_timeout(timed.thread, attempt, error)
         return pause_s
 
 
@@ -87,12 +89,12 @@ def timeout_error(delivery: Delivery, timeout_s: float) -> HandlerTimeout:
     )
 
 
-def _stack_of(attempt: _TimedAttempt) -> TracebackType | None:
+def _stack_of(timed: _TimedAttempt) -> TracebackType | None:
     """Return the frames in which an attempt is now."""
-    if attempt.greenlet is None:
-        innermost = sys._current_frames().get(attempt.thread.ident or 0)
+    if timed.greenlet is None:
+        innermost = sys._current_frames().get(timed.thread.ident or 0)
     else:
-        innermost = attempt.greenlet.gr_frame
+        innermost = timed.greenlet.gr_frame
     stack = None
     for frame, line in walk_stack(innermost):
         stack = TracebackType(stack, frame, frame.f_lasti, line or 0)

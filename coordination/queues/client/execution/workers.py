@@ -15,8 +15,8 @@ from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.connections.thread_pools import bind_worker
 from coordination.exceptions import CoordinationError, HandlerTimeout
 from coordination.queues.client.activity import RunningAttempt, activity
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer_options import ConsumerOptions
-from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
 from coordination.queues.client.execution.process_pool import ChildRunner, ChildStarter, PoolBroken
 from coordination.queues.client.execution.settler import MessageSettler
@@ -54,7 +54,7 @@ class Workers:
         handler: Handler,
         options: ConsumerOptions,
         server: ChildStarter | None,
-        buffer: PrefetchBuffer[Delivery],
+        buffer: PrefetchBuffer[HandlerAttempt],
         settler: MessageSettler,
     ) -> None:
         """With a `server`, the handlers run in its child processes."""
@@ -91,7 +91,7 @@ class Workers:
         with self._buffer.sending_acks() as finished:
             self._settler.ack(finished)
 
-    def _start(self, timed_out: tuple[Delivery, RunAttempt] | None = None) -> None:
+    def _start(self, timed_out: tuple[HandlerAttempt, RunAttempt] | None = None) -> None:
         # Use plain threads: a child process forked in an executor's thread exits with a failure
         # status.
         thread = threading.Thread(
@@ -106,19 +106,22 @@ class Workers:
         while alive := [each for each in self._threads.copy() if each.is_alive()]:
             alive[0].join(JOIN_S)
 
-    def _replace(self, thread: threading.Thread, delivery: Delivery, error: HandlerTimeout) -> None:
-        self._start((delivery, partial(abort, self._handler, delivery, error)))
+    def _replace(
+        self, thread: threading.Thread, attempt: HandlerAttempt, error: HandlerTimeout
+    ) -> None:
+        self._start((attempt, partial(abort, self._handler, attempt, error)))
         self._threads.discard(thread)
+        queue = attempt.delivery.queue
         self._stuck = [each for each in (*self._stuck, thread) if each.is_alive()]
         if len(self._stuck) > self._options.workers + STUCK_THREADS_MAX:
             self.failure = HandlerTimeout(
-                f"{delivery.queue}: {len(self._stuck)} handlers have timed out and still run, and "
+                f"{queue}: {len(self._stuck)} handlers have timed out and still run, and "
                 "only a restart frees their threads. Give their calls a time limit, or use "
                 'pool="processes".',
-                name=delivery.queue.name,
+                name=queue.name,
             )
 
-    def _serve(self, timed_out: tuple[Delivery, RunAttempt] | None) -> None:
+    def _serve(self, timed_out: tuple[HandlerAttempt, RunAttempt] | None) -> None:
         runner = AttemptRunner(self._handler)
         if self._server is not None:
             runner = ChildRunner(self._handler, self._server, self._options.timeout)
@@ -126,30 +129,30 @@ class Workers:
             if timed_out is not None:
                 self._work_through(runner, self._conclude(*timed_out, is_timed=False))
             while not self._buffer.is_closed():
-                delivery = self._buffer.wait_for_message(KEEP_S)
+                attempt = self._buffer.wait_for_message(KEEP_S)
                 runner.check_connections()
-                if delivery is not None:
-                    self._work_through(runner, delivery)
+                if attempt is not None:
+                    self._work_through(runner, attempt)
         except _Replaced:
             pass
         finally:
             runner.close()
 
-    def _work_through(self, runner: AttemptRunner, delivery: Delivery | None) -> None:
+    def _work_through(self, runner: AttemptRunner, attempt: HandlerAttempt | None) -> None:
         """Handle messages until the buffer has no next one, then send the acks."""
-        attempt = runner.run if self._watchdog is None else partial(self._run_timed, runner)
-        while delivery is not None:
-            delivery = self._conclude(delivery, partial(attempt, delivery))
+        run = runner.run if self._watchdog is None else partial(self._run_timed, runner)
+        while attempt is not None:
+            attempt = self._conclude(attempt, partial(run, attempt))
         self.send_acks()
         self._buffer.mark_idle()
 
-    def _run_timed(self, runner: AttemptRunner, delivery: Delivery) -> Settlement | None:
+    def _run_timed(self, runner: AttemptRunner, attempt: HandlerAttempt) -> Settlement | None:
         assert self._watchdog is not None
-        self._watchdog.begin(delivery)
+        self._watchdog.begin(attempt)
         try:
-            return runner.run(delivery)
+            return runner.run(attempt)
         finally:
-            if not self._watchdog.end(delivery):
+            if not self._watchdog.end(attempt):
                 raise _Replaced
 
     def _remember_outage(self, message_id: str, outage: OutageRecord, outcome: Settlement) -> None:
@@ -159,15 +162,17 @@ class Workers:
             self._outages.popitem(last=False)
 
     def _conclude(
-        self, delivery: Delivery, attempt: RunAttempt, *, is_timed: bool = True
-    ) -> Delivery | None:
-        """Settle a message as `attempt` decides. Return this worker's next message, if any."""
-        is_last, started = is_last_attempt(self.declared, delivery.attempts), clock.monotonic()
+        self, attempt: HandlerAttempt, run: RunAttempt, *, is_timed: bool = True
+    ) -> HandlerAttempt | None:
+        """Settle a message as `run` decides. Return this worker's next message, if any."""
+        delivery = attempt.delivery
+        is_last = is_last_attempt(self.declared, delivery.attempts)
+        started = clock.monotonic()
         activity.running[delivery] = RunningAttempt(self._handler, started)
         if self._outages and is_timed:
-            delivery._attempt.outage = self._outages.pop(delivery.id, None)
+            attempt.outage = self._outages.pop(delivery.id, None)
         try:
-            outcome = attempt()
+            outcome = run()
         except _Replaced:
             raise
         except PoolBroken as error:
@@ -177,16 +182,16 @@ class Workers:
                 "%r could not be acked or nacked and will be delivered again", delivery
             )
             outcome = None
-        if delivery._attempt.outage is not None and outcome is not None:
-            self._remember_outage(delivery.id, delivery._attempt.outage, outcome)
+        if attempt.outage is not None and outcome is not None:
+            self._remember_outage(delivery.id, attempt.outage, outcome)
         waits = outcome is not None and outcome.action is SettleAction.ACK and not is_last
         if outcome is None:
-            self._settler.drop([delivery])
+            self._settler.drop([attempt])
         elif not waits:
-            self._settler.settle([delivery], [outcome])
+            self._settler.settle([attempt], [outcome])
         activity.running.pop(delivery, None)
         return self._buffer.finish(
-            to_ack=delivery if waits else None,
+            to_ack=attempt if waits else None,
             # Last attempts are never prefetched, so a run of them must not raise the prefetch.
             handler_s=clock.monotonic() - started if is_timed and not is_last else None,
         )

@@ -300,6 +300,7 @@ def handlers(schema_context):
 def tasks(schema_context):
     from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
     from coordination.django_tasks.task_handler import TaskHandler
+    from coordination.queues.client.attempt import HandlerAttempt
     from tests.support.setups.project.tenants.tasks import current_schema
 
     with schema_context("south"):
@@ -308,7 +309,7 @@ def tasks(schema_context):
     queue = current_schema.get_backend().queue("default")
     for result in results:
         (message,) = queue.reserve(wait=WAIT_S)
-        TaskHandler(ResultMaintainer("default"))(message)
+        TaskHandler(ResultMaintainer("default"))(HandlerAttempt(message))
         result.refresh()
     assert [each.return_value for each in results] == ["south", connection.schema_name]
 

@@ -10,6 +10,7 @@ from coordination.django_tasks.framework import task
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.task_handler import TaskHandler
 from coordination.django_tasks.worker import run_worker
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.handlers import FunctionHandler
 from coordination.queues.core.attempt_rules import may_commit
 from tests.support.transactions.block.writes import add
@@ -88,5 +89,6 @@ def job_on(request, backend):
 
 def attempt(job, delivery):
     """Run the job's handler, and return whether a consumer would now ack the message."""
-    job.handler(delivery)
-    return may_commit(delivery._attempt.state)
+    running = HandlerAttempt(delivery)
+    job.handler(running)
+    return may_commit(running.progress.state)

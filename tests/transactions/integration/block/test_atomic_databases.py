@@ -32,6 +32,7 @@ from coordination import (
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.queues.client import exactly_once
+from coordination.queues.client.attempt import HandlerAttempt
 from coordination.transactions.block import levels
 from coordination.transactions.stores.tables import Transaction
 from tests.support.transactions.block.writes import (
@@ -214,7 +215,7 @@ def test_stuck_atomic_handler_loses_its_row_locks_in_every_database():
         until(lambda: elsewhere(lock_row))
 
     with pytest.raises(OperationalError):
-        exactly_once.run_once(message, handle, using="default")
+        exactly_once.run_once(HandlerAttempt(message), handle, using="default")
 
     assert visible(*BOTH) == [100, 100]
 

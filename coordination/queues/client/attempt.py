@@ -1,0 +1,60 @@
+"""`HandlerAttempt`: a reserved message, as the code that runs its handler sees it."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from coordination.queues.client.delivery import Delivery, progress_of
+from coordination.queues.core.outage_rules import OutageRecord
+from coordination.queues.core.types import POSTPONE_MS, SettleAction, Settlement
+from coordination.runtime import clock
+from coordination.security.redaction import redact_text
+
+
+class HandlerAttempt:
+    """The consumer's work on one delivery. The project's code receives only `delivery`."""
+
+    attachment: Any = None
+    """Data of the consumer's `Handler`. It is copied to a child process and back."""
+    outage: OutageRecord | None = None
+    """The consumer keeps this between deliveries. It is copied to a child process and back."""
+    is_error_examined = False
+    """Whether it is decided if the handler's exception uses the attempt."""
+    _stoppers: tuple[Callable[[], object], ...] = ()
+    _restart_timer: Callable[[float], object] | None = None
+
+    def __init__(self, delivery: Delivery) -> None:
+        self.delivery = delivery
+        self.progress = progress_of(delivery)
+        self.reserved_at = clock.monotonic()
+
+    def postpone(self, reason: str, *, delay_ms: int | None = None) -> None:
+        """Have the consumer put the message back without counting the attempt.
+
+        Health shows `reason` if this keeps happening.
+        """
+        # The further lines of a database's error may quote a row.
+        shown = redact_text(reason.partition("\n")[0])
+        delay_ms = delay_ms or POSTPONE_MS
+        release = Settlement(self.delivery.receipt, SettleAction.RELEASE, delay_ms, shown)
+        self.progress.withdraw(release)
+
+    def use_timer(self, restart: Callable[[float], object] | None) -> None:
+        """Set or remove the function behind `restart_timeout`."""
+        self._restart_timer = restart
+
+    def restart_timeout(self, extra_s: float = 0) -> None:
+        """Let the attempt run for the consumer's `timeout` plus `extra_s`, from now."""
+        if self._restart_timer is not None:
+            self._restart_timer(extra_s)
+
+    def on_timeout(self, stop: Callable[[], object]) -> None:
+        """Have `time_out` call `stop` from another thread. It must not block."""
+        self._stoppers += (stop,)
+
+    def time_out(self) -> None:
+        """Take the attempt away from its thread, and stop the handler as far as possible."""
+        self.progress.time_out()
+        for stop in self._stoppers:
+            with suppress(RuntimeError):  # its event loop has just closed
+                stop()

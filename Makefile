@@ -15,6 +15,7 @@ BOTH_RUNS = $(BIN)/pytest $(PARALLEL) $(1); parallel=$$?; $(BIN)/pytest -m alone
 	[[ $$parallel$$? =~ 00|05|50 ]]
 SOAK := $(BIN)/pytest --soak --random
 ONLY ?=
+AGAINST ?=
 MINUTES ?= 60
 SEED := $(shell date +%s)
 END := oldest newest
@@ -85,8 +86,8 @@ references: setup ## Update the API and command references from docstrings and h
 translations: setup ## Update the message catalogs from the source, and compile them
 	@$(PYTHON) -m config.translations
 
-bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues)
-	@exec $(PYTHON) -m bench $(ONLY)
+bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues), or in turns with a commit (AGAINST=f4894f43)
+	@exec $(PYTHON) -m bench $(ONLY) $(if $(AGAINST),--against '$(AGAINST)')
 
 soak: test-servers ## Run the full simulations, model checks, crash grids, interruptions, damage, partitions and system soak (MINUTES=60)
 	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$(SEED) \

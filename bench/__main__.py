@@ -7,6 +7,7 @@ import sys
 from bench import (
     aged,
     caches,
+    comparison,
     counters,
     dashboard,
     footprint,
@@ -52,7 +53,9 @@ def main() -> int:
     try:
         parts = arguments.parts or list(PARTS)
         if len(parts) > 1:
-            failed = [name for name in parts if _run_in_subprocess(name, arguments) != 0]
+            # A comparison starts processes of its own.
+            run = _run_part if arguments.against else _run_in_subprocess
+            failed = [name for name in parts if run(name, arguments) != 0]
             if failed:
                 print(f"error: these parts failed: {', '.join(failed)}", file=sys.stderr)
             return 1 if failed else 0
@@ -68,7 +71,11 @@ def _run_part(name: str, arguments: argparse.Namespace) -> int:
     report = Report(as_json=arguments.json)
     seconds = arguments.seconds or SHORTER_SECONDS.get(name, SECONDS)
     try:
-        PARTS[name](report, seconds=seconds, broker=arguments.broker)
+        if arguments.against:
+            options = [name, "--seconds", str(seconds), "--broker", arguments.broker]
+            comparison.measure(report, options, commit=arguments.against, rounds=arguments.rounds)
+        else:
+            PARTS[name](report, seconds=seconds, broker=arguments.broker)
     except CaseFailed as error:
         report.failures.append(f"{name} stopped early: {error}")
     report.finish()
@@ -95,6 +102,8 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("--broker", choices=("redis", "rabbitmq"), default="redis")
     parser.add_argument("--json", action="store_true", help="print data instead of tables")
+    parser.add_argument("--against", metavar="COMMIT", help="take turns with this commit")
+    parser.add_argument("--rounds", type=int, default=3, help="turns of each version (3)")
     arguments = parser.parse_args()
     arguments.parts = [part for several in arguments.parts for part in several.split(",") if part]
     for part in arguments.parts:
@@ -102,6 +111,10 @@ def _arguments() -> argparse.Namespace:
             parser.error(f"unknown part {part!r}; choose from {', '.join(PARTS)}")
     if arguments.seconds is not None and arguments.seconds <= 0:
         parser.error("--seconds must be above 0")
+    if arguments.rounds < 1:
+        parser.error(f"--rounds must be at least 1, not {arguments.rounds}")
+    if arguments.against and not comparison.is_commit(arguments.against):
+        parser.error(f"{arguments.against!r} is not a commit of this checkout; see `git log`")
     return arguments
 
 

@@ -65,6 +65,11 @@ class AdoptedAttempt(XaAttempt):
             self._member.refusal = cause_of(self.work, error)
         super()._handle_failure(error)
 
+    def _report_failure(self, error: Exception) -> None:
+        # The block raises its refusal as `atomic()` would, and its caller may simply retry.
+        if self._member.refusal is None:
+            super()._report_failure(error)
+
 
 def commit_last_resource(work: BranchWork, member: BlockDatabase) -> BranchBallot:
     """Commit the database that cannot prepare, with its barrier row, and return its vote.

@@ -502,6 +502,10 @@ class XaAttempt:
         self.wrote = False
         return []
 
+    def _report_failure(self, error: Exception) -> None:
+        sequel = self._retries.sequel(cause_of(self.work, error), self.context)
+        capture_failure(self._retries.current, "prepare", error, sequel)
+
     def _handle_failure(self, error: Exception) -> None:
         """Roll back after an exception in this attempt, and store why the branch votes no.
 
@@ -517,8 +521,7 @@ class XaAttempt:
                 capture_failure(self.work, "prepare", error, Sequel.RETRY)
             return
         self.roll_back()
-        sequel = self._retries.sequel(cause_of(self.work, error), self.context)
-        capture_failure(self._retries.current, "prepare", error, sequel)
+        self._report_failure(error)
         try:
             params = (self._attempt_id,)
             rows = database.rows(self.work.using, COMMITTED_ITSELF, params)

@@ -58,12 +58,14 @@ def run_project_code(call: Callable[[], T]) -> T:
     """Run a project's code, which no deadline can interrupt, as a step of the current call.
 
     If the code returns after the deadline, the rest of the call is its clean-up, which starts then.
+    That also holds during clean-up, or the code's transaction could neither commit nor roll back.
+    The caller must therefore limit how much code it starts after the deadline.
     """
     deadline = _current.get()
     try:
         return run_unlimited(call)
     finally:
-        if deadline.at != deadline.cleanup_at and (now := clock.monotonic()) > deadline.at:
+        if (now := clock.monotonic()) > deadline.at:
             deadline.at = deadline.cleanup_at = now + CLEANUP_S
 
 

@@ -69,6 +69,10 @@ class AttemptMayBeRunning(BranchBusy):
         self.retry_ms = retry_ms
 
 
+class LeftToSweeper(BranchBusy):
+    """A late caller has not started a step. That is no failure of the participant."""
+
+
 class InDoubt(Exception):
     """A branch's vote or result is unknown for now, so the step must be retried later.
 

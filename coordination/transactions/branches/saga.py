@@ -27,7 +27,7 @@ from coordination.transactions.core.types import (
     Vote,
 )
 from coordination.transactions.errors import BranchBusy, StepFailed
-from coordination.transactions.participants import commit_hooks
+from coordination.transactions.participants import caller_deadline, commit_hooks
 from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.registry import Participant
 
@@ -60,6 +60,7 @@ def run_forward_step(work: BranchWork, participant: Participant) -> BranchResult
 
     Raises BranchBusy or InDoubt if the step must be retried. A step that votes no is retried too.
     """
+    caller_deadline.check(participant)
     if work.mode is Mode.XA:
         return _forward_prepared(work, participant)
     gid = work.branch_gid

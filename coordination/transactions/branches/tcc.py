@@ -78,7 +78,7 @@ from coordination.transactions.errors import (
     StepFailed,
     StoreUnresponsive,
 )
-from coordination.transactions.participants import capacity_holds
+from coordination.transactions.participants import caller_deadline, capacity_holds
 from coordination.transactions.participants.context import Context, VotedNo
 from coordination.transactions.participants.registry import Participant
 
@@ -349,7 +349,9 @@ def run_finish_step(
 def _call(
     work: BranchWork, context: Context, participant: Participant, method: Callable[..., Any]
 ) -> None:
-    args, connection = work.require_args(), connections[work.using]
+    caller_deadline.check(participant)
+    args = work.require_args()
+    connection = connections[work.using]
     cross_database_guard.call(participant, context, method, args, connection)
 
 

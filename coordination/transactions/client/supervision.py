@@ -9,7 +9,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TypeVar
 
@@ -27,6 +27,7 @@ from coordination.transactions.errors import RETRYABLE, PivotUncertain
 from coordination.transactions.execution import action_runner
 from coordination.transactions.execution.saga_runner import SagaRunner
 from coordination.transactions.participants import cancellation
+from coordination.transactions.participants.caller_deadline import CallerDeadline
 from coordination.transactions.participants.cancellation import Cancellation
 from coordination.transactions.participants.registry import find
 from coordination.transactions.stores.backends import store
@@ -58,10 +59,12 @@ class Supervisor:
     is_creator: bool = True
     """False if an earlier call with the same idempotency key began the transaction."""
     is_cancelled: bool = False
+    _step_deadline: CallerDeadline = field(default_factory=CallerDeadline, init=False)
 
     def start(self, deadline_ms: int) -> None:
         """Start the call's deadline."""
-        self.due = clock.monotonic() + (deadline_ms + GRACE_MS) / 1000
+        self._step_deadline = CallerDeadline(clock.monotonic() + deadline_ms / 1000)
+        self.due = self._step_deadline.at + GRACE_MS / 1000
 
     def run(self, call: Callable[[], T]) -> T:
         """Run `call` within the deadline. Abort the transaction if the call is interrupted."""
@@ -70,7 +73,7 @@ class Supervisor:
 
     def _run(self, call: Callable[[], T]) -> T:
         try:
-            result = call()
+            result = self._step_deadline.run(call)
             self.expire_if_due()
         except CoordinationError:
             raise
@@ -145,7 +148,8 @@ class Supervisor:
                 if self.waiter.known_decision() is None:
                     time.sleep(RETRY_PAUSE_S)  # a server is down, or the deciding branch is running
             inline = [branch.seq for branch in new.branches if branch.inline]
-            SagaRunner(gid=new.gid, local_seqs=inline, recheck_all=True).advance()
+            runner = SagaRunner(gid=new.gid, local_seqs=inline, recheck_all=True)
+            self._step_deadline.run(runner.advance)
 
         try:
             with atomic_blocks.outside_transaction(store().using):

@@ -18,6 +18,8 @@ class Provider:
     """The key and `ctx.result` of each request to refund."""
     script: list = field(default_factory=list)
     """What follows each charge: a function of `ctx`. After the last, the step returns."""
+    refund_script: list = field(default_factory=list)
+    """The same for each refund."""
 
 
 provider = Provider()
@@ -41,7 +43,7 @@ class Capture(Saga):
     using = "bank_b"
     external = True
 
-    def action(self, ctx):
+    def action(self, ctx, number=0):
         provider.charges.append(ctx.branch)
         execute(self.using, "UPDATE ledger SET amount = amount + 1")
         if provider.script:
@@ -52,8 +54,15 @@ class Capture(Saga):
 class Charge(Capture):
     name = "test.external.charge"
 
-    def compensate(self, ctx):
+    def compensate(self, ctx, number=0):
         provider.refunds.append((ctx.branch, ctx.result))
+        if provider.refund_script:
+            provider.refund_script.pop(0)(ctx)
+
+
+class Local(Charge):
+    name = "test.external.local"
+    external = False
 
 
 class Retried(Charge):
@@ -68,7 +77,7 @@ class Authorize(TCC):
     reserve = Capture.action
     cancel = Charge.compensate
 
-    def confirm(self, ctx):
+    def confirm(self, ctx, number=0):
         pass
 
 

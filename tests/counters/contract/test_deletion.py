@@ -71,6 +71,7 @@ def test_a_hold_prevents_the_deletion(made, using):
     assert stock.delete(op_id="delete")
 
 
+@pytest.mark.every_case
 def test_concurrent_additions_to_deleted_shards_count_the_initial_value_once(made):
     views = made(initial=100, shards=4)
     for number in range(8):

@@ -23,7 +23,7 @@ from coordination.queues.core.types import (
 from coordination.queues.stores.message_encryption import decode_for_peek
 from coordination.queues.stores.option_resolution import decode_declaration
 from coordination.queues.stores.result_codes import decode_error, encode_error
-from coordination.queues.stores.tables import MessageStage
+from coordination.queues.stores.tables import ARRIVAL_SEQ, MessageStage
 
 SEQ_DIGITS_MAX = 18
 LINES_PER_MESSAGE = 12
@@ -45,7 +45,7 @@ PEEK_COLUMNS = (
     "m.message, m.sort, m.attempts, m.priority, m.grp, m.published_us, m.expires_us, m.source, "
     "m.error, m.headers, m.body"
 )
-SCAN_COLUMNS = "m.seq, m.message, m.stage, m.published_us, m.source, m.error"
+SCAN_COLUMNS = f"{ARRIVAL_SEQ} AS seq, m.message, m.stage, m.published_us, m.source, m.error"
 _STATES = {
     MessageStage.DELAYED: MessageState.DELAYED,
     MessageStage.IN_FLIGHT: MessageState.IN_FLIGHT,

@@ -25,7 +25,7 @@ from coordination.queues.stores import move_permits, result_codes, sql_codec
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.option_resolution import DeclaringStore
-from coordination.queues.stores.tables import MessageStage
+from coordination.queues.stores.tables import ARRIVAL_SEQ, MessageStage
 
 NAMES = "SELECT name FROM concord_queue"
 PERMITS = """
@@ -42,9 +42,10 @@ WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND {{}}
 ORDER BY m.stage, m.sort, m.seq LIMIT $2"""  # noqa: S608
 _QUEUE_ID = "(SELECT id FROM concord_queue WHERE name = $1)"
 _MESSAGES = f"concord_queue_message m WHERE m.queue_id = {_QUEUE_ID}"
-# No index is ordered by seq, so the primary key alone finds the end of the page.
+# No index is ordered by seq, so the primary key alone finds the end of the page. A message's seq
+# never falls, so the pages miss no message.
 SCAN = f"""
-SELECT {sql_codec.SCAN_COLUMNS}
+SELECT m.seq AS position, {sql_codec.SCAN_COLUMNS}
 FROM {_MESSAGES} AND m.seq > $2 AND m.seq <= (
     SELECT max(seq) FROM (SELECT m.seq FROM {_MESSAGES} AND m.seq > $2 ORDER BY m.seq LIMIT $3) p)
 """  # noqa: S608
@@ -57,7 +58,7 @@ UNION ALL
 SELECT {{columns}} FROM {_MESSAGES} AND m.stage = {MessageStage.IN_FLIGHT}
     AND m.message {{is_listed}}
 ORDER BY seq"""  # noqa: S608
-_READ_COLUMNS = f"m.seq, m.stage, {sql_codec.PEEK_COLUMNS}"
+_READ_COLUMNS = f"{ARRIVAL_SEQ} AS seq, m.stage, {sql_codec.PEEK_COLUMNS}"
 _WAITING_LANES = (
     *(f"m.stage = {MessageStage.READY} AND m.sort = {sort}" for sort in range(-1, 10)),
     f"m.stage = {MessageStage.DELAYED}",
@@ -121,13 +122,14 @@ class SqlQueues(DeclaringStore):
         return MessageDecryptor(self, queue.name).peeked(peeked)
 
     def scan(self, queue: Declaration, *, after_seq: int = 0) -> Iterator[ScannedMessage]:
+        position = after_seq
         while True:
-            rows = self._read_queue(queue, SCAN, after_seq, SCAN_PAGE_SIZE)
-            page = sql_codec.decode_scanned(rows)
-            yield from page
+            rows = self._read_queue(queue, SCAN, position, SCAN_PAGE_SIZE)
+            page = sql_codec.decode_scanned([row[1:] for row in rows])
+            yield from (message for message in page if message.seq > after_seq)
             if len(page) < SCAN_PAGE_SIZE:
                 return
-            after_seq = max(page).seq
+            position = max(int(row[0]) for row in rows)
 
     def newest(self, queue: Declaration, *, limit: int) -> list[ScannedMessage]:
         return sql_codec.decode_scanned(self._read_queue(queue, NEWEST, limit))

@@ -12,6 +12,9 @@ from django.db import models
 from django.db.models import F, Q
 from django.db.models.lookups import LessThan
 
+ARRIVAL_SEQ = "CASE WHEN due_us < 0 THEN -due_us ELSE seq END"
+"""SQL for the `seq` with which a message arrived. Scans and bulk operations identify it by that."""
+
 
 class MessageStage(IntEnum):
     """The state of a message, as stored in `QueueMessage.stage`."""
@@ -52,7 +55,7 @@ class QueueMessage(models.Model):
     # The sort key within a stage. READY: 9 - priority, or -1 if the message's previous lease
     # expired. DELAYED: the due time. IN_FLIGHT: the lease's end.
     sort = models.BigIntegerField()
-    # Ascending in order of arrival in the current queue.
+    # The position in the queue. A message gets the next one when it arrives, and when a delay ends.
     seq = models.BigIntegerField()
     message = models.TextField()
     body = models.TextField()
@@ -60,6 +63,8 @@ class QueueMessage(models.Model):
     priority = models.SmallIntegerField()
     grp = models.TextField()
     published_us = models.BigIntegerField()
+    # The due time that the publisher gave, or 0. When a delay ends, the negated `seq` with which
+    # the message arrived replaces it; see `ARRIVAL_SEQ`. A move to another queue resets it to 0.
     due_us = models.BigIntegerField()
     expires_us = models.BigIntegerField()
     attempts = models.IntegerField()

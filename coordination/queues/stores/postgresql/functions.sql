@@ -47,6 +47,7 @@
 --   4  in flight; the end of the lease
 --
 -- Names:
+--   arrival seq   the seq that a message had before the end of a delay gave it a new one
 --   taken         reserved. `taken_by` is the op id of the call that reserved the message.
 --   lapsed        the message's lease expired
 --   suspect       a message whose last lease expired, and which may have crashed its consumer

@@ -6,12 +6,12 @@ Each call handles one batch of messages, or a single message chosen by id.
 from collections.abc import Mapping, Sequence
 
 from coordination.queues.core.types import MessageKey
-from coordination.queues.stores.sqlite.transaction import QueueTransaction, Row
-from coordination.queues.stores.tables import MessageStage
+from coordination.queues.stores.sqlite.transaction import QueueTransaction, Row, arrival_seq
+from coordination.queues.stores.tables import ARRIVAL_SEQ, MessageStage
 
 DEAD_LETTERS_OF = (
-    "queue_id + 0 = ? AND source = ? AND NOT (source = '') AND taken_by = '' AND seq <= ? "
-    "ORDER BY seq LIMIT ?"
+    "queue_id + 0 = ? AND source = ? AND NOT (source = '') AND taken_by = '' "
+    f"AND {ARRIVAL_SEQ} <= ? ORDER BY seq LIMIT ?"
 )
 IS_WAITING = f"stage + 0 < {MessageStage.IN_FLIGHT} AND queue_id + 0 = ?"
 """This form of the condition selects the index of message ids."""
@@ -46,19 +46,32 @@ def run_step(  # noqa: PLR0913
     if only:
         ids = dict(only)
         placeholders = ",".join("?" * len(ids))
-        where = f"{IS_WAITING} AND message IN ({placeholders}) ORDER BY seq"
+        where = f"{IS_WAITING} AND message IN ({placeholders}) ORDER BY {ARRIVAL_SEQ}"
         found = tx.rows(where, tx.id, *ids.values())
-        rows = [row for row in found if row["message"] == ids.get(row["seq"])][:limit]
+        rows = [row for row in found if row["message"] == ids.get(arrival_seq(row))][:limit]
     elif dead_letters_of is not None:
-        rows = tx.rows(DEAD_LETTERS_OF, tx.id, dead_letters_of, last, limit)
+        rows = _next_dead_letters(tx, dead_letters_of, last_seq=last, limit=limit)
     else:
         rows = tx.rows(
-            "queue_id = ? AND stage < ? AND seq <= ? ORDER BY stage, sort, seq LIMIT ?",
+            f"queue_id = ? AND stage < ? AND {ARRIVAL_SEQ} <= ? ORDER BY stage, sort, seq LIMIT ?",
             *(tx.id, MessageStage.IN_FLIGHT, last, limit),
         )
     _remove(tx, to, rows, metadata=metadata, redriven=dead_letters_of is not None)
     next_cursor = last if len(rows) == limit else ""
     return tx.save_result(f"{len(rows)} {next_cursor}", result_ttl_ms)
+
+
+def _next_dead_letters(
+    tx: QueueTransaction, source: str, *, last_seq: int, limit: int
+) -> list[Row]:
+    rows = tx.rows(DEAD_LETTERS_OF, tx.id, source, last_seq, limit)
+    by_arrival = {arrival_seq(row): row for row in rows}
+    # After a delay, a group's first message has a higher seq than the rest. It must go first.
+    for group in {row["grp"] for row in rows if row["stage"] == MessageStage.WAITING_FOR_GROUP}:
+        head = tx.head_of_group(group)
+        if head and head["source"] == source and not head["taken_by"]:
+            by_arrival[arrival_seq(head)] = head
+    return [by_arrival[seq] for seq in sorted(by_arrival)[:limit]]
 
 
 def pick(

@@ -35,6 +35,11 @@ IN_GROUP = "queue_id + 0 = ? AND grp = ? AND NOT (grp = '') AND stage IN "
 Row = dict[str, Any]
 
 
+def arrival_seq(row: Row) -> int:
+    """Return the `seq` with which a message arrived in its queue, as `tables.ARRIVAL_SEQ` does."""
+    return int(-row["due_us"] if row["due_us"] < 0 else row["seq"])
+
+
 @dataclass(slots=True)
 class QueueTransaction:
     """Reads and writes the rows of one queue within the SQLite transaction of one store call."""
@@ -151,7 +156,7 @@ class QueueTransaction:
         """
         for given, seq in zip(rows, self.allocate_seqs(len(rows)), strict=True):
             row = given | {"queue_id": self.id, "seq": seq}
-            if row["grp"] and self._group_is_active(row["grp"]):
+            if row["grp"] and self.head_of_group(row["grp"]):
                 row |= {"stage": MessageStage.WAITING_FOR_GROUP, "sort": 0}
             else:
                 row.update(self._ready_or_delayed(row, row["due_us"]))
@@ -209,12 +214,14 @@ class QueueTransaction:
     def _key(self, row: Row) -> tuple[int, int, int, int]:
         return row["queue_id"], row["stage"], row["sort"], row["seq"]
 
-    def _group_is_active(self, group: str) -> bool:
+    def head_of_group(self, group: str) -> Row | None:
+        """Return the message that the rest of a group waits for, if there is one."""
         stages = (MessageStage.READY, MessageStage.DELAYED, MessageStage.IN_FLIGHT)
-        return bool(self.rows(f"{IN_GROUP}(?, ?, ?) LIMIT 1", self.id, group, *stages))
+        rows = self.rows(f"{IN_GROUP}(?, ?, ?) LIMIT 1", self.id, group, *stages)
+        return rows[0] if rows else None
 
     def _advance_group(self, group: str) -> int:
-        if self._group_is_active(group):
+        if self.head_of_group(group):
             return 0
         waiting = self.rows(
             f"{IN_GROUP}(?) ORDER BY seq LIMIT 1", self.id, group, MessageStage.WAITING_FOR_GROUP
@@ -277,11 +284,24 @@ class QueueTransaction:
             )
             log_dead_letters(self.name, [row["message"] for row in exhausted])
         self.expire()
-        for row in self.rows(
-            "queue_id = ? AND stage = ? AND sort <= ? ORDER BY sort LIMIT ?",
+        self._promote_due()
+
+    def _promote_due(self) -> None:
+        """Put due messages behind the ready ones, which they could otherwise starve."""
+        due = self.rows(
+            "queue_id = ? AND stage = ? AND sort <= ? ORDER BY sort, seq LIMIT ?",
             *(self.id, MessageStage.DELAYED, self.now_us, CLEANUP_BATCH_SIZE),
-        ):
-            self.update(row, stage=MessageStage.READY, sort=9 - row["priority"])
+        )
+        if not due:
+            return
+        for row, seq in zip(due, self.allocate_seqs(len(due)), strict=True):
+            self.update(
+                row,
+                stage=MessageStage.READY,
+                sort=9 - row["priority"],
+                seq=seq,
+                due_us=-arrival_seq(row),
+            )
 
     def expired(self, limit: int = 1) -> list[Row]:
         """Return up to `limit` expired messages."""

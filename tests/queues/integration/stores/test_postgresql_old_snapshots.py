@@ -109,7 +109,7 @@ def test_cleanup_skips_the_results_that_it_deleted_and_misses_none(connect):
 
 
 @pytest.mark.parametrize("options", KINDS, ids=str)
-def test_message_that_commits_after_a_merge_is_delivered_first(connect, options):
+def test_message_that_commits_after_a_merge_is_delivered_in_order(connect, options):
     q = warm("a")
     late = connect()
     late.execute("SAVEPOINT inner_block")
@@ -121,7 +121,8 @@ def test_message_that_commits_after_a_merge_is_delivered_first(connect, options)
     q.publish(2)
     late.commit()
 
-    assert [message.body for message in drained(q)] == [1, 2]
+    expected = [2, 1] if "delay_us" in options else [1, 2]  # a due message goes to the back
+    assert [message.body for message in drained(q)] == expected
     balanced(q)
 
 

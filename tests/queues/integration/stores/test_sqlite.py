@@ -192,7 +192,7 @@ def test_every_change_records_an_event(q: Queue) -> None:
     [
         (f"{IN_GROUP}(0, 1, 4) LIMIT 1", (1, "g"), "concord_queue_group (<expr>=? AND grp=? AND"),
         (f"{IN_GROUP}(3) ORDER BY seq LIMIT 1", (1, "g"), "concord_queue_group (<expr>=? AND grp="),
-        (DEAD_LETTERS_OF, (1, "a", 9, 9), "concord_queue_source (<expr>=? AND source=? AND seq<?)"),
+        (DEAD_LETTERS_OF, (1, "a", 9, 9), "concord_queue_source (<expr>=? AND source=?)"),
         (READY, (1, 0, 9), "(queue_id=? AND stage=?)"),
         (BY_RECEIPT, (1, 9, "op", 1), "concord_queue_taken (<expr>=?)"),
     ],

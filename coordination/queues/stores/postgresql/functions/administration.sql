@@ -46,11 +46,11 @@ END $$;
 -- Run one step of a bulk move, redrive or purge, on up to p_limit messages that are not in flight.
 -- Called by QueueStore.move(), QueueStore.purge() and QueueStore.transfer().
 --
---   p_last     the cursor: the highest seq to include, or NULL for all messages that exist now
+--   p_last     the cursor: the highest arrival seq to include, or NULL for all current messages
 --   p_died_in  for a redrive, the queue whose dead letters to move; otherwise ''
 --   p_to       the target queue, or '' to delete the messages
 --   p_wait_ms  how long to wait for locks, and for capacity that open transactions have claimed
---   p_only     the only messages to include, as {"<seq>": "<id>"}, or NULL
+--   p_only     the only messages to include, as {"<arrival seq>": "<id>"}, or NULL
 --
 -- Returns 'full', or "<number of messages> <cursor>". The cursor is empty after the last step.
 CREATE OR REPLACE FUNCTION concord_queue_bulk_step(
@@ -91,17 +91,32 @@ BEGIN
     IF p_only IS NOT NULL THEN
         v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
             WHERE m.message = ANY (ARRAY(SELECT k.value FROM jsonb_each_text(p_only) k))
-                AND m.stage + 0 < 4 AND m.queue_id + 0 = q.id AND m.seq + 0 <= v_last
-                AND m.message = p_only ->> m.seq::text
-            ORDER BY m.seq LIMIT v_limit FOR UPDATE SKIP LOCKED);
+                AND m.stage + 0 < 4 AND m.queue_id + 0 = q.id
+                AND concord_queue_arrival_seq(m.seq, m.due_us) <= v_last
+                AND m.message IN (p_only ->> concord_queue_arrival_seq(m.seq, m.due_us)::text,
+                    p_only ->> m.seq::text)  -- as 0.5 and earlier list it
+            ORDER BY concord_queue_arrival_seq(m.seq, m.due_us)
+            LIMIT v_limit FOR UPDATE SKIP LOCKED);
     ELSIF v_redriven THEN
         v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
             WHERE m.queue_id + 0 = q.id AND m.source = p_died_in AND m.source > ''
-                AND m.taken_by = '' AND m.seq <= v_last
+                AND m.taken_by = '' AND concord_queue_arrival_seq(m.seq, m.due_us) <= v_last
             ORDER BY m.seq LIMIT v_limit FOR UPDATE SKIP LOCKED);
+        -- After a delay, a group's first message has a higher seq than the rest. It must go first.
+        v_rows := v_rows || ARRAY(SELECT head.ctid FROM (
+                SELECT DISTINCT m.grp FROM concord_queue_message m WHERE m.ctid = ANY (v_rows)) g,
+            LATERAL (SELECT m.ctid, m.source FROM concord_queue_message m
+                WHERE m.queue_id + 0 = q.id AND m.grp = g.grp AND m.grp > '' AND m.stage < 2
+                ORDER BY m.stage, m.seq LIMIT 1) head
+            WHERE head.source = p_died_in);
+        v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m WHERE m.ctid = ANY (v_rows)
+                AND m.taken_by = '' AND concord_queue_arrival_seq(m.seq, m.due_us) <= v_last
+            ORDER BY concord_queue_arrival_seq(m.seq, m.due_us)
+            LIMIT v_limit FOR UPDATE SKIP LOCKED);
     ELSE
         v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
-            WHERE m.queue_id = q.id AND m.stage < 4 AND m.seq <= v_last
+            WHERE m.queue_id = q.id AND m.stage < 4
+                AND concord_queue_arrival_seq(m.seq, m.due_us) <= v_last
             ORDER BY m.stage, m.sort, m.seq LIMIT v_limit FOR UPDATE SKIP LOCKED);
     END IF;
     IF v_rows <> '{}' AND p_to <> '' AND p_bound IS NOT NULL THEN

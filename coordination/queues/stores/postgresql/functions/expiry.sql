@@ -34,6 +34,7 @@ DECLARE
     v_ids text[];
     v_groups text[] := '{}';
     v_more text[];
+    v_seqs bigint[];
     v_dead bigint;
     v_locked boolean;
     v_spans int8multirange := (concord_queue_spans(q.id)).spans;
@@ -91,12 +92,16 @@ BEGIN
         v_groups := v_groups || concord_queue_expire(q, p_node, p_op, p_now, v_locked);
     END IF;
 
+    -- A due message goes behind the ready ones. In its old position, it could starve them.
     v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
         WHERE m.queue_id = q.id AND m.stage = 1 AND m.sort BETWEEN v_due AND p_now
-        ORDER BY m.sort LIMIT 1000 FOR UPDATE SKIP LOCKED);
+        ORDER BY m.sort, m.seq LIMIT 1000 FOR UPDATE SKIP LOCKED);
     IF v_rows <> '{}' THEN
-        UPDATE concord_queue_message m SET stage = 0, sort = 9 - m.priority
-            WHERE m.ctid = ANY (v_rows);
+        v_seqs := ARRAY(SELECT nextval('concord_queue_seq') FROM unnest(v_rows));
+        UPDATE concord_queue_message m SET stage = 0, sort = 9 - m.priority,
+            seq = v_seqs[array_position(v_rows, m.ctid)],
+            due_us = -concord_queue_arrival_seq(m.seq, m.due_us)
+        WHERE m.ctid = ANY (v_rows);
     END IF;
 
     IF v_locked THEN
@@ -112,6 +117,14 @@ BEGIN
     END IF;
     RETURN true;
 END $$;
+
+
+-- Return the seq with which a message arrived in its queue; see `due_us` in ../../tables.py.
+-- Called by concord_queue_bring_on and concord_queue_bulk_step.
+CREATE OR REPLACE FUNCTION concord_queue_arrival_seq(p_seq bigint, p_due_us bigint) RETURNS bigint
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN p_due_us < 0 THEN -p_due_us ELSE p_seq END
+$$;
 
 
 -- Delete up to 1,000 expired messages that are not in flight, and return their groups. Messages of

@@ -161,19 +161,6 @@ local function make_room(q)
     expire(q, 2 * BATCH_MAX)
 end
 
-local function promote_due(q)
-    local ids = redis.call('ZRANGEBYSCORE', q.delayed, '-inf', NOW, 'LIMIT', 0, CLEANUP_MAX)
-    if #ids == 0 then return end
-    local all, scores = redis.call('HMGET', q.messages, unpack(ids)), {}
-    for index, id in ipairs(ids) do
-        local seq, priority = string.match(all[index], '^(%d+)\n%d+\n(%d)')
-        table.insert(scores, score(tonumber(priority), tonumber(seq)))
-        table.insert(scores, id)
-    end
-    redis.call('ZREM', q.delayed, unpack(ids))
-    redis.call('ZADD', q.ready, unpack(scores))
-end
-
 -- Requeue messages whose lease expired as suspects, since one may have crashed its consumer. Return
 -- 1 if any were on their last attempt; `dead_letter.lua` handles those.
 local function requeue_expired_leases(q, max_attempts)
@@ -224,6 +211,17 @@ local function on_dead_lettered(dead, ids, source)
     emit(dead.config, dead.events, 'message.buried', dead.name,
         '{"ids":' .. json_ids(ids) .. ',"source":' .. cjson.encode(source) .. '}')
     wake(dead.waiters, #ids)
+end
+
+-- Split blocks, up to the sequence number `last`, until `ready` has the first `number` messages.
+local function split_front(q, number, last)
+    while true do
+        local head = redis.call('LINDEX', q.fifo, 0)
+        local seq = head and tonumber(string.match(head, '^%d+'))
+        if not seq or seq > last then return end
+        if redis.call('ZCOUNT', q.ready, '-inf', text(score(0, seq))) >= number then return end
+        split_ready_block(redis.call('LPOP', q.fifo))
+    end
 end
 
 -- Run one step of a bulk operation over the ready, delayed and grouped messages that were in the
@@ -281,15 +279,7 @@ local function walk(q, limit, cursor, visit)
     if id and not redis.call('ZSCORE', q.inflight, id) then
         follow(id, decode_message(redis.call('HGET', q.messages, id)))
     end
-    while phase == 1 and redis.call('ZCARD', q.ready) < skipped + limit do
-        local block = redis.call('LPOP', q.fifo)
-        if not block then break end
-        if tonumber(string.match(block, '^%d+')) > last then
-            redis.call('LPUSH', q.fifo, block)
-            break
-        end
-        split_ready_block(block)
-    end
+    if phase == 1 then split_front(q, skipped + limit, last) end
     local found = #taken < limit
         and redis.call('ZRANGE', places[phase], skipped, skipped + limit - 1) or {}
     local examined = 0

@@ -4,6 +4,7 @@
 --   ARGV[5]    the maximum number of messages
 --   Returns    for each message: its id, its score, its entry in `taken`, and its record
 --#include prelude.lua
+--#include messages.lua
 local reply = {}
 
 local function collect(key, limit, id_of)
@@ -27,11 +28,7 @@ if ARGV[4] == 'in_flight' then
         if string.byte(id) == 0 then split_reserved_blocks(string.sub(id, 2)) end
     end
 end
-while ARGV[4] == 'ready' and redis.call('ZCARD', KEYS[3]) < limit do
-    local block = redis.call('LPOP', KEYS[14])
-    if not block then break end
-    split_ready_block(block)
-end
+if ARGV[4] == 'ready' then split_front(queue_keys(NAME, 1), limit, math.huge) end
 if ARGV[4] == 'delayed' then
     collect(KEYS[4], limit, itself)
 elseif ARGV[4] == 'in_flight' then

@@ -4,7 +4,8 @@
 --                              pp / pc: 1 while publishing / consuming is paused,
 --                              rooms: capacity reserved by transactions, and the totals
 --   KEYS[2]  messages  hash    id → the message, encoded by `encode_message`
---   KEYS[3]  ready     zset    ids by priority and sequence number; suspects score below 0
+--   KEYS[3]  ready     zset    ids by priority and sequence number; suspects score below 0, and
+--                              `due_messages.lua` adds fractions
 --   KEYS[4]  delayed   zset    ids by due time
 --   KEYS[5]  inflight  zset    ids by lease expiry
 --   KEYS[6]  taken     hash    id → attempts, op of the reserving call or '', suspect, last error

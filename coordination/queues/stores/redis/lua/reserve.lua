@@ -69,6 +69,7 @@ if redis.call('ZCOUNT', KEYS[5], '-inf', NOW) + redis.call('ZCOUNT', KEYS[4], '-
         + redis.call('ZCOUNT', KEYS[9], '-inf', NOW) > 0 then
     redis.call('ZREM', KEYS[10], '')   -- allows writes at maxmemory: see prelude.lua
     --#include messages.lua
+    --#include due_messages.lua
     local q = queue_keys(NAME, 1)
     -- Leases come first, because a message whose lease just ended may itself have expired.
     has_exhausted = requeue_expired_leases(q, tonumber(ARGV[7]))
@@ -99,7 +100,7 @@ local function blocks()
             break
         end
         found[#found + 1], got = head, got + number
-    until got == wanted or first
+    until got == wanted
     return table.concat(found, '\n'), got
 end
 

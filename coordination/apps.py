@@ -81,6 +81,7 @@ def _connect_upcalls() -> None:
     upcalls.report_stalls.connect(stall_reports.report_while_stalled)
     # These import their modules on first use, because most processes never call them.
     upcalls.lock_replay_record.connect(_lock_replay_record)
+    upcalls.ping_store.connect(_ping_store)
     upcalls.read_schedules.connect(_read_schedules)
     upcalls.value_locations.connect(_value_locations)
 
@@ -89,6 +90,13 @@ def _lock_replay_record(message_id: str, ttl_ms: int) -> object:
     from coordination.locks.replay_records import LockReplayRecord
 
     return LockReplayRecord(message_id, ttl_ms=ttl_ms)
+
+
+def _ping_store(kind: str, alias: str) -> None:
+    from coordination.health.probes import store_pings
+
+    ping = store_pings.ping_cache if kind == "cache" else store_pings.ping_store
+    ping(alias)
 
 
 def _read_schedules(alias: str, deadline_ms: int) -> Iterable[object]:

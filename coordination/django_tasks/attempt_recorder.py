@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.django_tasks import remote_results, results
+from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.framework import InvalidTask, TaskResult, task_finished
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import task_of
@@ -72,9 +73,9 @@ class AttemptRecorder:
             row.value = None
             raise UnstorableResult(error) from error
 
-    def postpone(self, row: TaskRow) -> None:
-        """Undo the attempt's start."""
-        self._persist_or_log(partial(results.postpone, row, using=self._using))
+    def postpone(self, row: TaskRow, run: FreeRun | None) -> None:
+        """Undo the attempt's start, and record the `run` if the task was called."""
+        self._persist_or_log(partial(results.postpone, row, using=self._using, run=run))
 
     def fail(
         self, row: TaskRow, error: BaseException, *, is_final: bool, delay_s: float | None = None

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from coordination import conf
 from coordination.connections.postgresql.pool import PostgreSQLPool
+from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.message_body import TaskCall
 from coordination.django_tasks.results import HEARTBEAT_TIMEOUT, enqueued_at, first_prune_at
 from coordination.django_tasks.row_encryption import converted, converted_call, with_current_key
@@ -78,10 +79,19 @@ def success_of(row: TaskRow) -> Success:
     return converted(row, "value", with_current_key), _text(row.finished_at)
 
 
-def finish_with_settle(successes: Mapping[str, Success], releases: Mapping[str, str]) -> Companion:
+def finish_with_settle(
+    successes: Mapping[str, Success],
+    releases: Mapping[str, str],
+    free_runs: Mapping[str, FreeRun] | None = None,
+) -> Companion:
     """Return the call that records successes, and undoes `start` for the receipts in `releases`."""
     prune_at = datetime.now(UTC) + timedelta(milliseconds=conf.current().history_ms)
-    outcomes = {"successes": successes, "releases": releases, "prune_at": _text(prune_at)}
+    outcomes = {
+        "successes": successes,
+        "releases": releases,
+        "free_runs": free_runs,
+        "prune_at": _text(prune_at),
+    }
     return Companion("settle", "concord_task_finish", json.dumps(outcomes))
 
 

@@ -18,6 +18,7 @@ from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import result_changes
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.configured_backends import task_backends
+from coordination.django_tasks.core.free_runs import FREE_RUNS
 from coordination.django_tasks.core.transitions import TaskEvent
 from coordination.django_tasks.reconciliation.redrives import waiting_messages
 from coordination.django_tasks.row_encryption import converted
@@ -90,6 +91,7 @@ def retry_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -
         rows = result_changes.lock(ids, TaskEvent.RETRY, using=using)
         for row in sorted(rows, key=lambda row: row.enqueued_at):
             call = converted(row, "call", decrypt_json)
+            call.pop(FREE_RUNS, None)
             _backend_of(row, using).publish_again(resent(row.pk, row.retries + 1), call)
         result_changes.reopen(rows, TaskEvent.RETRY, using=using)
         _delete_messages_on_commit(rows, is_retry=True, metadata=metadata, using=using)

@@ -20,6 +20,7 @@ from coordination.connections.database_errors import DATABASE_ERRORS, is_transie
 from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
 from coordination.django_tasks import row_states, value_encoding
 from coordination.django_tasks.core.attempt_rules import was_released
+from coordination.django_tasks.core.free_runs import FREE_RUNS, FreeRun, with_run
 from coordination.django_tasks.core.transitions import (
     IMPLIED_FAILURES,
     TRANSITIONS,
@@ -222,9 +223,12 @@ def fail(
     return record(_escaped(path), UNSTORABLE_TRACEBACK)
 
 
-def postpone(row: TaskRow, *, using: str) -> bool:
+def postpone(row: TaskRow, *, using: str, run: FreeRun | None = None) -> bool:
     """Undo the start of the row's attempt. Return whether the row was updated, as `fail` does."""
-    return _record(row, TaskEvent.POSTPONE, Q(receipt=row.receipt), _without_attempt(row), using)
+    changes = _without_attempt(row)
+    if run is not None:
+        changes["call"] = {**row.call, FREE_RUNS: with_run(row.free_runs, run)}
+    return _record(row, TaskEvent.POSTPONE, Q(receipt=row.receipt), changes, using)
 
 
 def find(id_: str, *, using: str) -> TaskResult[..., Any]:

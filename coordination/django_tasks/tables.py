@@ -15,6 +15,7 @@ from django.db.models.functions import Cast, Now
 from django.utils.translation import gettext_lazy as _
 
 from coordination.columns import ExactTextField
+from coordination.django_tasks.core.free_runs import FREE_RUNS, FreeRun
 from coordination.queues.core.resent_ids import resent
 from coordination.runtime.datetimes import for_database
 
@@ -46,7 +47,7 @@ class TaskRow(models.Model):
 
     # The id of the task's first message.
     id = ExactTextField(primary_key=True, max_length=255)
-    # The body of the task's message.
+    # The body of the task's message, and the task's `free_runs`.
     call = models.JSONField()
     # A `TaskResultStatus`. RUNNING is valid only until `heard_until`.
     status = models.TextField()
@@ -109,6 +110,11 @@ class TaskRow(models.Model):
     def message_id(self) -> str:
         """The id of the task's current message."""
         return resent(self.id, self.retries)
+
+    @property
+    def free_runs(self) -> list[FreeRun]:
+        """The most recent runs that used no attempt, oldest first."""
+        return list(self.call.get(FREE_RUNS, ()))
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:

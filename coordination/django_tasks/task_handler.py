@@ -20,6 +20,7 @@ from coordination.django_tasks import batched_results, remote_results, results, 
 from coordination.django_tasks.attempt_recorder import AttemptRecorder, UnstorableResult
 from coordination.django_tasks.batched_results import Start, Success
 from coordination.django_tasks.core.attempt_rules import other_worker_delay_ms
+from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.database_retry import retry
 from coordination.django_tasks.framework import (
     InvalidTask,
@@ -59,6 +60,7 @@ from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime import clock
 from coordination.runtime.retry import RetryPace
 from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
 from coordination.security.tracebacks import error_text
@@ -83,6 +85,7 @@ class _BatchState:
 
     started: Start | None = None
     success: Success | None = None
+    free_run: FreeRun | None = None
 
 
 class TaskHandler(Handler):
@@ -141,6 +144,7 @@ class TaskHandler(Handler):
         is_shared = self._shares_statements(attempts[0].delivery.queue.store)
         successes = {}
         releases = {}
+        free_runs = {}
         for attempt, outcome in zip(attempts, outcomes, strict=True):
             delivery = attempt.delivery
             state = attempt.attachment
@@ -149,9 +153,11 @@ class TaskHandler(Handler):
                 successes[original_of(delivery.id)] = state.success
             elif outcome.action is SettleAction.RELEASE and may_be_started:
                 releases[original_of(delivery.id)] = delivery.receipt
+                if state is not None and state.free_run is not None:
+                    free_runs[original_of(delivery.id)] = state.free_run
         if not (successes or releases):
             return None
-        call = batched_results.finish_with_settle(successes, releases)
+        call = batched_results.finish_with_settle(successes, releases, free_runs)
         if is_shared:
             return call
         finish = partial(batched_results.finish_separately, call, using=self._using)
@@ -288,8 +294,8 @@ class TaskHandler(Handler):
         """Update the row of a task that has raised. Re-raise if the consumer must nack it."""
         if isinstance(error, UnstorableResult):
             self._reject(attempt, row, error.reason)  # a retry would return the same
-        elif postpone_for(attempt, error, written=self.atomic) is not None:
-            self._undo_start(attempt, row)
+        elif postpone_for(attempt, error, atomic=self.atomic) is not None:
+            self._undo_start(attempt, row, _free_run(attempt, row, error))
         elif is_rejection(error):
             if self._fail_at_once(attempt, row, error):
                 raise error
@@ -367,7 +373,7 @@ class TaskHandler(Handler):
         if row is None:
             return outcome  # another attempt or an operator has taken the task over
         if outcome.action is SettleAction.RELEASE:
-            recorder.postpone(row)
+            recorder.postpone(row, state.free_run if state else None)
         elif state is not None and state.success is not None:
             row.value, _ = state.success
             try:
@@ -379,9 +385,13 @@ class TaskHandler(Handler):
                     return acknowledgements.for_reject(declared, receipts, error=error.reason)[0]
         return outcome
 
-    def _undo_start(self, attempt: HandlerAttempt, row: TaskRow) -> None:
-        if not _is_started_by_batch(attempt):  # or `before_settle` does it
-            self._recorder(attempt).postpone(row)
+    def _undo_start(
+        self, attempt: HandlerAttempt, row: TaskRow, run: FreeRun | None = None
+    ) -> None:
+        if _is_started_by_batch(attempt):
+            attempt.attachment.free_run = run  # `before_settle` writes the row
+        else:
+            self._recorder(attempt).postpone(row, run)
 
     def _reject(self, attempt: HandlerAttempt, row: TaskRow, error: Exception) -> None:
         if self._fail_at_once(attempt, row, error):
@@ -399,6 +409,17 @@ class TaskHandler(Handler):
 def _is_started_by_batch(attempt: HandlerAttempt) -> bool:
     state = attempt.attachment
     return state is not None and state.started is not None
+
+
+def _free_run(attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> FreeRun:
+    server = attempt.outage.server if attempt.outage else None
+    return FreeRun(
+        attempts=len(row.workers) - 1,
+        ended_ms=clock.time_ms(),
+        worker=row.workers[-1],
+        exception=type(error).__name__,
+        outage=server.alias if server else "",
+    )
 
 
 def _may_save_with_batch(row: TaskRow) -> bool:

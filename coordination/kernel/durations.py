@@ -13,13 +13,14 @@ DURATION_MS_MAX = 2**53 - 1
 _NUMBER = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
 
 
-def to_ms(duration: object, *, what: str, zero: bool = False) -> int:
+def to_ms(duration: object, *, what: str, zero: bool = False, past: bool = False) -> int:
     """Return a duration in whole milliseconds. A positive duration is never rounded down to 0.
 
     Args:
         duration: seconds (an int, a float or a string such as "0.5") or a timedelta.
         what: the argument's name, for the error message.
         zero: whether 0 is allowed.
+        past: whether a negative duration is allowed, and counts as 0.
 
     Raises:
         InvalidArgument: the duration has another type, is NaN, infinite, negative or too long, or
@@ -41,7 +42,7 @@ def to_ms(duration: object, *, what: str, zero: bool = False) -> int:
         raise InvalidArgument(
             f"{what} must be a finite number of seconds, not {short_repr(duration, 40)}."
         )
-    if seconds < 0 or (seconds == 0 and not zero):
+    if (seconds < 0 and not past) or (seconds == 0 and not zero):
         least = "0 or more" if zero else "more than 0"
         raise InvalidArgument(f"{what} must be {least} seconds, not {duration!r}.")
     return max(1, round(seconds * 1000)) if seconds > 0 else 0

@@ -15,9 +15,12 @@ class Postpone(Exception):
     """Raise this in a task or a handler to run it again after `delay`, without using an attempt."""
 
     def __init__(self, delay: Seconds) -> None:
-        """Raises InvalidArgument unless `delay` is seconds or a timedelta, from 0 to 30 days."""
+        """Raises InvalidArgument unless `delay` is seconds or a timedelta, of at most 30 days.
+
+        A negative delay, as until a time that has just passed, counts as 0.
+        """
         super().__init__(delay)
-        delay_ms = to_ms(delay, what="Postpone's delay", zero=True)
+        delay_ms = to_ms(delay, what="Postpone's delay", zero=True, past=True)
         if delay_ms > POSTPONE_MS_MAX:
             raise InvalidArgument(
                 f"Postpone's delay must be at most 30 days, not {short_repr(delay, 40)}. Pass the "

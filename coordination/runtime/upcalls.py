@@ -36,6 +36,9 @@ class Upcall(Generic[P, T]):
 lock_replay_record: Upcall[[str, int], Any] = Upcall()
 """Returns a `ReplayRecord` in the lock store, for a message id and a lifetime in milliseconds."""
 
+ping_store: Upcall[[str, str], None] = Upcall()
+"""Raises unless the "store" or "cache" with this alias accepts writes."""
+
 read_schedules: Upcall[[str, int], Iterable[Any]] = Upcall()
 """Returns the `ScheduleFacts` of a task backend, within a deadline in milliseconds."""
 

@@ -8,6 +8,7 @@ from itertools import chain, repeat
 from typing import Any
 
 from coordination.django_tasks.configured_backends import TaskBackends
+from coordination.django_tasks.core import free_runs
 from coordination.django_tasks.errors import TaskCancelled
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.tables import TaskRow
@@ -30,6 +31,15 @@ class FormattedValue:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class TaskRunRow:
+    """One call of a task: either an attempt, or a run that used none."""
+
+    worker: str
+    attempt: int | None = None
+    free: free_runs.FreeRun | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskResultDetail:
     """Everything that is stored about one task."""
 
@@ -42,7 +52,10 @@ class TaskResultDetail:
     """Why the task ended, if the cause was not a failed attempt."""
     run_after_ms: int | None
     pruned_ms: int | None
-    workers: tuple[str, ...]
+    runs: tuple[TaskRunRow, ...]
+    """Newest first."""
+    free_run_count: int
+    omitted_runs: int
     args: FormattedValue
     kwargs: FormattedValue
     value: FormattedValue
@@ -68,6 +81,7 @@ def _detail(stored: Any) -> TaskResultDetail:
     values = task_values(stored)
     run_after_ms = epoch_ms(due_at(call["run_after"]))
     ending = "".join(error["traceback"] for error in stored.errors[-1:] if _is_ending(error))
+    free_run_count = free_runs.count(stored.free_runs)
     annotations = {
         "attempts": len(stored.workers),
         "run_after": call["run_after"],
@@ -83,12 +97,24 @@ def _detail(stored: Any) -> TaskResultDetail:
         retries=stored.retries,
         ending=redact_traceback(ending),
         pruned_ms=epoch_ms(stored.forget_at),
-        workers=tuple(stored.workers),
+        runs=_runs(stored),
+        free_run_count=free_run_count,
+        omitted_runs=free_run_count - len(stored.free_runs),
         args=_format_value(values.args),
         kwargs=_format_value(values.kwargs),
         value=_format_value(values.value),
         errors=_failures(stored),
     )
+
+
+def _runs(stored: TaskRow) -> tuple[TaskRunRow, ...]:
+    by_position = {
+        (attempt, 0): TaskRunRow(worker=worker, attempt=attempt)
+        for attempt, worker in enumerate(stored.workers, start=1)
+    }
+    for run in stored.free_runs:
+        by_position[run["attempts"], run["number"]] = TaskRunRow(worker=run["worker"], free=run)
+    return tuple(by_position[position] for position in sorted(by_position, reverse=True))
 
 
 def _failures(stored: TaskRow) -> tuple[FailureRow, ...]:

@@ -65,6 +65,7 @@ PRIVATE = {
         "django.db.models:QuerySet": "_clone _update self._for_write",
         "django.db.models.sql:Query": "base_table_class high_mark standard_ordering self.alias_map",
         "django.db.models.sql.datastructures:BaseTable": "as_sql self.table_alias",
+        "django.db.utils:DatabaseErrorWrapper": "self.wrapper",
         "django.db.transaction:Atomic": "self._from_testcase using= savepoint= durable=",
         "django.dispatch:Signal": "self.receivers",
         "django.http:StreamingHttpResponse": "self._resource_closers",

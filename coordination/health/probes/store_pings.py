@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from coordination import registry
+from coordination import conf, registry
 from coordination.exceptions import StoreUnavailable
 from coordination.health.facts import ServerReading
 from coordination.health.probes.inspections import DEADLINE_MS
@@ -49,6 +49,12 @@ def read_heartbeats(alias: str) -> ServerReading:
     ping_redis(alias)
     store = get_heartbeat_store()
     return ServerReading(processes=store.read_reports(deadline_ms=DEADLINE_MS) if store else None)
+
+
+def ping_store(alias: str) -> None:
+    """Ping a store that is not a database."""
+    backend = conf.current().stores[alias].backend
+    PINGS.get(backend, ping_redis)(alias)
 
 
 def ping_redis(alias: str) -> None:

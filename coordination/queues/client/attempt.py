@@ -28,14 +28,13 @@ class HandlerAttempt:
         self.progress = progress_of(delivery)
         self.reserved_at = clock.monotonic()
 
-    def postpone(self, reason: str, *, delay_ms: int | None = None) -> None:
+    def postpone(self, reason: str, *, delay_ms: int = POSTPONE_MS) -> None:
         """Have the consumer put the message back without counting the attempt.
 
         Health shows `reason` if this keeps happening.
         """
         # The further lines of a database's error may quote a row.
         shown = redact_text(reason.partition("\n")[0])
-        delay_ms = delay_ms or POSTPONE_MS
         release = Settlement(self.delivery.receipt, SettleAction.RELEASE, delay_ms, shown)
         self.progress.withdraw(release)
 

@@ -14,10 +14,12 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 
 from coordination import conf
+from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import atomic_blocks, transaction_events
 from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.lifecycle import reconnect_after
+from coordination.connections.error_origins import has_unknown_outcome
 from coordination.connections.sqlite.revocable_transaction import RevocableTransaction
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.failpoints import hit
@@ -26,7 +28,7 @@ from coordination.queues.client import op_ids
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_failures import capture_after_success
-from coordination.queues.client.postponement import postpone_for
+from coordination.queues.client.postponement import postpone_for, postpone_unstarted
 from coordination.queues.core.attempt_rules import may_commit
 from coordination.queues.core.resent_ids import original_of
 from coordination.queues.inbox import repository
@@ -98,14 +100,20 @@ def run_once(
         is_committed = wants_commit
     except Exception as error:
         if claim is None:
-            attempt.postpone(f"The inbox of database {using!r} failed: {error_text(error)}")
+            postpone_unstarted(
+                attempt, f"The inbox of database {using!r} failed: {error_text(error)}"
+            )
             reconnect_after(error, using=using)
             connections[using].close()
         elif is_committed:
             capture_after_success(error, delivery, step="on_commit hook")
         else:
-            postpone_for(attempt, error, written=using)
-            raise
+            found = _claim_after_lost_reply(delivery, error, using) if wants_commit else None
+            is_committed = found is Claim.DONE
+            if not is_committed:
+                postpone_for(attempt, error, atomic=using, is_commit_pending=found is Claim.BUSY)
+                raise
+            capture_after_success(error, delivery, step="commit")  # its hooks may not have run
     if is_committed:
         hit("queue.atomic.after")
         return True
@@ -152,6 +160,20 @@ def _claim(delivery: Delivery, using: str) -> Claim:
     )
     if clock.monotonic() > delivery.trusted_until + ttl_ms / 1000:
         return Claim.BUSY  # this process was frozen for so long that a record may have expired
+    return claim
+
+
+def _claim_after_lost_reply(delivery: Delivery, error: Exception, using: str) -> Claim | None:
+    """Ask the inbox about a commit with an unknown outcome. Return None for any other commit."""
+    if not has_unknown_outcome(error):
+        return None
+    try:
+        reconnect_after(error, using=using)
+        with atomic_with_commit_deadline(using):
+            claim = _claim(delivery, using)
+            transaction.set_rollback(True, using=using)
+    except DATABASE_ERRORS:
+        return Claim.BUSY  # the next delivery asks again
     return claim
 
 

@@ -76,7 +76,7 @@ class FunctionHandler(Handler):
     def __init__(self, function: Callable[[Delivery], object], *, atomic: str | None) -> None:
         """Raises InvalidArgument unless calling `function` runs its code."""
         self.atomic = atomic
-        self._function = partial(_call_sync, function)
+        self._function: Callable[[HandlerAttempt], object] = partial(_call_sync, function)
         self._name = named_layer(function).__qualname__
         if any(map(iscoroutinefunction, layers(function, decorators=False))):
             # Django's async ORM and `apublish` then run in this thread, and so in its transaction.

@@ -1,71 +1,84 @@
-"""Tests whether an outage explains a handler's error."""
+"""Tests whether the server behind a handler's error has an outage."""
 
+import logging
 import os
-from collections.abc import Iterator
+import shutil
 from contextlib import closing, suppress
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from typing import Final
 
+import django.db
 from django.apps import apps
-from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination import conf
-from coordination.connections import sqlstates
+from coordination import conf, runtime
 from coordination.connections.database_errors import (
     DATABASE_ERRORS,
     ErrorKind,
     classify,
     is_outage,
-    sqlstate_of,
 )
 from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.connections.django_db.errors import close_if_standby
 from coordination.connections.django_db.lifecycle import without_pool
-from coordination.exceptions import StoreUnavailable, TransactionAborted
+from coordination.connections.error_origins import causes, database_of
+from coordination.exceptions import CoordinationError, TransactionAborted
 from coordination.kernel.settings.values import DATABASE
-from coordination.queues.core.outage_rules import OutageEvidence
-from coordination.runtime import clock
+from coordination.queues.core.outage_rules import ServerRef
+from coordination.runtime import clock, upcalls
+from coordination.transactions.core.types import BLOCK_PARTICIPANT
+
+logger = logging.getLogger(__name__)
 
 PROBE_S: Final = 5.0
 REMEMBER_S = 0.5
 """How long a failed probe holds for all messages, so that a backlog opens few connections."""
+REMEMBER_FACTOR = 4
+"""A slow probe holds for this many times its duration, which leaves its thread to other work."""
+TRIAL_BYTES: Final = 1_000_000
+_TRIAL_WRITE: Final = """
+CREATE TEMPORARY TABLE concord_trial_write ON COMMIT DROP
+AS SELECT repeat('x', 1000) FROM generate_series(1, 1000)"""
 _IS_READ_ONLY: Final = {
     "postgresql": "SELECT current_setting('transaction_read_only')::boolean",
     "mysql": "SELECT @@global.read_only",
     "sqlite": "PRAGMA query_only",
 }
 
-_failed_probes: dict[str, tuple[float, ErrorKind]] = {}
+
+@dataclass(slots=True)
+class _FailedProbe:
+    kind: ErrorKind
+    valid_until: float
 
 
-class OutageFinding(NamedTuple):
-    """The error that an outage may have caused, and the database if a probe confirms that."""
-
-    error: BaseException
-    evidence: OutageEvidence
-    database: str | None = None
+_failed_probes: dict[ServerRef, _FailedProbe] = {}
+runtime.register(reset=_failed_probes.clear)
 
 
-def find_outage(raised: BaseException, *, written: str | None) -> OutageFinding | None:
-    """Return None if `raised` is the handler's own failure. Call this in the handler's thread.
+def find_outage(
+    raised: BaseException, *, tries_write: bool, atomic: str | None
+) -> ServerRef | None:
+    """Return the server that has caused `raised`, if a probe confirms its outage.
 
-    `written` is a database that is known to be no replica.
+    Call this in the handler's thread. `atomic` is a database that is known to be no replica.
     """
-    for error in _causes(raised):
-        if isinstance(error, DATABASE_ERRORS) and is_outage(error):
-            return _examine(error, written)
-        if isinstance(error, TransactionAborted):  # as when a database fails in a shared commit
-            for alias in conf.current().atomic_databases:
-                if _probe(alias) is not None:
-                    return OutageFinding(error, OutageEvidence.CONFIRMED, alias)
+    suspects = filter(None, map(_server_of, causes(raised)))
+    for server in dict.fromkeys(suspects):
+        drop_read_only_sessions()
+        if is_down(server, tries_write=tries_write, atomic=atomic):
+            return server
+        logger.warning("A handler's call to %s failed, but a probe finds no outage.", server)
     return None
 
 
-def is_still_down(alias: str) -> bool:
-    """Return whether a confirmed outage of the database goes on."""
-    state = _probe(alias)
-    return alias in _primaries() if state is ErrorKind.READ_ONLY else state is not None
+def is_down(server: ServerRef, *, tries_write: bool, atomic: str | None) -> bool:
+    """Return whether the server is unreachable, read-only or, with `tries_write`, full."""
+    found = _probe(server, tries_write=tries_write)
+    if found is ErrorKind.READ_ONLY:  # which is a replica's normal state
+        return server.alias == atomic or server.alias in _primaries()
+    return found is not None
 
 
 def drop_read_only_sessions() -> None:
@@ -76,44 +89,27 @@ def drop_read_only_sessions() -> None:
             close_if_standby(connection)
 
 
-def _examine(error: BaseException, written: str | None) -> OutageFinding | None:
-    if sqlstate_of(error) == sqlstates.OUT_OF_MEMORY:  # usually the statement's own size or locks
-        return OutageFinding(error, OutageEvidence.GONE)
-    kind = classify(error)
-    if kind is ErrorKind.FULL or _is_from_another_store(error):
-        return OutageFinding(error, OutageEvidence.UNTESTABLE)
-    primaries = _primaries() | ({written} if written else set())
-    failed = {
-        connection.alias
-        for connection in connections.all(initialized_only=True)
-        if connection.errors_occurred
-    }
-    for alias in [*sorted(primaries), *sorted(failed - primaries)]:
-        if _probe(alias) is not kind:
-            continue
-        if kind is ErrorKind.READ_ONLY and alias not in primaries:
-            return None  # the handler has written to a replica
-        return OutageFinding(error, OutageEvidence.CONFIRMED, alias)
-    if error.__cause__ is None:
-        return None  # no driver has reported it
-    return OutageFinding(error, OutageEvidence.GONE)
-
-
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    found = [error]
-    for current in found:
-        yield current
-        members = current.exceptions if isinstance(current, BaseExceptionGroup) else ()
-        for cause in (current.__cause__, *members):
-            if cause is not None and cause not in found:
-                found.append(cause)
-
-
-def _is_from_another_store(error: BaseException) -> bool:
-    if not isinstance(error, StoreUnavailable):
-        return False
-    store = conf.current().stores.get(error.store or "")
-    return store is not None and store.backend != DATABASE
+def _server_of(error: BaseException) -> ServerRef | None:
+    """Return the server that has raised `error`, if an outage could explain that."""
+    if isinstance(error, TransactionAborted):
+        _, is_database, alias = (error.participant or "").partition(BLOCK_PARTICIPANT)
+        return ServerRef("database", alias) if is_database else None
+    if not (isinstance(error, DATABASE_ERRORS) and is_outage(error)):
+        return None
+    named = error.store if isinstance(error, CoordinationError) else None
+    alias = database_of(error) or named or ""
+    store = conf.current().stores.get(alias)
+    # A store and a database can have the same alias.
+    is_from_database = any(isinstance(cause, django.db.Error) for cause in causes(error))
+    if alias in connections and (store is None or is_from_database):
+        return ServerRef("database", alias)
+    if store is not None and store.backend == DATABASE:
+        return ServerRef("database", store.using)
+    if store is not None:
+        return ServerRef("store", alias)
+    if alias.startswith("cache "):
+        return ServerRef("cache", alias.removeprefix("cache "))
+    return None
 
 
 def _primaries() -> set[str]:
@@ -128,21 +124,51 @@ def _primaries() -> set[str]:
     return aliases & set(connections)
 
 
-def _probe(alias: str) -> ErrorKind | None:
-    """Return the kind of the database's outage, as a new session finds it, or None."""
-    until, kind = _failed_probes.get(alias, (0.0, None))
-    if clock.monotonic() < until:
-        return kind
-    try:
-        with closing(without_pool(alias)) as connection, custom_deadline(connection, PROBE_S):
-            kind = ErrorKind.READ_ONLY if _is_read_only(connection) else None
-    except ImproperlyConfigured:  # such as an empty "default"
+def _probe(server: ServerRef, *, tries_write: bool) -> ErrorKind | None:
+    """Return the kind of the server's outage, or None."""
+    started = clock.monotonic()
+    last = _failed_probes.get(server)
+    if last is not None:
+        if started < last.valid_until:
+            return last.kind
+        last.valid_until = started + PROBE_S  # a silent server must not hold up every thread
+    kind = _probe_now(server, tries_write=tries_write)
+    if kind is None:
+        _failed_probes.pop(server, None)
         return None
-    except DATABASE_ERRORS as error:
-        kind = classify(error) if is_outage(error) else None
-    if kind is not None:
-        _failed_probes[alias] = (clock.monotonic() + REMEMBER_S, kind)
+    if server not in _failed_probes:
+        logger.warning("A probe finds %s %s.", server, kind.name.lower().replace("_", "-"))
+    now = clock.monotonic()
+    valid_s = max(REMEMBER_S, REMEMBER_FACTOR * min(now - started, PROBE_S))
+    _failed_probes[server] = _FailedProbe(kind, now + valid_s)
     return kind
+
+
+def _probe_now(server: ServerRef, *, tries_write: bool) -> ErrorKind | None:
+    try:
+        if server.kind != "database":
+            upcalls.ping_store(server.kind, server.alias)
+            return None
+        with (
+            closing(without_pool(server.alias)) as connection,
+            custom_deadline(connection, PROBE_S),
+        ):
+            if _is_read_only(connection):
+                return ErrorKind.READ_ONLY
+            return ErrorKind.FULL if tries_write and _is_full(connection) else None
+    except (*DATABASE_ERRORS, CoordinationError) as error:
+        return classify(error) if is_outage(error) else None
+
+
+def _is_full(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether SQLite's disk is full. A full PostgreSQL raises its error instead."""
+    if connection.vendor == "postgresql":
+        with connection.cursor() as cursor:
+            cursor.execute(_TRIAL_WRITE)
+    elif connection.vendor == "sqlite":
+        with suppress(OSError):  # the name is a URI
+            return shutil.disk_usage(connection.settings_dict["NAME"]).free < TRIAL_BYTES
+    return False
 
 
 def _is_read_only(connection: BaseDatabaseWrapper) -> bool:

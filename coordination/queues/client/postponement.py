@@ -1,81 +1,104 @@
-"""Decides whether a handler's exception puts its message back without using an attempt."""
+"""Gathers the facts about a handler's exception, and applies what `outage_rules` decides."""
 
 import logging
 from dataclasses import replace
-from typing import Final
 
+from coordination.connections.database_errors import ErrorKind, classify
+from coordination.connections.error_origins import causes, has_unknown_outcome
 from coordination.kernel.handler_signals import is_rejection, requested_delay_ms
 from coordination.queues.client import outage_probe
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.core.attempt_rules import may_commit
-from coordination.queues.core.outage_rules import OutageRecord, after_outage
+from coordination.queues.core.outage_rules import (
+    ErrorFacts,
+    NextStep,
+    OutageRecord,
+    after_error,
+    prolonged,
+)
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.security.tracebacks import error_text
 
 logger = logging.getLogger(__name__)
 
-DELAY_MS_MIN: Final = 50
-"""Without a delay, a message would return to the head of its queue, and starve the others."""
-
 
 def postpone_for(
-    attempt: HandlerAttempt, error: BaseException, *, written: str | None = None
+    attempt: HandlerAttempt,
+    error: BaseException,
+    *,
+    atomic: str | None = None,
+    is_commit_pending: bool = False,
 ) -> Settlement | None:
-    """Have the consumer release the message, unless `error` is the handler's own failure.
+    """Have the consumer release the message, unless `error` uses the attempt.
 
     Return the release, or None. Call this after the handler's transaction, on the database
-    `written`, has ended. A further call for the same attempt returns the same.
+    `atomic`, has ended. A further call for the same attempt returns the same.
     """
     if may_commit(attempt.progress.state) and not attempt.is_error_examined:
         attempt.is_error_examined = True
-        if (release := requested_release(attempt.delivery, error)) is not None:
-            attempt.progress.withdraw(release)
-        elif not is_rejection(error):
-            try:
-                _postpone_for_outage(attempt, error, written)
-            except Exception:  # it must not hide the handler's error
-                logger.warning(
-                    "Could not probe the databases of %r.", attempt.delivery, exc_info=True
-                )
+        facts = replace(_examine(error, atomic), is_commit_pending=is_commit_pending)
+        decision = after_error(facts, attempt.outage)
+        if decision.outage is not None:
+            _wait(attempt, decision.outage)
+        elif decision.step is NextStep.POSTPONE:
+            attempt.postpone("", delay_ms=decision.delay_ms)
     requested = attempt.progress.requested
     return requested if requested and requested.action is SettleAction.RELEASE else None
 
 
 def requested_release(delivery: Delivery, error: BaseException) -> Settlement | None:
     """Return the release that the handler requests by raising `error`, if it requests one."""
-    delay_ms = requested_delay_ms(error)
-    if delay_ms is None:
+    decision = after_error(ErrorFacts(requested_delay_ms=requested_delay_ms(error)))
+    if decision.step is not NextStep.POSTPONE:
         return None
-    return Settlement(delivery.receipt, SettleAction.RELEASE, max(delay_ms, DELAY_MS_MIN))
+    return Settlement(delivery.receipt, SettleAction.RELEASE, decision.delay_ms)
 
 
-def postpone_during_outage(attempt: HandlerAttempt, outage: OutageRecord) -> bool:
-    """Put the message back and return True, if the outage that its handler has met goes on.
+def postpone_during_outage(attempt: HandlerAttempt, *, atomic: str | None) -> bool:
+    """Put the message back and return True, if an outage that its handler has met goes on.
 
     Another call would only repeat the handler's other effects, such as an email.
     """
-    if outage.database is not None and outage_probe.is_still_down(outage.database):
-        attempt.postpone(outage.error, delay_ms=outage.delay_ms)
+    outage = attempt.outage
+    if outage is None or outage.server is None:
+        return False
+    if outage_probe.is_down(outage.server, tries_write=outage.is_full, atomic=atomic):
+        _wait(attempt, prolonged(outage))
         return True
-    attempt.outage = replace(outage, database=None)
+    attempt.outage = OutageRecord(outages=outage.outages)
     outage_probe.drop_read_only_sessions()
     return False
 
 
-def _postpone_for_outage(
-    attempt: HandlerAttempt, error: BaseException, written: str | None
-) -> None:
-    finding = outage_probe.find_outage(error, written=written)
-    if finding is None:
-        return
-    outage = after_outage(
-        attempt.outage or OutageRecord(),
-        finding.evidence,
-        error=f"The handler met an outage: {error_text(finding.error)}",
-        database=finding.database,
+def postpone_unstarted(attempt: HandlerAttempt, reason: str) -> None:
+    """Put back a message whose handler could not be called, each time for longer."""
+    outage = replace(attempt.outage or OutageRecord(), reason=reason)
+    _wait(attempt, prolonged(outage))
+
+
+def _wait(attempt: HandlerAttempt, outage: OutageRecord) -> None:
+    attempt.outage = outage
+    attempt.postpone(outage.reason, delay_ms=outage.delay_ms)
+
+
+def _examine(error: BaseException, atomic: str | None) -> ErrorFacts:
+    facts = ErrorFacts(
+        requested_delay_ms=requested_delay_ms(error),
+        is_rejection=is_rejection(error),
+        is_atomic=atomic is not None,
     )
-    if outage is not None:
-        attempt.outage = outage
-        attempt.postpone(outage.error, delay_ms=outage.delay_ms)
-        outage_probe.drop_read_only_sessions()
+    if facts.requested_delay_ms is not None or facts.is_rejection:
+        return facts  # a probe could change nothing
+    try:
+        is_full = any(classify(cause) is ErrorKind.FULL for cause in causes(error))
+        return replace(
+            facts,
+            text=error_text(error),
+            is_outcome_unknown=has_unknown_outcome(error),
+            down=outage_probe.find_outage(error, tries_write=is_full, atomic=atomic),
+            is_full=is_full,
+        )
+    except Exception:  # it must not hide the handler's error
+        logger.warning("Could not examine a handler's error.", exc_info=True)
+        return facts

@@ -5,6 +5,8 @@ from django.contrib.auth.models import Group
 
 from coordination import Reject
 from coordination.django_tasks import TaskCancelled, cancel, results, retry
+from coordination.django_tasks.core.free_runs import FREE_RUNS_MAX
+from coordination.django_tasks.tables import TaskRow
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import attempt_next, finished, summary
@@ -59,6 +61,20 @@ def test_postponement_keeps_the_earlier_attempts(anywhere, name, scripted):
     for expected in (["READY", 1], ["READY", 1], ["SUCCESSFUL", 2]):
         attempt_next(anywhere, name)
         assert summary(result) == [*expected, ValueError]
+
+
+@pytest.mark.every_case
+def test_only_the_latest_free_runs_are_stored(anywhere, name, scripted):
+    result = scripted(-1, -1)
+    rows = TaskRow.objects.using(anywhere.database).filter(pk=result.id)
+    earlier = [{"number": number} for number in range(1, FREE_RUNS_MAX)]
+    rows.update(call=rows.get().call | {"free_runs": earlier})
+    attempt_next(anywhere, name)
+    attempt_next(anywhere, name)
+
+    runs = rows.get().free_runs
+    assert [run["number"] for run in runs] == list(range(2, FREE_RUNS_MAX + 2))
+    assert (runs[-1]["exception"], runs[-1]["attempts"]) == ("Postpone", 0)
 
 
 def test_rejection_is_final_without_a_dead_letter_queue(database, name, scripted, caplog):

@@ -28,6 +28,8 @@ on_postgresql = pytest.mark.parametrize("using", ["postgresql"], indirect=True)
 def short_pauses(monkeypatch):
     monkeypatch.setattr(outage_rules, "POSTPONE_MS", 10)
     monkeypatch.setattr(outage_probe, "REMEMBER_S", 0)
+    monkeypatch.setattr(outage_probe, "_failed_probes", {})
+    monkeypatch.setattr(outage_rules, "DELAY_MS_MAX", 50)
 
 
 @on_redis
@@ -54,26 +56,23 @@ def test_handler_is_not_called_again_until_its_database_is_back(made, effects, k
 
 
 @on_redis
-@pytest.mark.parametrize(
-    ("sql", "times"),
-    [
-        ("SELECT pg_terminate_backend(pg_backend_pid())", 1),
-        ("DO $$ BEGIN RAISE disk_full; END $$", 5),
-    ],
-)
-def test_outage_within_an_atomic_handler_uses_no_attempt(made, effects, sql, times):
+@pytest.mark.parametrize("atomic", [True, False])
+def test_full_database_is_confirmed_by_a_trial_write(made, effects, atomic):
     q = made(max_attempts=1)
     q.publish("x")
-    failures = [sql] * times
+    calls = []
 
     def write(message):
-        effects.add("x")
-        if failures:
-            effects.execute(failures.pop())
+        calls.append(message.attempts)
+        effects.execute(outage_probe._TRIAL_WRITE)
 
-    with running(q, write, atomic=True):
-        until(lambda: q.stats().held == 0)
-    assert effects.counts() == {"x": 1}
+    with ExitStack() as stack:
+        with pytest.MonkeyPatch.context() as full:  # a test cannot fill the server's disk
+            full.setattr(outage_probe, "_TRIAL_WRITE", "DO $$ BEGIN RAISE disk_full; END $$")
+            stack.enter_context(running(q, write, atomic=atomic))
+            until(lambda: q.stats().totals.delivered > 8)
+        until(lambda: q.stats().totals.acked)
+    assert calls == [1, 1]
 
 
 def run_body(alias, message):
@@ -84,20 +83,22 @@ def run_body(alias, message):
 @on_redis
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(
-    ("sql", "pool", "calls"),
+    ("sql", "pool"),
     [
-        ("DO $$ BEGIN RAISE out_of_memory; END $$", "threads", 4),
-        ("SET LOCAL statement_timeout = 1; SELECT pg_sleep(5)", "threads", 1),
-        ("SET TRANSACTION READ ONLY; CREATE TABLE never ()", "threads", 4),
-        ("SELECT pg_terminate_backend(pg_backend_pid())", "processes", 4),
+        ("DO $$ BEGIN RAISE out_of_memory; END $$", "threads"),
+        ("DO $$ BEGIN RAISE disk_full; END $$", "threads"),
+        ("SET LOCAL statement_timeout = 1; SELECT pg_sleep(5)", "threads"),
+        ("SET TRANSACTION READ ONLY; CREATE TABLE never ()", "threads"),
+        ("SELECT pg_terminate_backend(pg_backend_pid())", "processes"),
     ],
 )
-def test_own_database_error_ends_as_a_dead_letter(made, sql, pool, calls):
+@pytest.mark.parametrize("atomic", [True, False])
+def test_own_database_error_ends_as_a_dead_letter(made, sql, pool, atomic):
     q = made(max_attempts=1)
     q.publish(sql)
-    with running(q, partial(run_body, "default"), pool=pool, concurrency=2):
+    with running(q, partial(run_body, "default"), pool=pool, atomic=atomic, concurrency=2):
         until(lambda: q.stats().dead)
-    assert q.stats().totals.delivered == calls
+    assert q.stats().totals.delivered == 1
 
 
 @on_redis

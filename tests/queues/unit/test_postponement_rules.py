@@ -8,11 +8,20 @@ import pytest
 from coordination import InvalidArgument, LockTimeout, Postpone, Reject
 from coordination.kernel.handler_signals import is_rejection, requested_delay_ms
 from coordination.locks.client.retry_pacing import postponement_ms
-from coordination.queues.core.outage_rules import OutageEvidence, OutageRecord, after_outage
+from coordination.queues.core.outage_rules import (
+    ErrorFacts,
+    NextStep,
+    OutageRecord,
+    ServerRef,
+    after_error,
+    prolonged,
+)
 from coordination.queues.core.postponement_rules import PostponedMessage
 
 
-@pytest.mark.parametrize("delay", [-1, None, True, "soon", float("nan"), timedelta(days=31)])
+@pytest.mark.parametrize(
+    "delay", [float("-inf"), None, True, "soon", float("nan"), timedelta(days=31)]
+)
 def test_invalid_delay_is_refused(delay):
     with pytest.raises(InvalidArgument, match="Postpone's delay must be"):
         Postpone(delay)
@@ -61,17 +70,47 @@ def test_one_long_delay_is_named_but_not_stuck():
     assert not record.is_stuck(7_200)
 
 
-def test_outage_that_cannot_be_probed_is_free_for_about_an_hour():
-    record = OutageRecord()
-    waited_ms = 0
-    while record := after_outage(record, OutageEvidence.UNTESTABLE, error="", database=None):
-        waited_ms += record.delay_ms
-    assert waited_ms == pytest.approx(3_600_000, rel=0.05)
+@pytest.mark.parametrize("delay", [-0.5, "-1", timedelta(days=-40)])
+def test_negative_delay_counts_as_zero(delay):
+    assert Postpone(delay).delay == 0
+
+
+BANK = ServerRef("database", "bank")
+
+
+@pytest.mark.parametrize(
+    ("facts", "step"),
+    [
+        (ErrorFacts(), NextStep.FAIL),
+        (ErrorFacts(is_atomic=True, is_outcome_unknown=True), NextStep.FAIL),
+        (ErrorFacts(down=BANK), NextStep.WAIT),
+        (ErrorFacts(down=BANK, is_rejection=True), NextStep.FAIL),
+        (ErrorFacts(down=BANK, is_outcome_unknown=True), NextStep.FAIL),
+        (ErrorFacts(down=BANK, is_outcome_unknown=True, is_atomic=True), NextStep.WAIT),
+        (ErrorFacts(is_commit_pending=True, is_atomic=True), NextStep.WAIT),
+        (ErrorFacts(requested_delay_ms=0, is_outcome_unknown=True), NextStep.POSTPONE),
+    ],
+)
+def test_step_after_an_error(facts, step):
+    assert after_error(facts).step is step
+
+
+@pytest.mark.parametrize(("asked", "delay"), [(0, 50), (30_000, 30_000)])
+def test_postponement_lasts_as_long_as_requested(asked, delay):
+    assert after_error(ErrorFacts(requested_delay_ms=asked)).delay_ms == delay
+
+
+@pytest.mark.parametrize(("backlog", "limit_s"), [(0, 30), (3_000, 150), (99_000, 600)])
+def test_delay_doubles_up_to_a_limit_that_grows_with_the_backlog(backlog, limit_s):
+    record = OutageRecord(backlog=backlog)
+    for doublings in range(12):
+        record = prolonged(record)
+        assert record.delay_ms == 1000 * min(2**doublings, limit_s)
 
 
 def test_message_that_meets_one_outage_after_another_uses_attempts():
-    record = OutageRecord()
-    for evidence in [OutageEvidence.CONFIRMED] * 5 + [OutageEvidence.GONE]:
-        record = after_outage(record, evidence, error="", database="default")
+    record = None
+    for _ in range(5):
+        record = after_error(ErrorFacts(down=BANK), record).outage
         assert record is not None
-    assert after_outage(record, OutageEvidence.CONFIRMED, error="", database="default") is None
+    assert after_error(ErrorFacts(down=BANK), record).step is NextStep.FAIL

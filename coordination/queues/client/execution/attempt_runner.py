@@ -37,9 +37,8 @@ class AttemptRunner:
         delivery = attempt.delivery
         hit("queue.body.before")
         attempt.progress.start(is_atomic=self._handler.atomic is not None)
-        outage = attempt.outage
         try:
-            if outage is not None and postpone_during_outage(attempt, outage):
+            if postpone_during_outage(attempt, atomic=self._handler.atomic):
                 return _settlement(attempt, HandlerExit.RETURNED)
             # A tenant that one handler selects must not apply to the next message.
             with tenants.activated(self._tenants), handler_span(delivery.queue.name, delivery):
@@ -62,7 +61,7 @@ class AttemptRunner:
             self._handler(attempt)
         except Exception as error:
             # Inside the span, which must record no error, and before the connections are reset.
-            if postpone_for(attempt, error) is None:
+            if postpone_for(attempt, error, atomic=self._handler.atomic) is None:
                 raise
 
     def check_connections(self) -> None:

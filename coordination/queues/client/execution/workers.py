@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -18,12 +17,12 @@ from coordination.queues.client.activity import RunningAttempt, activity
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
+from coordination.queues.client.execution.outage_memory import OutageMemory
 from coordination.queues.client.execution.process_pool import ChildRunner, ChildStarter, PoolBroken
 from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
-from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.runtime import clock
@@ -34,7 +33,7 @@ logger = logging.getLogger(__name__)
 STUCK_THREADS_MAX: Final = 16
 """How many more threads than `concurrency` may be stuck in handlers that have timed out."""
 JOIN_S: Final = 0.1
-OUTAGE_RECORDS_MAX: Final = 10_000
+_RETURNING: Final = (SettleAction.RELEASE, SettleAction.RETRY)
 
 RunAttempt = Callable[[], Settlement | None]
 
@@ -62,8 +61,7 @@ class Workers:
         self._buffer, self._settler = buffer, settler
         self._threads: set[threading.Thread] = set()
         self._stuck: list[threading.Thread] = []
-        self._outages = OrderedDict[str, OutageRecord]()
-        """By id, the messages whose handlers have met an outage, until they return."""
+        self._outages = OutageMemory()
         self._numbers = count()
         self._watchdog = None
         if options.timeout is not None and server is None:
@@ -155,12 +153,6 @@ class Workers:
             if not self._watchdog.end(attempt):
                 raise _Replaced
 
-    def _remember_outage(self, message_id: str, outage: OutageRecord, outcome: Settlement) -> None:
-        if outcome.action in (SettleAction.RELEASE, SettleAction.RETRY):
-            self._outages[message_id] = outage
-        if len(self._outages) > OUTAGE_RECORDS_MAX:
-            self._outages.popitem(last=False)
-
     def _conclude(
         self, attempt: HandlerAttempt, run: RunAttempt, *, is_timed: bool = True
     ) -> HandlerAttempt | None:
@@ -169,8 +161,8 @@ class Workers:
         is_last = is_last_attempt(self.declared, delivery.attempts)
         started = clock.monotonic()
         activity.running[delivery] = RunningAttempt(self._handler, started)
-        if self._outages and is_timed:
-            attempt.outage = self._outages.pop(delivery.id, None)
+        if is_timed:
+            attempt.outage = self._outages.pop(delivery.id)
         try:
             outcome = run()
         except _Replaced:
@@ -182,8 +174,8 @@ class Workers:
                 "%r could not be acked or nacked and will be delivered again", delivery
             )
             outcome = None
-        if attempt.outage is not None and outcome is not None:
-            self._remember_outage(delivery.id, attempt.outage, outcome)
+        if attempt.outage is not None and outcome is not None and outcome.action in _RETURNING:
+            self._outages.add(delivery.id, attempt.outage)
         waits = outcome is not None and outcome.action is SettleAction.ACK and not is_last
         if outcome is None:
             self._settler.drop([attempt])

@@ -35,6 +35,12 @@ def test_list_detail_and_setup_pages(web, open_tab, database, name, settings):
         thread.submit(connections.close_all).result()
     retried = TaskRow.objects.filter(pk=ids["retried"])
     retried.update(call=retried.get().call | {"task": "t" * 200, "queue": "q" * 200})
+    run = {"attempts": 1, "ended_ms": 1_800_000_000_000, "worker": "worker-7:4242"}
+    runs = [
+        run | {"number": 8, "exception": "Postpone", "outage": ""},
+        run | {"number": 9, "exception": "OperationalError", "outage": "reporting"},
+    ]
+    retried.update(call=retried.get().call | {"free_runs": runs})
     user = viewer()
     with open_tab(web, user) as page:
         page.goto("/task-results/")
@@ -53,4 +59,5 @@ def test_list_detail_and_setup_pages(web, open_tab, database, name, settings):
         looks.take(page, "task-summary")
         page.get_by_role("link", name="ValueError").click()
         expect(page.locator("details[open] pre")).to_contain_text("ValueError")
+        expect(page.locator("#runs")).to_contain_text("7 earlier free runs")
         looks.take(page, "task-result")

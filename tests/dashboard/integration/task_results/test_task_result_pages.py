@@ -16,7 +16,7 @@ from tests.support.dashboard.task_results import every_status
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name
+from tests.support.django_tasks.task_queues import attempt_next, backend, database, name
 from tests.support.queues.stores import postgresql_queues, sqlite_queues
 
 __all__ = ["backend", "database", "name", "postgresql_queues", "sqlite_queues"]
@@ -89,7 +89,7 @@ def test_a_tasks_page_agrees_with_the_list_and_shows_values_and_errors(client, d
     assert blocks("retried")[1].startswith("Traceback")
     retried = pages[ids["retried"]].context["result"]
     assert [(e.attempt, e.worker) for e in retried.errors] == [
-        (n, retried.workers[0]) for n in (2, 1)
+        (n, retried.runs[0].worker) for n in (2, 1)
     ]
     assert blocks("retried")[1].endswith("ValueError: <b>x</b>: not yet")
     assert "<b>x</b>" not in pages[ids["retried"]].text
@@ -172,3 +172,16 @@ def test_an_unreadable_table_is_not_shown_as_an_empty_list(client):
     for page in pages:
         assert page.status_code == 503
         assert "cannot be read" in page.text
+
+
+def test_page_shows_free_runs_between_the_attempts(client, database, name, tmp_path):
+    database.queue(name).redeclare(backoff=0.01)
+    steps = [0, "fail", 0, "return"]
+    result = task_bodies.scripted.using(queue_name=name).enqueue(str(tmp_path / "log"), steps)
+    for _ in steps:
+        attempt_next(database, name)
+
+    page = client.get(f"/task-results/{result.id}/").text
+    runs = re.findall(r"<dt>([\w ]+ \d)</dt>", page)
+    assert runs == ["Attempt 2", "Free run 2", "Attempt 1", "Free run 1"]
+    assert page.count(">Postpone<") == 2

@@ -7,8 +7,7 @@ from django.utils import timezone
 from coordination import Postpone
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Cause, HealthStatus
-from coordination.queues.client import attempt
-from coordination.queues.core import postponement_rules, stall_rules
+from coordination.queues.core import outage_rules, postponement_rules, stall_rules
 from coordination.workers import stall_reports
 from tests.support.dashboard.workers import forget_workers
 from tests.support.databases import ALIASES
@@ -124,7 +123,7 @@ def test_health_names_a_message_that_keeps_being_postponed(q, monkeypatch, caplo
 def test_health_names_a_queue_whose_messages_cannot_start(made, monkeypatch, caplog):
     monkeypatch.setattr(stall_rules, "STALL_S", 0.2)
     monkeypatch.setattr(stall_reports, "POLL_S", 0.05)
-    monkeypatch.setattr(attempt, "POSTPONE_MS", 50)
+    monkeypatch.setattr(outage_rules, "POSTPONE_MS", 50)
     q = made(max_attempts=1)
     q.publish_many(["a", "b"])
     handled = []

@@ -1,0 +1,239 @@
+"""A task repeats without an attempt only after a confirmed outage of the server that it used."""
+
+import asyncio
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+from django.contrib.auth.models import Group
+from django.db import OperationalError, connections, transaction
+
+from config.servers.ports import free_port
+from coordination import counter, distributed_atomic
+from coordination.django_tasks.framework import task
+from coordination.django_tasks.tables import TaskRow
+from coordination.queues.client import outage_probe
+from coordination.queues.core import outage_rules
+from tests.support.connections.losing_proxy import LosingProxy
+from tests.support.connections.own_redis import own_redis
+from tests.support.databases import ALIASES
+from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.task_queues import attempt_next, finished, summary
+from tests.support.queues.effects import Effects
+from tests.support.waiting import until
+
+__all__ = ["own_redis"]
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+BANK = "bank_a"
+bank = Effects(BANK)
+bodies = []
+
+
+@pytest.fixture(autouse=True)
+def fresh_probes(monkeypatch):
+    monkeypatch.setattr(outage_probe, "_failed_probes", {})
+
+
+@pytest.fixture
+def proxy(monkeypatch, _django_db_helper):
+    """Lead the bank's connections through a proxy, and give the bank a table."""
+    bank.execute("CREATE TABLE handler_effects (name text)")
+    options = connections[BANK].settings_dict
+    connections[BANK].close()
+    with LosingProxy(int(options["PORT"])) as between, monkeypatch.context() as patch:
+        between.server_port = int(options["PORT"])
+        patch.setitem(options, "PORT", between.port)
+        yield between
+        connections[BANK].close()
+    bank.execute("DROP TABLE handler_effects")
+
+
+@task
+def call_body():
+    return bodies.pop()()
+
+
+@pytest.fixture
+def run(database, name):
+    """Deliver a task with one attempt once, in this thread, and return its result."""
+
+    def deliver(body, **options):
+        database.queue(name).redeclare(max_attempts=1)
+        bodies[:] = [body]
+        result = call_body.using(queue_name=name).enqueue()
+        attempt_next(database, name, **options)
+        result.refresh()
+        return result
+
+    return deliver
+
+
+def crash_at_next_reply(proxy):
+    proxy.lose()
+    proxy.lead_to(free_port())
+
+
+@task
+def report(path):
+    task_bodies.noted.call(path, "called")
+    bank.execute("SELECT 1")
+    connections[BANK].close()
+
+
+@task
+async def areport(path):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.to_thread(report.func, path))
+
+
+@pytest.mark.slow
+@pytest.mark.core(1)
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_outage_of_one_database_stops_no_other_task(
+    database, name, proxy, worker, tmp_path, monkeypatch, pool
+):
+    # At this delay, the waiting tasks would always be due, and their priority is higher.
+    monkeypatch.setattr(outage_rules, "POSTPONE_MS", 5)
+    database.queue(name).redeclare(max_attempts=1)
+    log = str(tmp_path / "calls")
+    waiting = [
+        kind.using(queue_name=name, priority=50).enqueue(log) for kind in [report, areport] * 20
+    ]
+    ordinary = task_bodies.add.using(queue_name=name).enqueue(1)
+    proxy.lead_to(free_port())
+    worker(database, pool=pool, concurrency=2)
+
+    assert summary(finished(ordinary)) == ["SUCCESSFUL", 1]
+    until(lambda: TaskRow.objects.filter(call__free_runs__0__outage=BANK).count() == len(waiting))
+    proxy.lead_to(proxy.server_port)
+    assert [summary(finished(result)) for result in waiting] == [["SUCCESSFUL", 1]] * 40
+    assert len(Path(log).read_text().split()) == 2 * len(waiting)
+    assert len(TaskRow.objects.get(pk=waiting[0].id).free_runs) == 1
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("atomic", [None, "default"])
+def test_task_does_not_wait_for_a_database_that_it_never_used(run, proxy, settings, caplog, atomic):
+    def lose_connection():
+        with transaction.atomic():
+            Effects("default").execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+    settings.COORDINATION = settings.COORDINATION | {"ATOMIC_DATABASES": ["default", BANK]}
+    proxy.lead_to(free_port())
+
+    assert summary(run(lose_connection, atomic=atomic)) == ["FAILED", 1, OperationalError]
+    assert "call to database 'default' failed" in caplog.text
+
+
+BLOCKS = {
+    "atomic": lambda: transaction.atomic(using=BANK),
+    "distributed": lambda: distributed_atomic("default", BANK),
+    "autocommit": nullcontext,
+}
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("block", BLOCKS)
+@pytest.mark.parametrize("checks_again", [False, True])
+def test_unknown_outcome_uses_an_attempt_even_in_an_outage(run, proxy, block, checks_again):
+    def transfer():
+        try:
+            with BLOCKS[block]():
+                bank.add("transfer")
+                crash_at_next_reply(proxy)
+                if block == "autocommit":
+                    bank.add("fee")
+        finally:
+            if checks_again:
+                bank.counts()
+
+    result = run(transfer)
+    proxy.lead_to(proxy.server_port)
+    assert (result.status, result.attempts, bank.counts()["transfer"]) == ("FAILED", 1, 1)
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("block", BLOCKS)
+def test_outage_that_commits_nothing_uses_no_attempt(run, proxy, block, caplog):
+    def transfer():
+        with BLOCKS[block]():
+            bank.counts()
+            crash_at_next_reply(proxy)
+            if block != "autocommit":
+                bank.add("transfer")
+            bank.counts()
+
+    assert summary(run(transfer)) == ["READY", 0]
+    assert f"outage of database {BANK!r}" in caplog.text
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(("writes_both", "status"), [(False, "FAILED"), (True, "READY")])
+def test_outage_at_the_end_of_a_block(run, proxy, writes_both, status):
+    """A reader's failure follows the commit. A second writer's failure prevents it."""
+
+    def crash_after_commit(commit=connections["default"]._commit):
+        commit()
+        crash_at_next_reply(proxy)
+
+    def transfer():
+        with pytest.MonkeyPatch.context() as patch, distributed_atomic("default", BANK):
+            Group.objects.create(name="paid")
+            if writes_both:
+                bank.add("transfer")
+                crash_at_next_reply(proxy)
+            else:
+                bank.counts()
+                patch.setattr(connections["default"], "_commit", crash_after_commit)
+
+    assert run(transfer).status == status
+    assert Group.objects.filter(name="paid").exists() != writes_both
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(("is_down", "status"), [(False, "SUCCESSFUL"), (True, "READY")])
+def test_atomic_task_asks_its_inbox_after_a_lost_reply(run, proxy, is_down, status):
+    def transfer():
+        bank.add("transfer")
+        proxy.lose()
+        if is_down:
+            proxy.lead_to(free_port())
+        return 7
+
+    result = run(transfer, atomic=BANK)
+    proxy.lead_to(proxy.server_port)
+    assert (result.status, bank.counts()) == (status, {"transfer": 1})
+    assert is_down or result.return_value == 7
+
+
+def test_atomic_task_that_idles_for_too_long_uses_an_attempt(run, proxy):
+    def charge():
+        ((pid,),) = bank.execute("SELECT pg_backend_pid()")
+        bank.execute("SET LOCAL idle_in_transaction_session_timeout = 1")
+        until(
+            lambda: (
+                not Effects("default").execute("SELECT 1 FROM pg_stat_activity WHERE pid = %s", pid)
+            )
+        )
+
+    assert summary(run(charge, atomic=BANK))[:2] == ["FAILED", 1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("is_back", "status"), [(False, "READY"), (True, "FAILED")])
+def test_another_store_is_probed_too(run, own_redis, settings, is_back, status):
+    stores = settings.COORDINATION["STORES"] | {
+        "own": {"BACKEND": "redis", "LOCATION": own_redis.url}
+    }
+    settings.COORDINATION = settings.COORDINATION | {"STORES": stores}
+    own_redis.kill()
+
+    def count():
+        try:
+            counter("views", using="own").add(1)
+        finally:
+            if is_back:
+                own_redis.start()
+
+    assert run(count).status == status

@@ -212,6 +212,10 @@ class TaskHandler(Handler):
         if row is not None:
             self._run_task(attempt, row)
 
+    def call_task(self, attempt: HandlerAttempt, run: Callable[[], bool], *, what: str) -> bool:
+        """Call `run`, which has the task and its transaction. `coordination.testing` wraps this."""
+        return call_handler(run, what=what)
+
     def _recorder(self, attempt: HandlerAttempt) -> AttemptRecorder:
         return AttemptRecorder(attempt, self._maintainer)
 
@@ -277,7 +281,7 @@ class TaskHandler(Handler):
         try:
             result = results.to_task_result(row, task)
             run = partial(self._run_or_skip, attempt, row, result)
-            has_succeeded = call_handler(run, what=f"task {task.module_path}")
+            has_succeeded = self.call_task(attempt, run, what=f"task {task.module_path}")
         except BaseException as error:
             if attempt.progress.is_timed_out:
                 raise

@@ -16,7 +16,7 @@ class ConcordTestMixin(_Base):
     """Give each test its own locks, counters, queues and caches. List it before `TestCase`."""
 
     concord: Sandbox
-    """The test's helper for queues."""
+    """The test's helper for queues and tasks."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         """Reject an order of base classes in which the mixin would have no effect."""

@@ -1,15 +1,17 @@
-"""The object that an isolated test uses to inspect and drain its queues."""
+"""The object that an isolated test uses to inspect and drain its queues, and to run its tasks."""
 
 import json
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from django.db import connections
+from django.core.exceptions import ImproperlyConfigured
 
-from coordination.connections.django_db import testcase
+from coordination.connections.django_db import atomic_blocks
 from coordination.connections.per_test_namespace import Namespace
+from coordination.connections.thread_pools import require_no_event_loop
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
 from coordination.kernel.callables import require_eager_result, require_sync_function
@@ -20,12 +22,14 @@ from coordination.queues.api import queue as queue_named
 from coordination.queues.client.postponement import requested_release
 from coordination.queues.core.encrypted_formats import parse_body
 from coordination.queues.core.types import OutgoingMessage
-from coordination.queues.outbox import relay
-from coordination.queues.outbox.relay import has_outbox
 from coordination.queues.stores.message_encryption import decrypt_message
 from coordination.queues.stores.publishing import Publication
 from coordination.queues.stores.tables import QueueAnswer
+from coordination.testing.commits import relay_outboxes
 from coordination.testing.isolation import isolated_databases, isolated_servers
+
+if TYPE_CHECKING:
+    from coordination.django_tasks.framework import TaskResult
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,7 +46,7 @@ class PublishedMessage:
 
 
 class Sandbox:
-    """A test's helper for inspecting published messages and running queue handlers.
+    """A test's helper for inspecting published messages, and running queue handlers and tasks.
 
     It is `self.concord` in `ConcordTestMixin`, and the value of the pytest fixture `concord`.
     """
@@ -60,7 +64,7 @@ class Sandbox:
         Delayed and consumed messages are included. Duplicates and rolled-back messages are not.
         """
         queue = _resolve(queue)
-        _relay_outboxes()
+        relay_outboxes()
         by_id: dict[str, PublishedMessage] = {}
         for entry in list(self._publications):
             if (entry.store, entry.queue) == (queue.store.alias, queue.name) and (
@@ -93,11 +97,10 @@ class Sandbox:
         """
         queue = _resolve(queue)
         require_sync_function(handler, what="handler")
-        if type(limit) is not int or limit < 1:
-            raise InvalidArgument(f"limit must be an int of 1 or more, not {short_repr(limit)}.")
+        _check_limit(limit, what="limit")
         deliveries: list[Delivery] = []
         while True:
-            _relay_outboxes()
+            relay_outboxes()
             batch = queue.reserve()
             if not batch:
                 return deliveries
@@ -109,6 +112,35 @@ class Sandbox:
                 )
             deliveries += batch
             _handle(batch[0], handler, raise_errors=raise_errors)
+
+    def run_tasks(self, *, max_runs: int = 100, limit: int = 1_000) -> "list[TaskResult[..., Any]]":
+        """Run the waiting tasks of every `QueueBackend` in this thread, and return their results.
+
+        Tasks are retried as in a worker, but backoff, `Postpone` and `run_after` only decide their
+        order. A task's exception is saved in its result instead of being raised. The results are in
+        the order in which the tasks first started.
+
+        Args:
+            max_runs: the number of runs after which a task that still waits raises AssertionError.
+            limit: how many further tasks the tasks may enqueue. One more raises AssertionError.
+        """
+        _check_limit(max_runs, what="max_runs")
+        _check_limit(limit, what="limit")
+        require_no_event_loop("run_tasks()", "`await sync_to_async(concord.run_tasks)()`")
+        if aliases := atomic_blocks.open_aliases():
+            raise InvalidArgument(
+                f"run_tasks() was called inside atomic() on {aliases[0]!r}, but a worker sees only "
+                "committed tasks. Call it after the block."
+            )
+        backends = task_backends(strict=True).usable
+        if not backends:
+            raise ImproperlyConfigured(
+                "run_tasks() found no QueueBackend in TASKS. Set BACKEND to "
+                "'coordination.django_tasks.QueueBackend' in the test's settings."
+            )
+        from coordination.testing.task_runner import TaskRunner  # needs the optional framework
+
+        return TaskRunner(backends, self._publications, limit=limit, max_runs=max_runs).run()
 
 
 @contextmanager
@@ -144,15 +176,9 @@ def _resolve(queue: str | Queue) -> Queue:
     return queue if isinstance(queue, Queue) else queue_named(queue)
 
 
-def _relay_outboxes() -> None:
-    """Send the messages that were published inside `atomic()` from the outbox to their queues.
-
-    A TestCase never runs the commit hook that normally does this.
-    """
-    for connection in connections.all(initialized_only=True):
-        if testcase.is_innermost(connection.alias) and has_outbox(connection.alias):
-            while relay.relay(connection.alias):
-                pass
+def _check_limit(value: object, *, what: str) -> None:
+    if type(value) is not int or value < 1:
+        raise InvalidArgument(f"{what} must be an int of 1 or more, not {short_repr(value)}.")
 
 
 def _decode(message: OutgoingMessage) -> PublishedMessage:

@@ -215,9 +215,9 @@ def drop_uncommitted(connection: BaseDatabaseWrapper) -> bool:
     """Close the connection if code switched its autocommit off and did not switch it back on.
 
     Closing rolls back the open transaction. Return whether that transaction had written anything. A
-    database whose AUTOCOMMIT setting is False is left alone.
+    database whose AUTOCOMMIT setting is False is left alone, as is the transaction of a `TestCase`.
     """
-    if connection.connection is None or connection.autocommit:
+    if connection.connection is None or connection.autocommit or testcase.wraps(connection):
         return False
     if not connection.settings_dict["AUTOCOMMIT"]:  # this project always commits manually
         return False

@@ -42,6 +42,20 @@ def wraps_directly(connection: BaseDatabaseWrapper) -> bool:
     return bool(blocks) and getattr(blocks[-1], "_from_testcase", False)
 
 
+def depth(connection: BaseDatabaseWrapper) -> int:
+    """Return how many of the open `atomic()` blocks belong to a `TestCase`."""
+    if not wraps(connection):
+        return 0
+    return sum(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+
+
+def savepoint(using: str) -> OwnAtomic:
+    """Return an `atomic()` that Django and Concord treat as a part of the test's transaction."""
+    block = OwnAtomic(using)
+    vars(block)["_from_testcase"] = True
+    return block
+
+
 def rows(using: str, sql: str, params: Params, *, store: str, deadline_ms: int) -> list[Row]:
     """Run a statement like `PostgreSQLPool.rows`, but in a savepoint of the test's transaction.
 

@@ -9,7 +9,7 @@ from typing import TypeVar
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db import atomic_blocks, testcase
 from coordination.connections.django_db.deadlines import close_if_streaming
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.callables import require_eager_result
@@ -62,7 +62,9 @@ def _clean_up_connections(used: Sequence[BaseDatabaseWrapper]) -> str | None:
     description of the handler's mistake, or None if there was none.
     """
     open_cursors = [each.alias for each in used if close_if_streaming(each)]
-    open_blocks = [each.alias for each in used if atomic_blocks.roll_back_to_depth(each, 0)]
+    open_blocks = [
+        each.alias for each in used if atomic_blocks.roll_back_to_depth(each, testcase.depth(each))
+    ]
     uncommitted = [each.alias for each in used if atomic_blocks.drop_uncommitted(each)]
     if open_cursors:
         return (

@@ -8,7 +8,6 @@ import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from types import MappingProxyType
 from typing import TypeVar
 
 from coordination import registry, runtime
@@ -18,6 +17,7 @@ from coordination.kernel.json_values import json_arguments
 from coordination.kernel.names import Name, validate_name
 from coordination.kernel.reprs import short_repr
 from coordination.membership.client.heartbeat_thread import heartbeat_thread
+from coordination.membership.client.member_directory import MemberDirectory
 from coordination.membership.core.types import Member, MemberSnapshot
 from coordination.membership.ring import Ring, check_weight
 from coordination.membership.stores.backends import member_store
@@ -82,8 +82,9 @@ class Membership:
         self._pid: int | None = None
         """The process that sends this object's heartbeats, or None before its first use."""
         self._replace_mutex()
-        self._ring = Ring.of({})
-        self._members_by_name: Mapping[str, Member] = MappingProxyType({})
+        self._directory = MemberDirectory()
+        self._view = self._directory.add(Ring.of({}), {})
+        self._last_read = threading.local()
         self._me: Member | None = None
         self._pending_removals: list[Member] = []
         """Members that have left, but whose removal the store has not confirmed yet."""
@@ -104,13 +105,19 @@ class Membership:
         """
         if self._pid != os.getpid():
             self._start()
-        return self._ring
+        ring = self._view.ring
+        self._last_read.ring = ring  # The caller may keep only an owner's name for `members()`.
+        return ring
 
     def members(self) -> Mapping[str, Member]:
-        """Return the members by name. Caching and errors are as for `ring`."""
+        """Return the members by name. Caching and errors are as for `ring`.
+
+        `members()[name]` also finds a member that has left, while a ring that has it is in use. To
+        test whether a member is live, use `in` or `get()`.
+        """
         if self._pid != os.getpid():
             self._start()
-        return self._members_by_name
+        return self._view.members
 
     def join(
         self, member: Name, *, weight: int = 1, data: Mapping[str, object] | None = None
@@ -194,7 +201,7 @@ class Membership:
 
     def notify_watchers(self) -> None:
         """Call each `watch()` callback that has not received the current hash ring yet."""
-        ring = self._ring
+        ring = self._view.ring
         for watcher in list(self._watchers):
             if watcher.last_ring is not ring:
                 watcher.last_ring = ring
@@ -279,7 +286,7 @@ class Membership:
             heartbeat_thread.unpin(self)
         sent_at = clock.monotonic()
         reply = self._member_store.heartbeat(
-            self.name, self._me, known_epoch=self._ring.epoch, deadline_ms=self._deadline_ms
+            self.name, self._me, known_epoch=self._view.ring.epoch, deadline_ms=self._deadline_ms
         )
         if reply.is_member:
             self._lease = (sent_at, sent_at + self._lease_s * (1 - LEASE_MARGIN))
@@ -291,5 +298,4 @@ class Membership:
     def _apply_snapshot(self, snapshot: MemberSnapshot) -> None:
         members = {member.name: member for member in snapshot.members}
         weights = {name: member.weight for name, member in members.items()}
-        self._members_by_name = MappingProxyType(members)
-        self._ring = Ring.of(weights, epoch=snapshot.epoch)
+        self._view = self._directory.add(Ring.of(weights, epoch=snapshot.epoch), members)

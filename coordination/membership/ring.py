@@ -41,7 +41,7 @@ class Transfer:
     slots: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True)
 class Ring:
     """An immutable hash ring, which assigns every key to one member. Create it with `Ring.of`.
 

@@ -8,6 +8,8 @@ from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.state import ProjectState
 
+from coordination.migrations._inventory import Inventory
+
 
 class CreateWhereMissing(migrations.CreateModel):
     """`CreateModel` that leaves a table alone which stands already."""
@@ -22,6 +24,23 @@ class CreateWhereMissing(migrations.CreateModel):
         """Create the table unless there is one."""
         table = str(self.options["db_table"])
         if table not in schema_editor.connection.introspection.table_names():
+            super().database_forwards(app_label, schema_editor, from_state, to_state)
+
+
+class AddFieldWhereMissing(migrations.AddField):
+    """`AddField` for a table that `CreateWhereMissing` may have left alone."""
+
+    def database_forwards(
+        self,
+        app_label: str,
+        schema_editor: BaseDatabaseSchemaEditor,
+        from_state: ProjectState,
+        to_state: ProjectState,
+    ) -> None:
+        """Add the column unless the table has it."""
+        model = to_state.apps.get_model(app_label, self.model_name)
+        inventory = Inventory(schema_editor.connection)
+        if schema_editor.collect_sql or not inventory.has_effect(self, model):
             super().database_forwards(app_label, schema_editor, from_state, to_state)
 
 

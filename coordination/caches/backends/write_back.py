@@ -35,7 +35,7 @@ from coordination.caches.core.partial_writes import after_write
 from coordination.caches.core.types import CacheEntry, StoredValue
 from coordination.caches.stores.redis.store import SHARDS, pages, prefix_of, shard_of
 from coordination.caches.stores.redis.write_back.journal import WriteBackJournal
-from coordination.caches.stores.redis.write_back.store import JournalValueStore
+from coordination.caches.stores.redis.write_back.store import EVICTED_MS, JournalValueStore
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.testcase import is_innermost
@@ -130,7 +130,7 @@ class WriteBackTiers(Tiers):
         existed: list[bool] = []
         for page in pages(keys):
             with after_write("Some values were evicted", has_written=bool(existed)):
-                evicted = self.journal_values.evict(page)
+                evicted = self.journal_values.evict(page, remember_ms=EVICTED_MS)
             for key, (had_value, version) in zip(page, evicted, strict=True):
                 self._record_write(key, version)
                 existed.append(had_value)
@@ -265,8 +265,8 @@ class WriteBackCache(CoherentCache):
     def forget(self, *keys: Any) -> None:
         """Evict keys from the cache, so that the next read loads them from the cache's SOURCE.
 
-        Call this after changing their rows directly. Reads still return an unflushed write. Raises
-        NotSupportedByStore if the source has no `load` method.
+        Call this after changing or deleting their rows directly. Reads still return an unflushed
+        write. Raises NotSupportedByStore if the source has no `load` method.
         """
         self.tiers.evict_many([self._name(key, None) for key in keys])
 

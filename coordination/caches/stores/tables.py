@@ -84,6 +84,8 @@ class CacheDeadLetter(models.Model):
     number = models.BigIntegerField()
     # The serialized value, or null for a deletion.
     payload = models.BinaryField(null=True)
+    # Whether a retry must not create the row.
+    is_update = models.BooleanField(db_default=False)
     # The error's text. It is encrypted like the payload, because errors often quote the value.
     reason = models.TextField()
     # The flusher retries the change a limited number of times.

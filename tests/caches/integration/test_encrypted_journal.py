@@ -67,6 +67,23 @@ def test_new_write_replaces_an_undecryptable_change(open_cache: Open, use_keys: 
     assert (Product.objects.get().name, balance(cache).missing) == ("repaired", 0)
 
 
+def test_update_of_an_undecryptable_creation_creates_the_row(
+    open_cache: Open, use_keys: UseKeys
+) -> None:
+    cache = open_cache()
+    use_keys("lost")
+    for _ in range(5):  # the repair is beyond the flusher's first batch
+        cache.set("product:1", row(name="lost"))
+    use_keys("a")
+    cache.set("product:1", row(name="repaired"))
+    flusher = Flusher(cache.tiers.journal, cache.tiers.source_adapter)
+
+    assert flusher.step() < 5
+    flusher.step()
+
+    assert Product.objects.get().name == "repaired"
+
+
 def test_journal_is_reported_until_it_is_flushed(
     open_cache: Open, use_keys: UseKeys, settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -358,10 +358,11 @@ def test_write_during_a_flush_stays_in_the_journal(open_cache: Open) -> None:
     source_adapter = cache.tiers.source_adapter
     write, written = source_adapter.write, []
 
-    def overtaken(changes: Any) -> None:
-        write(changes)
+    def overtaken(changes: Any) -> list[bytes]:
+        discarded = write(changes)
         if not written:
             written.append(cache.set("stock:1", 2))
+        return discarded
 
     source_adapter.write = overtaken  # type: ignore[method-assign]
     Product.objects.create(id=1, name="a")

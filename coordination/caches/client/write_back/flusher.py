@@ -10,6 +10,7 @@ flusher whose shard lease has expired writes nothing.
          └─────────────────────── trim the journal ◀──────────────────┘
 """
 
+import logging
 import uuid
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -41,6 +42,8 @@ from coordination.security.encryption import encrypt_json
 
 if TYPE_CHECKING:
     from coordination.caches.stores.tables import CacheDeadLetter, CacheWatermark
+
+logger = logging.getLogger(__name__)
 
 LEASE_MS = 10_000
 """The duration of a flusher's lease on its journal shards (partitions of the journal).
@@ -86,6 +89,7 @@ class RetriedChange(NamedTuple):
 
     key: bytes
     payload: bytes | None
+    is_update: bool
 
 
 class RejectedChange(NamedTuple, Generic[C]):
@@ -99,6 +103,14 @@ class RejectedChange(NamedTuple, Generic[C]):
         """The error text to store in the dead letter, encrypted if encryption is on."""
         text = storable(f"{type(self.error).__name__}: {self.error}")
         return encrypt_json(text, cache_context(self.change.key))
+
+
+class Unwritten(NamedTuple, Generic[C]):
+    """The changes of a batch that did not reach the database."""
+
+    rejected: Sequence[RejectedChange[C]] = ()
+    discarded: Sequence[bytes] = ()
+    """The keys of updates whose rows have been deleted."""
 
 
 class Flusher:
@@ -146,7 +158,7 @@ class Flusher:
             return 0
         failpoints.hit("cache-flush.read")
         try:
-            rejected = self._write(entries)
+            rejected, discarded = self._write(entries)
         except ShardLeaseLost:
             self._renew_at = 0.0
             return 0
@@ -156,7 +168,8 @@ class Flusher:
         failpoints.hit("cache-flush.commit.after")
         if not self._journal.acknowledge(self._leases, entries):
             self._renew_at = 0.0
-        self._evict(_conflicting_keys(rejected))
+        self._evict([*_conflicting_keys(rejected), *discarded])
+        _log_discarded(discarded)
         self._adjust_batch_size(entries, clock.monotonic() - now)
         for each in rejected:
             self._capture(each, attempt=1)
@@ -193,7 +206,7 @@ class Flusher:
             # Read them again, now that the watermark lock keeps other flushers from deleting them.
             retried = {row.key.encode(): row for row in _decryptable(dead_letter_rows)}
             changes = [_retried_change(row) for row in retried.values()]
-            rejections = self._apply(changes, isolate_errors=True)
+            rejections, discarded = self._apply(changes, isolate_errors=True)
             rejected_keys = {rejection.change.key for rejection in rejections}
             for key, row in retried.items():
                 if key in rejected_keys:
@@ -203,7 +216,8 @@ class Flusher:
                     row.delete(using=dead_letter_rows.db)
         exhausted = [key for key in rejected_keys if retried[key].attempts >= ATTEMPTS_MAX]
         # Evict conflicts again, because the flusher that found them may have died before it did so.
-        self._evict([*_conflicting_keys(rejections), *exhausted])
+        self._evict([*_conflicting_keys(rejections), *exhausted, *discarded])
+        _log_discarded(discarded)
         for each in rejections:
             self._capture(each, attempt=retried[each.change.key].attempts)
 
@@ -241,7 +255,7 @@ class Flusher:
         if keys and self._source_adapter.can_load:
             self._journal.evict(keys)
 
-    def _write(self, entries: Sequence[JournalEntry]) -> "list[RejectedChange[JournalEntry]]":
+    def _write(self, entries: Sequence[JournalEntry]) -> Unwritten[JournalEntry]:
         try:
             return self._commit(entries, isolate_errors=False)
         except Exception as error:
@@ -252,10 +266,10 @@ class Flusher:
 
     def _commit(
         self, entries: Sequence[JournalEntry], *, isolate_errors: bool
-    ) -> "list[RejectedChange[JournalEntry]]":
+    ) -> Unwritten[JournalEntry]:
         """Write a batch of journal entries to the database in one transaction.
 
-        Return the changes that the cache's SOURCE rejected. Raises ShardLeaseLost if another
+        Return the changes that were rejected or discarded. Raises ShardLeaseLost if another
         flusher has taken over one of the entries' shards.
 
         With `isolate_errors`, a rejected change does not keep the others from being written.
@@ -265,14 +279,15 @@ class Flusher:
             unflushed = [
                 entry for entry in entries if not _is_flushed(entry, watermark_rows[entry.shard])
             ]
-            rejected: list[RejectedChange[JournalEntry]] = []
+            unwritten: Unwritten[JournalEntry] = Unwritten()
             if unflushed:
-                latest = {entry.key: entry for entry in unflushed if not entry.is_skipped}
-                rejected = self._apply(list(latest.values()), isolate_errors=isolate_errors)
-                self._update_dead_letters(latest, rejected)
+                uncreated = self._delete_superseded_dead_letters(unflushed)
+                latest = _latest_changes(unflushed, uncreated=uncreated)
+                unwritten = self._apply(latest, isolate_errors=isolate_errors)
+                self._save_dead_letters(unwritten.rejected)
                 self._advance_watermarks(watermark_rows, unflushed)
             failpoints.hit("cache-flush.commit.before")
-        return rejected
+        return unwritten
 
     def _fence(self, shards: Collection[int]) -> "dict[int, CacheWatermark]":
         """Lock and return the rows that record how far each journal shard is flushed (watermarks).
@@ -294,37 +309,38 @@ class Flusher:
                 raise ShardLeaseLost
         return locked_rows
 
-    def _apply(self, changes: Sequence[C], *, isolate_errors: bool) -> "list[RejectedChange[C]]":
-        """Write changes, at most one per key, to the cache's SOURCE. Return the rejected ones.
+    def _apply(self, changes: Sequence[C], *, isolate_errors: bool) -> Unwritten[C]:
+        """Write changes, at most one per key, to the cache's SOURCE. Return the unwritten ones.
 
         Without `isolate_errors`, any error propagates. With it, a failing batch is split in half
         repeatedly to find the changes that fail, and the other changes are written.
         """
         if not isolate_errors:
-            self._call_source(changes)
-            return []
+            return Unwritten(discarded=self._call_source(changes))
         using = self._source_adapter.using
         try:
             with transaction.atomic(using=using):
-                self._call_source(changes)
+                discarded = self._call_source(changes)
                 # Django's foreign keys are deferred, so they would only be checked at the commit.
                 connections[using].check_constraints()
         except Exception as error:
             if not _is_row_error(error):
                 raise
             if len(changes) == 1:
-                return [RejectedChange(changes[0], error)]
+                return Unwritten(rejected=[RejectedChange(changes[0], error)])
             middle = len(changes) // 2
-            return [
-                *self._apply(changes[:middle], isolate_errors=True),
-                *self._apply(changes[middle:], isolate_errors=True),
-            ]
-        return []
+            first = self._apply(changes[:middle], isolate_errors=True)
+            second = self._apply(changes[middle:], isolate_errors=True)
+            return Unwritten(
+                rejected=[*first.rejected, *second.rejected],
+                discarded=[*first.discarded, *second.discarded],
+            )
+        return Unwritten(discarded=discarded)
 
     @attempt_in_worker
-    def _call_source(self, changes: Sequence[KeyChange]) -> None:
+    def _call_source(self, changes: Sequence[KeyChange]) -> list[bytes]:
         try:
-            self._source_adapter.write(changes)
+            discarded = self._source_adapter.write(changes)
         except Exception as error:
             if _is_row_error(error):
                 raise  # captured once the failing change is found
@@ -332,21 +348,14 @@ class Flusher:
             self._source_adapter.capture_failure(error, "flush", attempt=self._failed_writes)
             raise
         self._failed_writes = 0
+        return discarded
 
     def _capture(self, rejected: "RejectedChange[Any]", *, attempt: int) -> None:
         key = _storable_key(rejected.change.key)
         self._source_adapter.capture_failure(rejected.error, "flush", attempt=attempt, key=key)
 
-    def _update_dead_letters(
-        self,
-        latest: Mapping[bytes, JournalEntry],
-        rejected: "Iterable[RejectedChange[JournalEntry]]",
-    ) -> None:
-        """Save each rejected change as a `CacheDeadLetter` row.
-
-        Older dead letters of the keys in `latest` are deleted, because those keys now have a newer
-        change.
-        """
+    def _delete_superseded_dead_letters(self, entries: Iterable[JournalEntry]) -> set[bytes]:
+        """Delete the dead letters of these entries' keys. Return the keys of rejected creations."""
         from coordination.caches.stores.tables import CacheDeadLetter
 
         journal = self._leases.journal
@@ -358,15 +367,26 @@ class Flusher:
                 _DEAD_LETTER_KEYS.format(shards=", ".join(map(str, self._leases.tokens))), [journal]
             )
             dead_keys = {key for (key,) in cursor.fetchall()}
-        if dead_keys and (superseded := dead_keys & {_storable_key(key) for key in latest}):
-            dead_letter_rows.filter(key__in=superseded).delete()
-        dead_letter_rows.bulk_create(
+        if not dead_keys:
+            return set()
+        keys = {_storable_key(entry.key): entry.key for entry in entries if not entry.is_skipped}
+        superseded = dead_letter_rows.filter(key__in=dead_keys & keys.keys())
+        creations = superseded.filter(is_update=False, payload__isnull=False)
+        uncreated = {keys[key] for key in creations.values_list("key", flat=True)}
+        superseded.delete()
+        return uncreated
+
+    def _save_dead_letters(self, rejected: Iterable[RejectedChange[JournalEntry]]) -> None:
+        from coordination.caches.stores.tables import CacheDeadLetter
+
+        CacheDeadLetter.objects.using(self._source_adapter.using).bulk_create(
             CacheDeadLetter(
-                journal=journal,
+                journal=self._leases.journal,
                 shard=each.change.shard,
                 key=_storable_key(each.change.key),
                 number=each.change.number,
                 payload=each.change.payload,
+                is_update=each.change.is_update,
                 reason=CacheDeadLetter.reason_column(each.reason),
                 # A key with NUL is stored escaped, and a retry would write to that other key.
                 attempts=ATTEMPTS_MAX if b"\0" in each.change.key else 1,
@@ -397,6 +417,27 @@ class Flusher:
         watermarks.save_rows(self._source_adapter.using, changed)
 
 
+def _latest_changes(
+    entries: Sequence[JournalEntry], *, uncreated: set[bytes]
+) -> list[JournalEntry]:
+    """Return each key's last change. It may create the row if a change that it replaces could."""
+    latest = {entry.key: entry for entry in entries if not entry.is_skipped}
+    creatable = uncreated | {entry.key for entry in entries if not entry.is_update}
+    return [
+        entry._replace(is_update=False) if entry.is_update and key in creatable else entry
+        for key, entry in latest.items()
+    ]
+
+
+def _log_discarded(keys: Sequence[bytes]) -> None:
+    if keys:
+        logger.warning(
+            "Discarded the write-back changes of %d deleted rows, such as that of %r.",
+            len(keys),
+            _storable_key(keys[0]),
+        )
+
+
 def _is_flushed(entry: JournalEntry, watermark: "CacheWatermark") -> bool:
     """Return whether a journal entry has already been written to the database.
 
@@ -416,7 +457,8 @@ def _decryptable(dead_letter_rows: "QuerySet[CacheDeadLetter]") -> "list[CacheDe
 
 
 def _retried_change(row: "CacheDeadLetter") -> RetriedChange:
-    return RetriedChange(row.key.encode(), None if row.payload is None else bytes(row.payload))
+    payload = None if row.payload is None else bytes(row.payload)
+    return RetriedChange(row.key.encode(), payload, row.is_update)
 
 
 def _conflicting_keys(rejected: "Iterable[RejectedChange[Any]]") -> list[bytes]:

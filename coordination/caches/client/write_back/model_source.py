@@ -57,7 +57,8 @@ class ModelSource:
             fields = ("name", "price")
 
     If `fields` is a single name, the value is that field's instead of a dict, and `incr` works.
-    Missing rows are created with the defaults of their other fields.
+    Writing a key that has no value creates its row, with the defaults of the other fields. A change
+    to an existing value only updates the row, and is discarded if the row has been deleted.
     """
 
     model: ClassVar[type[models.Model] | str]
@@ -132,6 +133,24 @@ class ModelSource:
                 f"{type(self).__name__} has an invalid `model`, `key` or `fields` attribute: "
                 f"{error}"
             ) from error
+
+    def _find_deleted(self, batch: Mapping[str, Any]) -> list[str]:
+        """Return the keys whose rows are gone, and lock the other rows until the commit."""
+        keys = {
+            self._parse_key(key): key
+            for key, value in batch.items()
+            if not (self._checks_version and VERSION_FIELD in value)  # `store` reports a conflict
+        }
+        unique = self._unique_field.attname
+        no_key = connections[self.using].features.has_select_for_no_key_update
+        rows = self._rows.select_for_update(no_key=no_key).order_by(unique)
+        found = set(rows.filter(**{f"{unique}__in": list(keys)}).values_list(unique, flat=True))
+        if not found.issubset(keys):  # The column's collation matches other spellings too.
+            found = {value for value in keys if rows.filter(**{unique: value}).exists()}
+        missing = [key for value, key in keys.items() if value not in found]
+        # A subclass may load a default for a key that never had a row.
+        defaults = self.load(missing) if missing else {}
+        return [key for key in missing if key not in defaults]
 
     def _value(self, values: Sequence[Any]) -> Any:
         return (

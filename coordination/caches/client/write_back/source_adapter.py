@@ -30,6 +30,9 @@ class KeyChange(Protocol):
     @property
     def payload(self) -> bytes | None: ...
 
+    @property
+    def is_update(self) -> bool: ...
+
 
 class SourceAdapter:
     """Loads values from and writes changes to a write-back cache's backing storage (SOURCE)."""
@@ -106,8 +109,10 @@ class SourceAdapter:
                 payloads[names[name]] = self._codec.encode(value, names[name], display_key=name)[0]
         return payloads
 
-    def write(self, changes: Iterable[KeyChange]) -> None:
+    def write(self, changes: Iterable[KeyChange]) -> list[bytes]:
         """Apply writes and deletions, at most one per key, to the backing storage (SOURCE).
+
+        Return the keys whose updates were discarded, because their rows have been deleted.
 
         Raises ValueError if a payload can no longer be deserialized, and LookupError if a tenant's
         table is missing. Errors of the source propagate.
@@ -115,12 +120,14 @@ class SourceAdapter:
         by_schema: defaultdict[str | None, list[KeyChange]] = defaultdict(list)
         for change in changes:
             by_schema[self._schema(change.key)].append(change)
+        discarded = []
         for schema, schema_changes in by_schema.items():
             if schema is not None:
                 table = self.source._model._meta.db_table if self._is_model_source else ""
                 tenant_schemas.check_exists(schema, self.using, table=table)
             with tenant_schemas.use_schema(schema, self.using):
-                self._write(schema_changes)
+                discarded += self._write(schema_changes)
+        return discarded
 
     def capture_failure(
         self, error: Exception, step: str, *, attempt: int = 1, key: str = ""
@@ -137,18 +144,29 @@ class SourceAdapter:
         is_final = site.dead_letter if key else attempt == PERSISTENT_ATTEMPT
         capture(error, site, log=logger, is_final=is_final)
 
-    def _write(self, changes: Iterable[KeyChange]) -> None:
-        stored, removed = {}, []
+    def _write(self, changes: Iterable[KeyChange]) -> list[bytes]:
+        stored = {}
+        removed = []
+        updated = {}
         for change in changes:
+            name = self._source_key(change.key)
             if change.payload is None:
-                removed.append(self._source_key(change.key))
-            else:
-                stored[self._source_key(change.key)] = self._deserialize(change.payload, change.key)
+                removed.append(name)
+                continue
+            stored[name] = self._deserialize(change.payload, change.key)
+            if change.is_update:
+                updated[name] = change.key
         # Delete first, so that the new rows can reuse unique values of the deleted ones.
         if removed:
             self.source.delete(removed)
+        discarded = []
+        if updated and self._is_model_source and self.can_load:
+            for name in self.source._find_deleted({name: stored[name] for name in updated}):
+                del stored[name]
+                discarded.append(updated[name])
         if stored:
             self.source.store(stored)
+        return discarded
 
     def _deserialize(self, payload: bytes, key: bytes) -> Any:
         try:

@@ -29,7 +29,7 @@ class DecryptionFilter:
 
         An entry that cannot be decrypted blocks itself and the later entries of its shard. However,
         if the newest change of the same cache key can be decrypted, the entry is obsolete: it is
-        returned with `is_skipped` set, and blocks nothing.
+        skipped or given that value, and blocks nothing.
         """
         flushable, blocked = [], set()
         for entry in entries:
@@ -37,8 +37,8 @@ class DecryptionFilter:
                 continue
             if (error := decryption_error(entry)) is None:
                 flushable.append(entry)
-            elif decryption_error(self._journal.latest_change(entry)) is None:
-                flushable.append(entry._replace(is_skipped=True))
+            elif decryption_error(latest := self._journal.latest_change(entry)) is None:
+                flushable.append(_superseded(entry, latest))
             else:
                 blocked.add(entry.shard)
                 self._log(entry, error)
@@ -53,6 +53,12 @@ class DecryptionFilter:
                 entry.shard,
                 error,
             )
+
+
+def _superseded(entry: JournalEntry, latest: JournalEntry) -> JournalEntry:
+    if latest.is_update and not entry.is_update:  # Only `entry` can create the row.
+        return entry._replace(payload=latest.payload)
+    return entry._replace(is_skipped=True)
 
 
 def decryption_error(change: KeyChange) -> DecryptionFailed | None:

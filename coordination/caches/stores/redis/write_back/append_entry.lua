@@ -5,19 +5,25 @@
 -- KEYS[8] leave    string  the load token, which allows caching a value loaded from the source.
 --                          A write deletes it
 -- KEYS[9] written  string  the number of changes ever journaled in this shard
+-- KEYS[10] evicted string  the number of a recent forget(), until the key is next loaded or deleted
 -- ARGV[6] key
 --
 -- `written` is the value, or false for a deletion, and `ttl` is in milliseconds. Entries are
--- counted so that a lost one is detected.
+-- counted so that a lost one is detected. The field 'u' marks a change that must not create a row. It
+-- comes last, because earlier releases read the fields by position.
 --#key_types 6 stream hash - string
+--#include write_back/had_value.lua
 local written, ttl = $arguments
 if ttl == -1 then ttl = '' end
 local count = redis.call('INCR', KEYS[9])
 local header = head .. ' ' .. string.format('%.0f', count) .. ' ' .. ttl
-if written then
+if written and had_value() then
+    redis.call('XADD', KEYS[6], number .. '-0', 'k', ARGV[6], 'h', header, 'v', written, 'u', '')
+elseif written then
     redis.call('XADD', KEYS[6], number .. '-0', 'k', ARGV[6], 'h', header, 'v', written)
 else
     redis.call('XADD', KEYS[6], number .. '-0', 'k', ARGV[6], 'h', header)
+    redis.call('DEL', KEYS[10])
 end
 redis.call('HSET', KEYS[7], ARGV[6], number)
 redis.call('DEL', KEYS[8])

@@ -27,6 +27,8 @@ class JournalEntry(NamedTuple):
     key: bytes
     payload: bytes | None
     """The serialized new value, or None if the change is a deletion."""
+    is_update: bool = False
+    """Whether the key already had a value, so that this change must not create a row."""
     is_skipped: bool = False
     """Whether the flusher leaves this damaged change out, because a later change replaces it."""
 
@@ -212,4 +214,5 @@ def _entry(shard: int, fields: Sequence[bytes]) -> JournalEntry:
     number, seconds, micros, written, _ = fields[3].split(b" ")
     at_us = int(seconds) * 1_000_000 + int(micros)
     payload = fields[5] if len(fields) > 4 else None
-    return JournalEntry(shard, int(number), at_us, int(written), fields[1], payload)
+    is_update = len(fields) > 6
+    return JournalEntry(shard, int(number), at_us, int(written), fields[1], payload, is_update)

@@ -33,4 +33,5 @@ if not load_token then
     load_token = redis.call('GET', KEYS[2]) or '0'
     redis.call('SET', KEYS[8], load_token, 'PX', ARGV[2])
 end
+redis.call('DEL', KEYS[10])   -- a caller that finds no row may create one
 return {load_token}

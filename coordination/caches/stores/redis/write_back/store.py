@@ -26,11 +26,14 @@ from coordination.caches.stores.redis.store import (
     shard_of,
 )
 from coordination.connections.redis.store import Argument, RedisStore, Script
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import CoordinationError, StoreUnavailable
+from coordination.runtime import clock
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
 
 LOAD_TOKEN_MS = 10_000
 """The time limit for loading a missing value from SOURCE. A slower result is not cached."""
+EVICTED_MS = 60_000
+"""How long after `forget()` a write may still come from a request that read the evicted value."""
 ATTEMPTS = 3
 FULL = -1
 
@@ -60,6 +63,15 @@ def journal_lua(operation: str, *, capacity: int | None = None) -> str:
     )
 
 
+def restoring_lua(operation: str, *, capacity: int | None = None) -> str:
+    """Return `journal_lua`, extended to cache the key's missing value first."""
+    return LUA.source(
+        "write_back/restore_and_change",
+        restore=LUA.source("write_back/restore"),
+        change=journal_lua(operation, capacity=capacity),
+    )
+
+
 class DurabilityPolicy(Protocol):
     """The checks and waits that make a write-back write durable before it is acknowledged."""
 
@@ -79,9 +91,11 @@ class DurabilityPolicy(Protocol):
 class JournalScript(BatchedScript):
     """A Lua script that changes a cached value and appends the change to the write-back journal."""
 
-    def __init__(self, operation: str, values: "JournalValueStore") -> None:
-        super().__init__(values.store, journal_lua(operation, capacity=values.capacity))
-        self._write_through = values.store.script(journal_lua(operation))
+    def __init__(
+        self, operation: str, values: "JournalValueStore", lua: Callable[..., str] = journal_lua
+    ) -> None:
+        super().__init__(values.store, lua(operation, capacity=values.capacity))
+        self._write_through = values.store.script(lua(operation))
         self._values = values
 
     def many(self, calls: Sequence[ScriptCall], *, deadline_ms: int | None = None) -> list[Any]:
@@ -118,6 +132,41 @@ class JournalScript(BatchedScript):
             )
         except CoordinationError as error:
             return error
+
+
+class LoadingScript(JournalScript):
+    """A `JournalScript` that needs the key's value, and loads it if Redis does not have it."""
+
+    def __init__(self, operation: str, values: "JournalValueStore") -> None:
+        super().__init__(operation, values)
+        self._restore_and_change = JournalScript(operation, values, restoring_lua)
+
+    def __call__(
+        self,
+        keys: Sequence[Argument],
+        arguments: Sequence[Argument] = (),
+        *,
+        deadline_ms: int | None = None,
+    ) -> Any:
+        """Change the value. Return None only if the journal and the source have none either."""
+        reply = super().__call__(keys, arguments, deadline_ms=deadline_ms)
+        give_up_at = clock.monotonic() + self._values.deadline_ms / 1000
+        attempts = 0
+        while reply is None:
+            if attempts >= ATTEMPTS and clock.monotonic() >= give_up_at:
+                raise StoreUnavailable(
+                    f"A value of {self._values.alias} was not changed, because it was evicted "
+                    f"during each of {attempts} loads. Try again, or call forget() less often.",
+                    store=self._values.alias,
+                )
+            attempts += 1
+            restore = self._values.load_for_change(
+                _key(arguments), ignore_evictions=attempts >= ATTEMPTS
+            )
+            if restore is None:
+                return None
+            reply = self._restore_and_change(keys, (*arguments, *restore), deadline_ms=deadline_ms)
+        return reply
 
 
 class MissLocation(NamedTuple):
@@ -180,6 +229,8 @@ class JournalValueStore(RedisValueStore):
 
     def mutation_script(self, operation: str) -> Script:
         """Return an operation's Lua script, extended to append its change to the journal."""
+        if operation in ("incr", "touch"):
+            return LoadingScript(operation, self)
         return JournalScript(operation, self)
 
     def read(
@@ -232,33 +283,30 @@ class JournalValueStore(RedisValueStore):
             key, payload, ttl_ms=ttl_ms, send_value=send_value, only_if=only_if, lease=lease
         )
 
-    def touch(self, key: bytes, *, ttl_ms: int | None) -> ValueVersion | None:
-        """Set a new time to live; see `RedisValueStore.touch`.
+    def load_for_change(self, key: bytes, *, ignore_evictions: bool) -> Sequence[Argument] | None:
+        """Load a missing value. Return the arguments of restore.lua, or None if there is no value.
 
-        A value that is missing from Redis is first loaded from the journal or the cache's SOURCE.
+        With `ignore_evictions`, the change counts as made before any `forget()` during the load.
         """
-        version = super().touch(key, ttl_ms=ttl_ms)
-        if version is None and self.read([key]) != [None]:
-            version = super().touch(key, ttl_ms=ttl_ms)
-        return version
+        written = b""
+        if ignore_evictions:
+            written = self.store.call("GET", self.written[shard_of(key)]) or b"0"
+        miss = self._find_missing([key]).get(key)
+        return None if miss is None else (*self._restore_arguments(key, miss), written)
 
-    def add(self, key: bytes, amount: int) -> tuple[ValueVersion, int] | None:
-        """Increment an integer value; see `RedisValueStore.add`.
-
-        A value that is missing from Redis is first loaded from the journal or the cache's SOURCE.
-        """
-        added = super().add(key, amount)
-        if added is None and self.read([key]) != [None]:
-            added = super().add(key, amount)
-        return added
-
-    def evict(self, keys: Sequence[bytes]) -> list[tuple[bool, ValueVersion]]:
+    def evict(
+        self, keys: Sequence[bytes], *, remember_ms: int | None = None
+    ) -> list[tuple[bool, ValueVersion]]:
         """Delete values from Redis only, without recording a deletion for the database.
 
         The next read loads the value from the journal or from the cache's SOURCE. Return for each
-        key whether it had a value, and its new version.
+        key whether it had a value, and its new version. Until that read, and for at most
+        `remember_ms`, a write of a key that had a value creates no row.
         """
-        calls = [(self._all_keys(key), self._call(key, INVALIDATED)[1]) for key in keys]
+        calls = [
+            (self._all_keys(key), self._call(key, INVALIDATED, ttl_ms=remember_ms)[1])
+            for key in keys
+        ]
         return parse_deletions(self._evict.many(calls))
 
     def is_unflushed(self, keys: Sequence[bytes]) -> list[bool]:
@@ -276,6 +324,11 @@ class JournalValueStore(RedisValueStore):
         written during the load. On the last attempt, such a key gets the loaded value instead,
         which is then not cached.
         """
+        filled = self._restore_values(self._find_missing(keys), is_last_attempt=is_last_attempt)
+        return [filled.get(key) for key in keys]
+
+    def _find_missing(self, keys: Sequence[bytes]) -> dict[bytes, MissLocation]:
+        """Return the payload and origin of each key that the journal or the source has."""
         misses = self._locate(keys)
         to_load = [key for key, miss in misses.items() if miss is not None and miss.load_token]
         loaded = self._load(to_load) if to_load else {}
@@ -287,8 +340,7 @@ class JournalValueStore(RedisValueStore):
             if payload is not None:
                 ttl_ms = self.loaded_ttl_ms if miss.load_token else miss.ttl_ms
                 found[key] = miss._replace(payload=payload, ttl_ms=ttl_ms)
-        filled = self._restore_values(found, is_last_attempt=is_last_attempt)
-        return [filled.get(key) for key in keys]
+        return found
 
     def _locate(self, keys: Sequence[bytes]) -> dict[bytes, MissLocation | None]:
         load_token_ms = LOAD_TOKEN_MS if self._can_load() else ""
@@ -321,12 +373,10 @@ class JournalValueStore(RedisValueStore):
     ) -> dict[bytes, StoredValue]:
         if not misses:
             return {}
-        calls = []
-        for key, miss in misses.items():
-            _, arguments = self._call(
-                key, INVALIDATED, payload=miss.payload or b"", ttl_ms=miss.ttl_ms
-            )
-            calls.append((self._all_keys(key), (*arguments, miss.entry_number, miss.load_token)))
+        calls = [
+            (self._all_keys(key), self._restore_arguments(key, miss))
+            for key, miss in misses.items()
+        ]
         found = {}
         for (key, miss), reply in zip(misses.items(), self._restore.many(calls), strict=True):
             assert miss.payload is not None
@@ -340,6 +390,10 @@ class JournalValueStore(RedisValueStore):
             else:
                 found[key] = SUPERSEDED
         return found
+
+    def _restore_arguments(self, key: bytes, miss: MissLocation) -> Sequence[Argument]:
+        _, arguments = self._call(key, INVALIDATED, payload=miss.payload or b"", ttl_ms=miss.ttl_ms)
+        return (*arguments, miss.entry_number, miss.load_token)
 
     def journal_keys(self, keys: Sequence[Argument], key: bytes) -> Sequence[Argument]:
         """Return a script's KEYS, plus the Redis keys needed to append to the journal of `key`."""
@@ -355,6 +409,7 @@ class JournalValueStore(RedisValueStore):
             self.dirty[shard],
             load_token,
             self.written[shard],
+            b"%bevicted:%b" % (self.prefix.encode(), key),
         )
 
     def _all_keys(self, key: bytes) -> Sequence[Argument]:

@@ -6,9 +6,10 @@ from django.db import migrations, models
 from django.db.models.functions import Now
 
 from coordination.columns import ExactTextField
+from coordination.migrations._recorded import RecordedMigration
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     initial = True
 
     dependencies = []

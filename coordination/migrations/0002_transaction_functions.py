@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCES = Path(__file__).parent / "sql"
@@ -43,6 +43,6 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     _run(schema_editor, participant=DROP_PARTICIPANT, coordinator=DROP_COORDINATOR)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0001_initial")]
     operations = [RunSchemaCode(create, drop, elidable=False)]

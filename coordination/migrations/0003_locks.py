@@ -4,6 +4,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
@@ -17,7 +18,7 @@ def make_events(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         schema_editor.create_model(event)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0002_transaction_functions")]
 
     operations = [

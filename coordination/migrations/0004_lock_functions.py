@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
@@ -33,6 +33,6 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
             cursor.execute(statements)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0003_locks")]
     operations = [RunSchemaCode(create, drop, elidable=False)]

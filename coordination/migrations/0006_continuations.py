@@ -3,9 +3,10 @@
 from django.db import migrations, models
 
 import coordination.locks.continuations.types
+from coordination.migrations._recorded import RecordedMigration
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [
         ("coordination", "0005_lock_records"),
     ]

@@ -2,8 +2,10 @@
 
 from django.db import migrations, models
 
+from coordination.migrations._recorded import RecordedMigration
 
-class Migration(migrations.Migration):
+
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0006_continuations")]
     operations = [
         migrations.CreateModel(

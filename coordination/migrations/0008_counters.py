@@ -6,6 +6,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
@@ -39,7 +40,7 @@ def _key(*columns: str) -> models.CompositePrimaryKey:
     )
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0007_optimistic_names")]
     operations = [
         migrations.CreateModel(

@@ -7,6 +7,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
@@ -38,7 +39,7 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
             cursor.execute(statements)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [
         ("coordination", "0008_counters"),
     ]

@@ -7,6 +7,7 @@ from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.models.functions import Now
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
@@ -29,7 +30,7 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
             cursor.execute(statements)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [
         ("coordination", "0011_queue_records"),
     ]

@@ -2,6 +2,8 @@
 
 from django.db import migrations, models
 
+from coordination.migrations._recorded import RecordedMigration
+
 
 def _key(*columns: str) -> models.CompositePrimaryKey:
     return models.CompositePrimaryKey(
@@ -9,7 +11,7 @@ def _key(*columns: str) -> models.CompositePrimaryKey:
     )
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0012_queue_sweeps")]
     operations = [
         migrations.CreateModel(

@@ -3,10 +3,11 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations, models
+from django.db import models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._existing import CreateInPostgreSQL
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import has_locks
 
@@ -41,7 +42,7 @@ def _key() -> models.CompositePrimaryKey:
     )
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0013_holds")]
     operations = [
         CreateInPostgreSQL(

@@ -6,6 +6,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCES = Path(__file__).parent / "sql"
@@ -34,7 +35,7 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
 WINDOWS = ("window_10ms", "window_100ms", "window_1s", "window_10s", "window_longer")
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0014_consensus")]
     operations = [
         migrations.AddField("branch", "parent", models.SmallIntegerField(null=True)),

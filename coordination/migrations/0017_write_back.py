@@ -1,10 +1,11 @@
 """How far the journals of write-back caches have come into each database, and what it refused."""
 
-from django.db import migrations, models
+from django.db import models
 from django.db.models.functions import Now
 
 from coordination.columns import ExactTextField, UniqueTextConstraint
 from coordination.migrations._existing import CreateWhereMissing
+from coordination.migrations._recorded import RecordedMigration
 
 
 def _id() -> "models.BigAutoField[int, int]":
@@ -13,7 +14,7 @@ def _id() -> "models.BigAutoField[int, int]":
     )
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0016_nested")]
     operations = [
         CreateWhereMissing(

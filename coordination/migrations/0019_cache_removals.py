@@ -1,12 +1,13 @@
 """What is to be removed from caches with a commit."""
 
-from django.db import migrations, models
+from django.db import models
 from django.db.models.functions import Now
 
 from coordination.migrations._existing import CreateWhereMissing
+from coordination.migrations._recorded import RecordedMigration
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0017_write_back")]
 
     operations = [

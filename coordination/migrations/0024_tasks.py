@@ -3,9 +3,10 @@
 from django.db import migrations, models
 
 from coordination.columns import ExactTextField
+from coordination.migrations._recorded import RecordedMigration
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0023_lock_functions")]
     operations = [
         migrations.CreateModel(

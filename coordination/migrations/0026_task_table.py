@@ -4,9 +4,10 @@ That happened in a SQLite coordinator database that is not also a store.
 """
 
 from django.apps.registry import Apps
-from django.db import migrations, router
+from django.db import router
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 
@@ -18,7 +19,7 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         schema_editor.create_model(model)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0025_queue_answers")]
     # MySQL refuses DDL inside a transaction.
     operations = [RunSchemaCode(create, RunSchemaCode.noop, atomic=False)]

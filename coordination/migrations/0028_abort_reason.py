@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0028_abort_reason.sql"
@@ -21,6 +21,6 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
             cursor.execute(SOURCE.read_text())
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0027_counter_event_names")]
     operations = [RunSchemaCode(create, RunSchemaCode.noop, elidable=False)]

@@ -3,8 +3,10 @@
 import django.utils.timezone
 from django.db import migrations, models
 
+from coordination.migrations._recorded import RecordedMigration
 
-class Migration(migrations.Migration):
+
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0028_abort_reason")]
     operations = [
         migrations.CreateModel(

@@ -2,13 +2,15 @@
 
 from django.db import migrations, models
 
+from coordination.migrations._recorded import RecordedMigration
+
 
 def _named(model: str, name: str, **options: object) -> migrations.AlterModelOptions:
     names = {"verbose_name": name, "verbose_name_plural": f"{name}s"}
     return migrations.AlterModelOptions(name=model, options={**names, **options})
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0029_incidents")]
     operations = [
         migrations.CreateModel(

@@ -2,6 +2,8 @@
 
 from django.db import migrations, models
 
+from coordination.migrations._recorded import RecordedMigration
+
 MEASUREMENTS = (
     *("activity", "committed", "aborted", "decide_ms", "decide_ms_max", "in_doubt", "grants"),
     *("waits", "deadlocks", "stale_writes", "changes", "published", "acked", "sampled_s"),
@@ -9,7 +11,7 @@ MEASUREMENTS = (
 )
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0030_alerts")]
     operations = [
         migrations.CreateModel(

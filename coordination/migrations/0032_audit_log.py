@@ -6,10 +6,11 @@ Earlier interventions are copied into it after `migrate`, by `coordination.audit
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations, models
+from django.db import models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._existing import CreateWhereMissing
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0032_audit_log.sql"
@@ -36,7 +37,7 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         schema_editor.execute("DROP FUNCTION IF EXISTS concord_audit_append_only() CASCADE")
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0031_history")]
     operations = [
         CreateWhereMissing(

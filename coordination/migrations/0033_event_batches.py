@@ -11,6 +11,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0033_event_batches.sql"
@@ -85,7 +86,7 @@ def _flushed_table(name: str, table: str, key: str) -> migrations.CreateModel:
     )
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0032_audit_log")]
     operations = [
         migrations.SeparateDatabaseAndState(

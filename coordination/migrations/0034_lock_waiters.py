@@ -6,6 +6,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0034_lock_waiters.sql"
@@ -44,7 +45,7 @@ def _partial_index(name: str, order: str, *, waiting: bool) -> migrations.AddInd
     return migrations.AddIndex(model_name="lockclaim", index=index)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0033_event_batches")]
     operations = [
         migrations.SeparateDatabaseAndState(

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0035_event_cap.sql"
@@ -34,6 +34,6 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
             cursor.execute(statements)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0034_lock_waiters")]
     operations = [RunSchemaCode(create, drop, elidable=False)]

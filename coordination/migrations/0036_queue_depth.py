@@ -10,10 +10,10 @@ import re
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCES = Path(__file__).parent / "sql"
@@ -111,7 +111,7 @@ def _has_queues(connection: BaseDatabaseWrapper) -> bool:
         return bool(cursor.fetchone()[0])
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     # The triggers are committed first, so that queues are not locked while they are counted.
     atomic = False
     dependencies = [("coordination", "0035_event_cap")]

@@ -2,8 +2,10 @@
 
 from django.db import migrations, models
 
+from coordination.migrations._recorded import RecordedMigration
 
-class Migration(migrations.Migration):
+
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0036_queue_depth")]
     operations = [
         migrations.AddField("lockgrant", "omitted", models.IntegerField(default=0, db_default=0))

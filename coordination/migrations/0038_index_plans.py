@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0038_index_plans.sql"
@@ -22,6 +22,6 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         schema_editor.execute("DROP FUNCTION IF EXISTS concord_counter_clean_up")
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0037_omitted_grants")]
     operations = [RunSchemaCode(create, drop, elidable=False)]

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0039_trigger_schemas.sql"
@@ -20,6 +20,6 @@ def replace(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         schema_editor.execute(SOURCE.read_text(), params=None)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0038_index_plans")]
     operations = [RunSchemaCode(replace, RunSchemaCode.noop, elidable=False)]

@@ -1,11 +1,12 @@
 """Adds the table for the tracebacks of the project's code."""
 
-from django.db import migrations, models
+from django.db import models
 
 from coordination.migrations._existing import CreateWhereMissing
+from coordination.migrations._recorded import RecordedMigration
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0040_losses")]
     operations = [
         CreateWhereMissing(

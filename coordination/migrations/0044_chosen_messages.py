@@ -7,6 +7,7 @@ from django.apps.registry import Apps
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0044_chosen_messages.sql"
@@ -35,7 +36,7 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
             cursor.execute(f"{earlier} DROP FUNCTION concord_queue_bulk_step")
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0043_claimed_messages")]
     operations = [
         migrations.AddField("queuesweep", "chosen", models.TextField(null=True)),

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SQL = Path(__file__).parent / "sql"
@@ -30,6 +30,6 @@ def _run(schema_editor: BaseDatabaseSchemaEditor, statements: str) -> None:
         schema_editor.execute(statements, params=None)
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0044_chosen_messages")]
     operations = [RunSchemaCode(replace, restore, elidable=False)]

@@ -3,10 +3,11 @@
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations, models
+from django.db import models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.migrations._existing import CreateWhereMissing
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SOURCE = Path(__file__).parent / "sql" / "0046_inbox.sql"
@@ -26,7 +27,7 @@ def drop(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
         schema_editor.execute("DROP FUNCTION IF EXISTS concord_inbox_claim")
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0045_event_cap_grants")]
     operations = [
         CreateWhereMissing(

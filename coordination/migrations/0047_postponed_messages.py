@@ -5,9 +5,9 @@ from functools import partial
 from pathlib import Path
 
 from django.apps.registry import Apps
-from django.db import migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._recorded import RecordedMigration
 from coordination.migrations._schema_code import RunSchemaCode
 
 SQL = Path(__file__).parent / "sql"
@@ -26,7 +26,7 @@ def install(source: str, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) ->
             cursor.execute(f"CREATE OR REPLACE {function}")
 
 
-class Migration(migrations.Migration):
+class Migration(RecordedMigration):
     dependencies = [("coordination", "0046_inbox")]
     operations = [
         RunSchemaCode(

@@ -1,20 +1,20 @@
-"""Builds a PostgreSQL index without blocking writes."""
+"""Builds a PostgreSQL index without blocking writes for long."""
 
 import logging
-import threading
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from functools import partial
 
-from django.db import Error, connections
+from django.db import Error, OperationalError
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
+from coordination.migrations._build_monitor import BuildMonitor, advisory_blockers
 from coordination.migrations._lock_attempts import (
     ATTEMPT_MS,
     REPORT_EVERY_S,
     describe_sessions,
     is_lock_failure,
+    lock_tables,
     own_transaction,
     run_with_short_locks,
     timeouts,
@@ -25,15 +25,23 @@ logger = logging.getLogger(__name__)
 
 SMALL_TABLE_BYTES = 256 * 1024
 """An ordinary build on such a table takes milliseconds, and need not wait for a dump."""
-FIRST_REPORT_S = 3.0
+BLOCKING_BUILD_MS = 3_000
+"""How long an ordinary build may block writes when an advisory lock prevents a concurrent one."""
+ADVISORY_WAIT_S = 2.0
+"""A shorter wait for an advisory lock is taken for the site's ordinary work."""
+ADVISORY_GIVE_UP_S = 30.0
 POLL_S = 0.5
 
 _STATE = """
 SELECT (SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass(%s)),
     pg_relation_size(%s::regclass)"""
-_IS_BEING_BUILT = """
-SELECT EXISTS (SELECT FROM pg_stat_progress_create_index
-    WHERE datname = current_database() AND index_relid = to_regclass(%s))"""
+_BUILDER = """
+SELECT pid FROM pg_stat_progress_create_index
+WHERE datname = current_database() AND index_relid = to_regclass(%s)"""
+
+
+class _BuildTooSlow(Exception):
+    """An ordinary build has reached `BLOCKING_BUILD_MS`."""
 
 
 def build_index(
@@ -59,11 +67,70 @@ def build_index(
     is_cheap = is_valid is None and table_bytes <= SMALL_TABLE_BYTES
     if is_cheap and _build_if_unused(schema_editor, create_sql, table):
         return
-    with timeouts(schema_editor, lock_ms=0), _reporting_waits(connection, name):
-        schema_editor.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {name}")
-        schema_editor.execute(concurrent_sql, params=None)
+    with timeouts(schema_editor, lock_ms=0):
+        build = partial(_build_concurrently, schema_editor, concurrent_sql, name=name)
+        blockers = build(after_s=ADVISORY_WAIT_S)
+        if blockers and not _build_if_quick(schema_editor, create_sql, name=name, table=table):
+            blockers = build(after_s=ADVISORY_GIVE_UP_S)
+            if blockers:
+                raise OperationalError(
+                    f"Index {name} cannot be built while {describe_sessions(connection, blockers)} "
+                    "waits for an advisory lock, or holds one in an open transaction. If that lock "
+                    "guards migrate, poll pg_try_advisory_lock() outside a transaction instead. "
+                    "Then run migrate again."
+                )
         if table_bytes > SMALL_TABLE_BYTES:
             schema_editor.execute(f"ANALYZE {table}")  # An expression has no statistics yet.
+
+
+def _build_concurrently(
+    schema_editor: BaseDatabaseSchemaEditor, sql: str, *, name: str, after_s: float
+) -> list[int]:
+    """Build the index, or return the `advisory_blockers` that prevent it."""
+    monitor = BuildMonitor(schema_editor.connection, name, after_s=after_s)
+    if monitor.blockers:
+        return monitor.blockers
+    try:
+        with monitor:
+            schema_editor.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {name}")
+            schema_editor.execute(sql, params=None)
+    except Error as error:
+        if not monitor.blockers or not is_lock_failure(error):
+            raise
+        return monitor.blockers
+    return []
+
+
+def _build_if_quick(
+    schema_editor: BaseDatabaseSchemaEditor, create_sql: str, *, name: str, table: str
+) -> bool:
+    """Build the index the ordinary way, which waits for no snapshot. Return whether it did."""
+
+    def drop_invalid(editor: BaseDatabaseSchemaEditor) -> None:
+        editor.execute(f"DROP INDEX IF EXISTS {name}")
+
+    def build(editor: BaseDatabaseSchemaEditor) -> None:
+        lock_tables(editor, [table], allow_reads=True)
+        editor.execute(f"SET LOCAL statement_timeout = {BLOCKING_BUILD_MS}")
+        try:
+            editor.execute(create_sql, params=None)
+        except Error as error:
+            if is_lock_failure(error):
+                raise _BuildTooSlow from error
+            raise
+
+    logger.warning(
+        "An advisory lock prevents a concurrent build of index %s. Writes to %s wait up to %g s.",
+        name,
+        table,
+        BLOCKING_BUILD_MS / 1000,
+    )
+    run_with_short_locks(schema_editor, drop_invalid, tables=[table])
+    try:
+        run_with_short_locks(schema_editor, build, tables=())
+    except _BuildTooSlow:
+        return False
+    return True
 
 
 def _wait_for_earlier_build(connection: BaseDatabaseWrapper, name: str) -> None:
@@ -71,9 +138,12 @@ def _wait_for_earlier_build(connection: BaseDatabaseWrapper, name: str) -> None:
     report_at = clock.monotonic()
     while True:
         with connection.cursor() as cursor:
-            cursor.execute(_IS_BEING_BUILT, [name])
-            if not cursor.fetchone()[0]:
+            cursor.execute(_BUILDER, [name])
+            builder = cursor.fetchone()
+            if builder is None:
                 return
+            if advisory_blockers(connection, builder[0], after_s=ADVISORY_WAIT_S):
+                cursor.execute("SELECT pg_cancel_backend(%s)", builder)
         if clock.monotonic() >= report_at:
             logger.warning("The session of an earlier migrate is still building index %s.", name)
             report_at = clock.monotonic() + REPORT_EVERY_S
@@ -91,36 +161,3 @@ def _build_if_unused(schema_editor: BaseDatabaseSchemaEditor, create_sql: str, t
             raise
         return False
     return True
-
-
-@contextmanager
-def _reporting_waits(connection: BaseDatabaseWrapper, name: str) -> Iterator[None]:
-    """Log what the build waits for. The wait blocks no request, so it has no limit."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_backend_pid()")
-        (pid,) = cursor.fetchone()
-    finished = threading.Event()
-
-    def report() -> None:
-        pause_s = FIRST_REPORT_S
-        while not finished.wait(pause_s):
-            logger.warning("Index %s is %s.", name, _describe_build(connection.alias, pid))
-            pause_s = REPORT_EVERY_S
-
-    threading.Thread(target=report, name="concord-index-report", daemon=True).start()
-    try:
-        yield
-    finally:
-        finished.set()
-
-
-def _describe_build(using: str, pid: int) -> str:
-    try:
-        with closing(connections[using]) as connection, connection.cursor() as cursor:
-            cursor.execute("SELECT pg_blocking_pids(%s)", [pid])
-            (blockers,) = cursor.fetchone()
-            if not blockers:
-                return "still being built"
-            return f"waiting for {describe_sessions(connection, blockers)}; writes are not blocked"
-    except Error as error:
-        return f"not finished, and a second connection could not find out why: {error}"

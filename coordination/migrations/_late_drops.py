@@ -23,10 +23,13 @@ WAIT_S = 15.0
 POLL_S = 0.1
 
 # An idle transaction counts too, because it may have cached a definition. Autovacuum has no user.
+# A transaction that has only asked for an advisory lock may be that of the next `migrate`.
 _OPEN_TRANSACTIONS = """
-SELECT pid, virtualxid FROM pg_locks JOIN pg_stat_activity USING (pid)
+SELECT pid, virtualxid FROM pg_locks JOIN pg_stat_activity a USING (pid)
 WHERE virtualxid = virtualtransaction AND datname = current_database()
-    AND usesysid IS NOT NULL AND pid <> pg_backend_pid()"""
+    AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
+    AND (query !~* 'pg_advisory_(xact_)?lock' OR query ~ 'concord_'
+        OR EXISTS (SELECT FROM pg_locks l WHERE l.pid = a.pid AND l.locktype = 'relation'))"""
 
 
 @runtime_checkable
@@ -67,7 +70,6 @@ def drop_when_unused(
         else:
             run_with_short_locks(schema_editor, drop_unless_reapplied, tables=())
 
-    recorder.record_unapplied(*key)  # Django would do so only after the wait.
     connection.on_commit(wait_and_drop)
 
 

@@ -16,6 +16,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.migrations._postgresql import has_table
+from coordination.migrations._recorded import run_deferred_sql
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -59,8 +60,7 @@ def run_with_short_locks(
                 with timeouts(editor, lock_ms=ATTEMPT_MS):
                     lock_tables(editor, tables)
                     result = change(editor)
-                    while editor.deferred_sql:
-                        editor.execute(editor.deferred_sql.pop(0), params=None)
+                    run_deferred_sql(editor)
                 return result
         except Error as error:
             if not is_lock_failure(error):
@@ -127,7 +127,9 @@ def describe_sessions(connection: BaseDatabaseWrapper, pids: list[int]) -> str:
         return ", ".join(name for (name,) in cursor.fetchall()) or "another transaction"
 
 
-def lock_tables(schema_editor: BaseDatabaseSchemaEditor, tables: Sequence[str]) -> None:
+def lock_tables(
+    schema_editor: BaseDatabaseSchemaEditor, tables: Sequence[str], *, allow_reads: bool = False
+) -> None:
     """Lock those of the tables that exist. Call this within `run_with_short_locks`."""
     names = ", ".join(table for table in tables if has_table(schema_editor, table))
     if not names:
@@ -138,7 +140,8 @@ def lock_tables(schema_editor: BaseDatabaseSchemaEditor, tables: Sequence[str]) 
     schema_editor.execute(f"SET LOCAL lock_timeout = {ATTEMPT_MS}")
     # `lock_timeout` alone would start again for each table.
     schema_editor.execute(f"SET LOCAL statement_timeout = {ATTEMPT_MS}")
-    schema_editor.execute(f"LOCK TABLE {names}")
+    mode = " IN SHARE MODE" if allow_reads else ""
+    schema_editor.execute(f"LOCK TABLE {names}{mode}")
     schema_editor.execute("SET LOCAL statement_timeout = 0")
 
 

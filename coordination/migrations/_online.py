@@ -13,14 +13,15 @@ from django.db.migrations.state import ProjectState
 
 from coordination.migrations._indexes import AddIndexOnline, AddPostgreSQLIndex
 from coordination.migrations._late_drops import DropsLate, drop_when_unused
-from coordination.migrations._lock_attempts import own_transaction, run_with_short_locks
+from coordination.migrations._lock_attempts import run_with_short_locks
+from coordination.migrations._recorded import RecordedMigration, make_rest_atomic
 from coordination.migrations._schema_code import RunSchemaCode
 
 INDEXES_PENDING = "coordination:indexes_pending"
-"""The app under which `django_migrations` lists a migration that only lacks its last indexes."""
+"""The app under which `django_migrations` lists a migration that lacks at most its last indexes."""
 
 
-class OnlineMigration(migrations.Migration):
+class OnlineMigration(RecordedMigration):
     """A migration that never makes PostgreSQL's other sessions wait behind it for long.
 
     It has three parts, and continues with the right one after an interruption:
@@ -54,16 +55,14 @@ class OnlineMigration(migrations.Migration):
     ) -> ProjectState:
         """Apply the parts that an earlier `migrate` has not finished."""
         if schema_editor.connection.vendor != "postgresql":
-            if self.atomic:
-                return super().apply(project_state, schema_editor, collect_sql)
-            with own_transaction(schema_editor) as editor:
-                return super().apply(project_state, editor, collect_sql)
+            make_rest_atomic(schema_editor)
+            return super().apply(project_state, schema_editor, collect_sql)
 
         first_indexes = list(takewhile(_adds_index, self.operations))
         rest = self.operations[len(first_indexes) :]
         changes = self._part([operation for operation in rest if not _adds_index(operation)])
         last_indexes = [operation for operation in rest if _adds_index(operation)]
-        needs_record = bool(last_indexes) and not collect_sql
+        needs_record = bool(changes.operations) and not self.atomic and not collect_sql
         recorder = MigrationRecorder(schema_editor.connection)
         state = self._part(first_indexes).apply(project_state, schema_editor, collect_sql)
 
@@ -78,6 +77,7 @@ class OnlineMigration(migrations.Migration):
             state = run_with_short_locks(schema_editor, change, tables=self.locked_tables)
         state = self._part(last_indexes).apply(state, schema_editor, collect_sql)
         if needs_record:
+            make_rest_atomic(schema_editor)
             recorder.record_unapplied(INDEXES_PENDING, self.name)
         return state
 
@@ -90,11 +90,13 @@ class OnlineMigration(migrations.Migration):
         """Reverse all operations in one transaction."""
 
         def change(editor: BaseDatabaseSchemaEditor) -> ProjectState:
-            return self._part(self.operations).unapply(project_state, editor, collect_sql)
+            state = self._part(self.operations).unapply(project_state, editor, collect_sql)
+            self._delete_record(editor)
+            return state
 
         if schema_editor.connection.vendor != "postgresql":
-            with own_transaction(schema_editor) as editor:
-                return change(editor)
+            make_rest_atomic(schema_editor)
+            return change(schema_editor)
         if not collect_sql:
             _check_no_indexes_pending(schema_editor)
         tables = dict.fromkeys([*self.locked_tables, *self._indexed_tables(project_state)])

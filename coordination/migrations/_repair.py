@@ -21,6 +21,7 @@ from django.db.migrations.state import ProjectState
 from coordination.migrations._inventory import Inventory, find_missing, model_name_of, models_after
 from coordination.migrations._lock_attempts import own_transaction, run_with_short_locks
 from coordination.migrations._online import INDEXES_PENDING
+from coordination.migrations._recorded import run_deferred_sql
 from coordination.migrations._schema_code import RunSchemaCode
 from coordination.routers import EVERYWHERE, LABEL, has_locks
 
@@ -109,8 +110,7 @@ def _apply(operation: Operation, editor: BaseDatabaseSchemaEditor, state: Projec
     before = state.clone()
     operation.state_forwards(LABEL, state)
     operation.database_forwards(LABEL, editor, before, state)
-    while editor.deferred_sql:
-        editor.execute(editor.deferred_sql.pop(0), params=None)
+    run_deferred_sql(editor)
 
 
 def _install_counters_without_event_index(apps: Apps, editor: BaseDatabaseSchemaEditor) -> None:

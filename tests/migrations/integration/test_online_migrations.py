@@ -2,7 +2,7 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from io import StringIO
 
 import psycopg
@@ -11,7 +11,7 @@ from django.core.management import CommandError, call_command
 from django.db import DataError, OperationalError, connection, migrations, transaction
 from django.db.migrations.state import ProjectState
 
-from coordination.migrations import _index_builds, _lock_attempts
+from coordination.migrations import _build_monitor, _index_builds, _lock_attempts
 from coordination.migrations._indexes import AddPostgreSQLIndex
 from coordination.migrations._online import OnlineMigration
 from tests.support.databases import replaced_database
@@ -21,6 +21,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 DUMP = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM item"
 WRITE = "INSERT INTO item (n) VALUES (1)"
+LOCK = "SELECT pg_advisory_lock(42)"
 GROW = "INSERT INTO item (n) SELECT generate_series(1, 10000)"
 VALIDITY = "SELECT indisvalid FROM pg_index WHERE indrelid = 'item'::regclass"
 WAITING = """SELECT pid FROM pg_stat_activity
@@ -79,8 +80,8 @@ class Site:
 @pytest.fixture
 def site(monkeypatch, _django_db_helper):
     monkeypatch.setattr(_lock_attempts, "PAUSE_S", 0.05)
-    monkeypatch.setattr(_index_builds, "FIRST_REPORT_S", 0.1)
-    monkeypatch.setattr(_index_builds, "REPORT_EVERY_S", 0.1)
+    monkeypatch.setattr(_build_monitor, "FIRST_REPORT_S", 0.1)
+    monkeypatch.setattr(_build_monitor, "REPORT_EVERY_S", 0.1)
     with replaced_database("default"), ExitStack() as stack:
         yield Site(stack)
 
@@ -183,3 +184,87 @@ def test_sqlmigrate_prints_functions_before_any_migration_has_run(site, backward
 
     assert "CREATE OR REPLACE FUNCTION concord_queue_publish" in sql
     assert connection.introspection.table_names() == ["item"]
+
+
+@pytest.fixture
+def deployment_lock(site, monkeypatch):
+    """Hold an advisory lock on a given session, while a second container waits for it."""
+    monkeypatch.setattr(_index_builds, "ADVISORY_WAIT_S", 0)
+    monkeypatch.setattr(_index_builds, "ADVISORY_GIVE_UP_S", 0)
+    site.execute(GROW)
+    second = site.session("SET lock_timeout = '30s'", "second")
+
+    @contextmanager
+    def hold(session):
+        session.cursor().execute(LOCK)
+        with ThreadPoolExecutor(1) as threads:
+            waiter = threads.submit(second.execute, LOCK)
+            until(lambda: site.execute(WAITING).fetchone())
+            try:
+                yield
+            finally:
+                session.cursor().execute("SELECT pg_advisory_unlock_all()")
+            waiter.result()
+
+    return hold
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("on_own_connection", [True, False])
+def test_both_containers_finish_under_an_advisory_lock(site, deployment_lock, on_own_connection):
+    with deployment_lock(site.session("SELECT") if on_own_connection else connection):
+        migrate(ColumnAndIndex)
+
+    assert site.indexes() == [True]
+
+
+def test_index_passes_the_snapshot_of_the_lock_holder(site, deployment_lock):
+    holder = site.session("SET idle_in_transaction_session_timeout = '30s'")
+    holder.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_advisory_xact_lock(42)")
+
+    migrate(IndexOnly)
+
+    holder.execute("COMMIT")
+    assert site.indexes() == [True]
+
+
+@pytest.mark.slow
+def test_slow_index_under_an_advisory_lock_stops_with_advice(site, deployment_lock, monkeypatch):
+    monkeypatch.setattr(_index_builds, "BLOCKING_BUILD_MS", 1)
+    site.execute("; ".join([GROW] * 10))
+
+    with (
+        deployment_lock(site.session("SELECT")),
+        pytest.raises(OperationalError, match=r"\(second\).*pg_try_advisory_lock"),
+    ):
+        migrate(ColumnAndIndex)
+    migrate(ColumnAndIndex)
+
+    assert site.indexes() == [True]
+
+
+@pytest.mark.slow
+def test_stuck_build_of_a_killed_migrate_is_replaced(site, deployment_lock):
+    sql = "CREATE INDEX CONCURRENTLY item_share ON item ((100 / n))"
+    with ThreadPoolExecutor(1) as threads, deployment_lock(site.session("SELECT")):
+        orphan = threads.submit(site.session("SELECT").execute, sql)
+        until(lambda: len(site.execute(WAITING).fetchall()) == 2)
+        migrate(IndexOnly)
+
+    assert isinstance(orphan.exception(), psycopg.errors.QueryCanceled)
+    assert site.indexes() == [True]
+
+
+def test_reverse_does_not_wait_for_the_second_container(site, deployment_lock):
+    class Function(migrations.RunSQL):
+        def late_drops(self, schema_editor):
+            return ["DROP FUNCTION one"]
+
+    class NewFunction(OnlineMigration):
+        operations = (Function("CREATE FUNCTION one() RETURNS int RETURN 1", ""),)
+
+    migrate(NewFunction)
+    with deployment_lock(connection):
+        migrate(NewFunction, "unapply")
+
+    assert site.execute("SELECT to_regproc('one')").fetchone() == (None,)

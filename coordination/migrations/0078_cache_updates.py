@@ -7,7 +7,7 @@ from coordination.migrations._online import OnlineMigration
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0075_commit_records")]
+    dependencies = [("coordination", "0077_free_runs")]
     locked_tables = ["concord_cache_dead_letter"]
     operations = [
         AddFieldWhereMissing("cachedeadletter", "is_update", models.BooleanField(db_default=False)),

@@ -17,7 +17,8 @@ SCHEMA = {
     "sqlite": "SELECT name, sql FROM sqlite_master WHERE tbl_name LIKE 'concord%'",
     "postgresql": """
         SELECT proname, md5(prosrc) FROM pg_proc WHERE proname ~ '^concord_'
-        UNION ALL SELECT relname, concat(relnatts, indisvalid)
+        UNION ALL SELECT relname, concat(indisvalid, ARRAY(
+            SELECT attname FROM pg_attribute WHERE attrelid = oid AND NOT attisdropped ORDER BY 1))
         FROM pg_class LEFT JOIN pg_index ON indexrelid = oid WHERE relname ~ '^concord_'""",
 }
 RECORDS = "SELECT app, name FROM django_migrations WHERE app LIKE 'coordination%'"

@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 SMALL_TABLE_BYTES = 256 * 1024
 """An ordinary build on such a table takes milliseconds, and need not wait for a dump."""
-BLOCKING_BUILD_MS = 3_000
+BLOCKING_BUILD_MS = ATTEMPT_MS
 """How long an ordinary build may block writes when an advisory lock prevents a concurrent one."""
 ADVISORY_WAIT_S = 2.0
 """A shorter wait for an advisory lock is taken for the site's ordinary work."""

@@ -52,6 +52,7 @@ from coordination.queues.stores.tables import (
     QueueWaiter,
 )
 from coordination.security.tables import Failure
+from coordination.transactions.endings.records import CommitCount
 from coordination.transactions.observe.records import RollUp, TransactionRecord
 from coordination.transactions.stores.tables import (
     Barrier,
@@ -76,6 +77,7 @@ __all__ = [
     "CacheRecord",
     "CacheRemoval",
     "CacheWatermark",
+    "CommitCount",
     "CommitRecord",
     "ConsensusSeat",
     "Continuation",

@@ -8,6 +8,7 @@ from django.views.generic import RedirectView
 from coordination.admin_base.outage_page import with_outage_page
 
 from .caches import urls as cache_urls
+from .commits import views as commit_views
 from .counters import urls as counter_urls
 from .feed import polling
 from .feed.polled_routes import POLLED_ROUTES, as_polled_route
@@ -37,6 +38,7 @@ _DATABASE_ROUTES = [
     path("login/", DashboardLoginView.as_view(), name="login"),
     path("logout/", DashboardLogoutView.as_view(), name="logout"),
     path("feed.json", polling.poll, name="poll"),
+    path("commit-summary/", commit_views.commit_summary, name="commit-summary"),
     path("workers/", worker_views.workers, name="workers"),
     path("waits/", wait_graph_views.wait_graph, name="waits"),
     path(

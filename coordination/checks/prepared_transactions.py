@@ -16,7 +16,7 @@ from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.doctor import commit_facts
 from coordination.doctor import database as database_probe
-from coordination.doctor.commit_obstacles import POSTGRESQL, DatabaseFacts, Reason
+from coordination.kernel.commit_obstacles import POSTGRESQL, DatabaseFacts, Reason
 
 QUERY_S: Final = 2.0
 

@@ -6,7 +6,7 @@ from typing import Final
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
 from coordination import conf
-from coordination.doctor.commit_obstacles import POSTGRESQL, CommitObstacle, DatabaseFacts, Reason
+from coordination.kernel.commit_obstacles import POSTGRESQL, CommitObstacle, DatabaseFacts, Reason
 from coordination.kernel.server_advice import ENABLE_PREPARE
 from coordination.kernel.settings.values import DATABASE
 from coordination.routers import migrate_advice

@@ -19,7 +19,7 @@ from coordination.checks import shared_commit_messages as messages
 from coordination.checks.capabilities import CAPABILITY_IDS, MissingCapability
 from coordination.checks.registration import TAG, with_settings
 from coordination.doctor import commit_facts
-from coordination.doctor.commit_obstacles import (
+from coordination.kernel.commit_obstacles import (
     CommitObstacle,
     DatabaseFacts,
     Reason,

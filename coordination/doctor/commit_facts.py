@@ -10,8 +10,8 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table
-from coordination.doctor.commit_obstacles import POSTGRESQL, SQLITE, VENDORS, DatabaseFacts
 from coordination.doctor.database import required_tables
+from coordination.kernel.commit_obstacles import POSTGRESQL, SQLITE, VENDORS, DatabaseFacts
 
 
 def from_settings(alias: str) -> DatabaseFacts:

@@ -42,6 +42,8 @@ class Cause(StrEnum):
     """The problem's subject is the database's alias in `DATABASES`."""
     GRANT_MISSING = "grant_missing"
     """The problem's subject is the database's alias in `DATABASES`."""
+    COMMIT_UNSUPPORTED = "commit_unsupported"
+    """A database in ATOMIC_DATABASES cannot share a commit. The subject is its alias."""
     SESSIONS_BLOCKED = "sessions_blocked"
     """The problem's subject is the database's alias in `DATABASES`."""
     KEY_MISSING = "key_missing"

@@ -33,6 +33,7 @@ from coordination.health.probes.key_inspection import KeyInspection
 from coordination.health.probes.layout_inspection import LayoutInspection
 from coordination.health.probes.module_inspection import ModuleInspection
 from coordination.health.probes.schedule_inspection import ScheduleInspection
+from coordination.health.probes.shared_commit_inspection import SharedCommitInspection
 from coordination.health.probes.stall_inspection import StallInspection
 from coordination.health.probes.store_pings import address_of
 from coordination.health.probes.visiting_probe import SharedSessionPool
@@ -56,6 +57,8 @@ def configured_checks() -> list[ServerCheck]:
     inspections = [check.inspection for check in checks]
     databases = [each for each in inspections if isinstance(each, PostgreSQLInspection)]
     checks.append(ServerCheck(None, inspection=CommitInspection(databases)))
+    if len(settings.atomic_databases) > 1:
+        checks.append(ServerCheck(None, inspection=SharedCommitInspection(databases)))
     if application.has_broker():
         broker = BrokerConnection(current_app._get_current_object())  # type: ignore[attr-defined]
         server = ServerUse(cause=Cause.BROKER_UNREACHABLE, address=broker.address)

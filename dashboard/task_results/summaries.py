@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from django.http import QueryDict
@@ -16,19 +16,11 @@ from coordination.django_tasks.operator.last_errors import read_last_errors
 from coordination.django_tasks.operator.recent_runs import recent_runs
 
 from ..database import query_timeout
-from ..lists.controls import ListAddress, sort_header, sort_links
-from ..lists.filters import FilterError
-from ..lists.sorting import SortColumn, SortOrder, parse_sort
+from ..lists.sorting import SortColumn, SortOrder
+from ..lists.summary_options import SummaryOptions
 from ..package import reverse_page
 from .links import list_query
 
-_DEFAULT_RANGE: Final = "24h"
-_RANGES: Final = {
-    "15m": (_("Last 15 minutes"), timedelta(minutes=15)),
-    "1h": (_("Last hour"), timedelta(hours=1)),
-    "24h": (_("Last 24 hours"), timedelta(days=1)),
-    "7d": (_("Last 7 days"), timedelta(days=7)),
-}
 _FIGURES: Final = {
     "failure_rate": _("Failure rate"),
     "failed_attempts": _("Failed attempts"),
@@ -65,27 +57,10 @@ def summary_context(query: QueryDict, backends: TaskBackends) -> dict[str, Any]:
 
     Raises FilterError, QueryTimeoutError or DatabaseError.
     """
-    chosen = query.get("range") or _DEFAULT_RANGE
-    if chosen not in _RANGES:
-        message = _("“{value}” is not a valid {key}. Known: {known}.")
-        raise FilterError(message.format(value=chosen[:40], key="range", known=", ".join(_RANGES)))
-    order = parse_sort(query.get("sort", ""), _SORTS)
-    _label, length = _RANGES[chosen]
-    since = datetime.now(UTC) - length
-    links = sort_links(_address(chosen, order), _SORTS, None)
-    return {
-        "tables": [_table(using, backends, since, order) for using in backends.databases],
-        "order": order.description if order else _("worst first"),
-        "sorts": {link["column"].key: sort_header(link) for link in links},
-        "ranges": [
-            {"label": label, "address": _address(key, order).url(), "current": key == chosen}
-            for key, (label, _length) in _RANGES.items()
-        ],
-    }
-
-
-def _address(range_key: str, order: SortOrder | None) -> ListAddress:
-    return ListAddress(path=f"{reverse_page('task-summary')}?range={range_key}", sort=order)
+    options = SummaryOptions.parse(query, _SORTS)
+    since = datetime.now(UTC) - options.length
+    tables = [_table(using, backends, since, options.order) for using in backends.databases]
+    return options.controls("task-summary") | {"tables": tables}
 
 
 def _table(

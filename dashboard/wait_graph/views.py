@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 from django.views.decorators.http import require_safe
 
+from ..commits.summaries import deadlocked_blocks
 from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness
 from ..format.humanize import number
@@ -28,8 +29,10 @@ _EMPTY_GRAPH = WaitGraphData(
 def wait_graph(request: HttpRequest) -> HttpResponse:
     """Render the page of the wait-for graph, which shows which lock owners block each other."""
     error = ""
+    blocks = []
     try:
         graph = read_wait_graph()
+        blocks = deadlocked_blocks()
     except QueryTimeoutError as timeout:
         graph, error = _EMPTY_GRAPH, str(timeout)
     freshness = read_freshness()
@@ -43,6 +46,7 @@ def wait_graph(request: HttpRequest) -> HttpResponse:
         freshness=freshness,
         graph=graph,
         edges=[(edge, now - (epoch_ms(edge.since) or now)) for edge in graph.edges],
+        deadlocked_blocks=blocks,
         error=error,
         sentence=_("The current state is unknown.") if error else summarize(graph),
     )

@@ -87,6 +87,10 @@ SELECT json_build_object(
     'has_old_branches', EXISTS (SELECT FROM pg_prepared_xacts
         WHERE database = current_database() AND starts_with(gid, '{branch_names.PREFIX}')
             AND prepared < {sql_ago(OLD_BRANCH_MS)}),
+    'prepared_max', current_setting('max_prepared_transactions')::int,
+    'missing_block_tables', ARRAY(
+        SELECT name FROM unnest(ARRAY['concord_barrier', 'concord_witness']) AS name
+        WHERE to_regclass(name) IS NULL),
     'has_marks', to_regclass('concord_store_mark') IS NOT NULL,
     'has_outbox', has_table_privilege(to_regclass('concord_outbox'), 'SELECT')
         AND NOT current_setting('transaction_read_only')::bool
@@ -120,6 +124,8 @@ class PostgreSQLInspection(Inspection):
         self._alias, self._pool, self._is_used = alias, pool, is_used
         self.has_old_branches = False
         """Whether a branch of a block's commit has been prepared for `OLD_BRANCH_MS`."""
+        self.prepared_max: int | None = None
+        self.missing_block_tables: tuple[str, ...] = ()
         self._has_inbox = has_inbox
         self._blockers = BlockerWatch()
         self._vacuum = VacuumWatch(alias)
@@ -140,6 +146,8 @@ class PostgreSQLInspection(Inspection):
         row = self._pool.value(_CATALOGS, watched, deadline_ms=DEADLINE_MS)
         now_ms = clock.time_ms()
         self.has_old_branches = row["has_old_branches"]
+        self.prepared_max = row["prepared_max"]
+        self.missing_block_tables = tuple(row["missing_block_tables"])
         if row["has_outbox"]:
             with suppress(StoreUnavailable):  # such as a column that a pending migration adds
                 rows: Sequence[Any] = self._pool.rows(_OUTBOX, deadline_ms=DEADLINE_MS)

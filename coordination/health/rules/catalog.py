@@ -21,6 +21,7 @@ from coordination.health.rules import (
     queue_problems,
     schedule_problems,
     server_problems,
+    shared_commit_problems,
     stall_problems,
     transaction_problems,
     vacuum_problems,
@@ -31,6 +32,7 @@ from coordination.health.rules.definitions import Ongoing
 RULE_SETS: Final = (
     server_problems.RULES,
     database_problems.RULES,
+    shared_commit_problems.RULES,
     key_problems.RULES,
     process_problems.RULES,
     format_problems.RULES,

@@ -85,6 +85,8 @@ class BlockTransaction:
         self._driver = TransactionDriver(_BlockRules(self._options))
         self._draft = self._driver.draft
         self.gid = self._driver.gid
+        self.is_recorded = False
+        """Whether the coordinator is known to have the transaction."""
         self._databases = databases
         self._written: Written = {}
         self._failure: Exception | None = None
@@ -264,6 +266,7 @@ class BlockTransaction:
         except (*RETRYABLE, OutcomeUnknown) as error:
             self._failure = error
         finally:
+            self.is_recorded = begin is not None and begin.result is not None
             for member in self._written:
                 if not member.was_ended:
                     deadlines.run_cleanup(member.discard)

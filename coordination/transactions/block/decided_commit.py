@@ -54,12 +54,14 @@ def limit_ms(due: float) -> int:
 class DecidedCommit:
     """One such commit. `ending` uses it as it uses a `BlockTransaction`."""
 
-    def __init__(self, gid: str, name: str, *, has_readers: bool) -> None:
+    def __init__(self, gid: str, name: str, *, has_readers: bool, started: float) -> None:
         self.gid = gid
         self.name = name
         self.is_clean = False
         """Whether every database has committed on the block's own session, which is idle now."""
         self._has_readers = has_readers
+        self._started = started
+        self._has_abort_record = False
         self._written: Mapping[BlockDatabase, WriteStatus] = {}
         self._databases: dict[int, BlockDatabase] = {}
         self._names: dict[int, str] = {}
@@ -73,6 +75,13 @@ class DecidedCommit:
     def decider(self) -> BlockDatabase:
         """Return the database whose commit is the decision."""
         return self._databases[DECIDER_SEQ]
+
+    @property
+    def is_recorded(self) -> bool:
+        """Return whether the decider has a record, or gets one when a branch is recovered."""
+        states = self._progress.states.values()
+        may_be_prepared = any(state is not BranchState.ABSENT for state in states)
+        return self._may_have_sent_commit or self._has_abort_record or may_be_prepared
 
     @property
     def pending_databases(self) -> tuple[str, ...]:
@@ -120,6 +129,7 @@ class DecidedCommit:
             members=tuple(members),
             limit_ms=limit_ms(due),
             started_us=clock.time_ns() // 1000,
+            checks_us=int((clock.monotonic() - self._started) * 1e6),
             by=identity(),
             traceparent=spans.traceparent_of(self.gid),
         )
@@ -273,7 +283,7 @@ class DecidedCommit:
 
     def _record_abort(self, sessions: Sessions) -> None:
         with suppress(Obstacle):
-            records.write_abort(sessions, self._details)
+            self._has_abort_record = records.write_abort(sessions, self._details)
 
     def _finish_branches(self, sessions: Sessions) -> None:
         recovery.apply(sessions, self.gid, recovery.branches_of(self._details), self._progress)

@@ -73,7 +73,21 @@ class BlockEnding:
         self._trackers: list[WriteTracker] = []
         self._shared: BlockTransaction | None = None
         self._failed_reader: tuple[str, django.db.Error] | None = None
+        self._decided: DecidedCommit | None = None
+        self._started = clock.monotonic()
         self.is_committed = False
+        self.is_shared: bool | None = None
+        """Whether the commit spans databases or participants. None until it begins."""
+        self.duration_s = 0.0
+        """How long a successful shared commit took, without its hooks."""
+        self.unrecorded_s = 0.0
+        """The part of that time which the transaction's record lacks."""
+
+    @property
+    def is_recorded(self) -> bool:
+        """Return whether the block has become a transaction, which the observer counts."""
+        transaction = self._decided or self._shared
+        return transaction is not None and transaction.is_recorded
 
     def commit(
         self, enlistments: Callable[[], Enlistments], created: BlockTransaction | None
@@ -89,8 +103,10 @@ class BlockEnding:
         has_branches = created is not None and created.has_branches
         used = [member for member in self._members if member.state is JOINED and member.is_used]
         announced = self._announcement(created) if len(used) > 1 and not has_branches else None
+        self.is_shared = len(used) > 1 or has_branches  # in case a deferred constraint fails
         written = _find_written(used, announced, has_branches=has_branches)
         is_alone = len(written) <= 1 and not has_branches
+        self.is_shared = not is_alone
         if not is_alone:
             self._messages.gather(written)
         for member in written:
@@ -99,6 +115,7 @@ class BlockEnding:
         if is_alone:
             self._commit_alone(next(iter(written), self._members[0]))
         elif not has_branches and _commits_in_sequence(written):
+            self.is_shared = False
             _commit_in_sequence(list(written))
             self.is_committed = True
             self._leave(self._members[0])
@@ -106,7 +123,10 @@ class BlockEnding:
             block = enlistments()
             refusals.require_shareable(block.name, written)
             has_readers = len(used) > len(written)
-            block.decided = DecidedCommit(announced.gid, block.name, has_readers=has_readers)
+            block.decided = DecidedCommit(
+                announced.gid, block.name, has_readers=has_readers, started=self._started
+            )
+            self._decided = block.decided
             self._commit_shared(block.decided, self._in_listed_order(written))
         else:
             self._shared = enlistments().transaction()
@@ -177,9 +197,13 @@ class BlockEnding:
         self, transaction: BlockTransaction | DecidedCommit, written: Written
     ) -> None:
         self._clear_limits()
+        checks_s = clock.monotonic() - self._started
         try:
             transaction.commit(written, due=self._due)
             self.is_committed = True
+            self.duration_s = clock.monotonic() - self._started
+            # A decider's record is written before PREPARE, and the coordinator's after the checks.
+            self.unrecorded_s = self.duration_s - checks_s if self._decided else checks_s
         except BaseException as error:
             outcome = self._settle(transaction)
             if outcome is not Outcome.ABORTED:  # an ORM cache must assume that the rows changed

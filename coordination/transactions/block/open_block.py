@@ -5,8 +5,10 @@ that wrap `Atomic` see every database. `levels` keeps them in step, `databases` 
 transaction until its first use, and `ending` commits or rolls back.
 """
 
+import logging
 import math
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from types import FrameType
 from typing import Any
@@ -19,12 +21,17 @@ from coordination import runtime
 from coordination.connections.database_errors import is_transient
 from coordination.connections.django_db import atomic_blocks, patches, testcase, transaction_events
 from coordination.connections.django_db.deadlines import set_block_limit
-from coordination.connections.django_db.errors import as_database_error
+from coordination.connections.django_db.errors import DeadlockDetected, as_database_error
 from coordination.connections.django_db.patches import AtomicMethods
 from coordination.connections.django_db.transaction_events import OutboxWrite
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.runtime import clock, deadlines
-from coordination.transactions.block import deadlock_check, labels, listed_databases
+from coordination.transactions.block import (
+    deadlock_check,
+    labels,
+    listed_databases,
+    unrecorded_endings,
+)
 from coordination.transactions.block.databases import BlockDatabase, exception_info
 from coordination.transactions.block.ending import BlockEnding, cleanup_due
 from coordination.transactions.block.handle import AtomicTransaction, enlistments_of
@@ -34,7 +41,11 @@ from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.block.visibility import Visibility
 from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX
 from coordination.transactions.client.stray_writes import WriteWatch
+from coordination.transactions.core.endings import EndingCount
+from coordination.transactions.endings import error_lines, reporter
 from coordination.transactions.errors import aborted_error
+
+logger = logging.getLogger(__name__)
 
 # SET takes no snapshot, so the project can still choose an isolation level.
 _LIMIT_IDLE_TIME = "SET LOCAL idle_in_transaction_session_timeout = %s"
@@ -90,6 +101,7 @@ class OpenBlock:
         self.databases = self._levels.members
         self._handle: AtomicTransaction | None = None
         self._is_open = True
+        self._deadlock = ""
         patches.before_each_statement(_watch_statement)
         patches.after_each_error(_note_error)
 
@@ -266,11 +278,18 @@ class OpenBlock:
         set_block_limit(
             member.connection,
             self._deadline_s + deadlines.CLEANUP_S,
-            partial(deadlock_check.check, member, self.databases.values()),
+            partial(self._check_deadlock, member),
             until=self._due,
             overrides=self._is_explicit,
             while_busy=partial(self._while_busy, member),
         )
+
+    def _check_deadlock(self, waiting: BlockDatabase) -> None:
+        try:
+            deadlock_check.check(waiting, self.databases.values())
+        except DeadlockDetected as error:
+            self._deadlock = error_lines.of_exception(error)
+            raise
 
     def _stray_write_warning(self, using: str) -> str | None:
         if not self._is_open or using in self.databases:
@@ -353,9 +372,27 @@ class OpenBlock:
         ending.commit(lambda: enlistments_of(self.handle), created)
 
     def _close(self, ending: BlockEnding, error: BaseException | None) -> None:
-        self._origin = None
-        self._joined.clear()
-        ending.close(error)
+        try:
+            count = self._unrecorded_ending(ending, error)
+        finally:
+            self._origin = None
+            self._joined.clear()
+            ending.close(error)
+        if count is not None:
+            reporter.report(count)
+
+    def _unrecorded_ending(
+        self, ending: BlockEnding, error: BaseException | None
+    ) -> EndingCount | None:
+        try:
+            count = unrecorded_endings.find(self._levels, ending, error, deadlock=self._deadlock)
+            if count is not None and reporter.is_enabled():
+                return replace(count, name=self.name)
+        except Exception:
+            if error is None:  # a signal handler's exception must not be lost
+                raise
+            logger.warning("A failed commit could not be counted.", exc_info=True)
+        return None
 
 
 def _watch_statement(connection: Any, sql: object) -> None:

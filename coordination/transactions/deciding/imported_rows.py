@@ -112,7 +112,7 @@ def _row(commit: EndedCommit) -> dict[str, Any]:
         "reason": details.reason,
         "actor": details.by,
         "heuristic": commit.state.heuristic,
-        "created_at": us_to_iso(begun_us),
+        "created_at": us_to_iso(begun_us - details.checks_us),
         "deadline_at": us_to_iso(begun_us + details.limit_ms * 1000),
         "decided_at": us_to_iso(commit.decided_us),
         "branches": [plan | result for plan, result in zip(plans, _results(commit), strict=True)],

@@ -62,6 +62,8 @@ class CommitDetails:
     """In the order of their `seq`, from 1. An abort by recovery may know only the first ones."""
     limit_ms: int
     started_us: int
+    checks_us: int = 0
+    """How long the deferred constraints and triggers took, before `started_us`."""
     by: str
     reason: str = ""
     traceparent: str = ""
@@ -74,6 +76,7 @@ class CommitDetails:
             "members": members,
             "limit_ms": self.limit_ms,
             "started_us": self.started_us,
+            "checks_us": self.checks_us,
             "by": self.by,
             "reason": self.reason,
             "traceparent": self.traceparent,
@@ -94,6 +97,7 @@ class CommitDetails:
             members=tuple(members),
             limit_ms=stored["limit_ms"],
             started_us=stored["started_us"],
+            checks_us=stored.get("checks_us", 0),
             by=stored["by"],
             reason=stored.get("reason", ""),
             traceparent=stored.get("traceparent", ""),
@@ -192,20 +196,24 @@ def identity_of(sessions: Sessions, using: str) -> str:
     return _require_primary(sessions, using, about[0])[0]
 
 
-def write_abort(sessions: Sessions, commit: CommitDetails) -> None:
-    """Write an abort, unless there is a decision, or the caller's transaction is still open."""
+def write_abort(sessions: Sessions, commit: CommitDetails) -> bool:
+    """Write an abort, unless there is a decision, or the caller's transaction is still open.
+
+    Return whether it was written.
+    """
     decider = commit.members[0]
     key = key_of(commit.gid, DECIDER_SEQ)
     # The lock comes first, so that the insert's snapshot has all that its last holder committed.
-    sessions.query(
+    *_, inserted = sessions.query(
         decider.alias,
         f"""SELECT set_config('concord.may_abort', (
             pg_try_advisory_xact_lock({caller_lock(commit.gid, decider.alias)})
             AND {IDENTITY} = '{decider.identity}')::text, true), {MAKE_DURABLE};
         {_INSERT} SELECT '{key}', 'aborted', {ascii_literal(commit.to_json())}, clock_timestamp()
         WHERE current_setting('concord.may_abort') = 'true' AND NOT EXISTS ({_READ.format(key=key)})
-        ON CONFLICT DO NOTHING""",
+        ON CONFLICT DO NOTHING RETURNING 1""",
     )
+    return bool(inserted)
 
 
 def flush(sessions: Sessions, gid: str, seq: int, using: str) -> bool:

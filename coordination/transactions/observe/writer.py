@@ -17,8 +17,9 @@ from coordination.observing import interventions, metric_totals
 from coordination.observing.interventions import intervention
 from coordination.observing.projections import RecordKeys
 from coordination.observing.storage import record_moves
+from coordination.transactions.endings import statements as count_statements
+from coordination.transactions.observe import ending_counts, rollups
 from coordination.transactions.observe import projection as transaction_record
-from coordination.transactions.observe import rollups
 from coordination.transactions.observe.projection import COLUMNS, TIMES, ProjectedTransaction
 from coordination.transactions.observe.records import TransactionRecord
 
@@ -67,6 +68,7 @@ CLEAR = (
     *record_moves.clear(TransactionRecord.packing),
     Statement("DELETE FROM concord_rollup"),
     Statement("DELETE FROM concord_total WHERE starts_with(name, %s)", (TOTALS,)),
+    count_statements.CLEAR_OBSERVED,
     interventions.clear("transaction"),
 )
 
@@ -105,8 +107,8 @@ class TransactionProjection:
         return list(CLEAR)
 
     def prune(self) -> list[Statement]:
-        """Return the SQL statement that deletes transaction statistics older than `ROLLUP_DAYS`."""
-        return [Statement(PRUNE, (ROLLUP_DAYS,))]
+        """Return the SQL statements that delete the expired statistics."""
+        return [Statement(PRUNE, (ROLLUP_DAYS,)), count_statements.PRUNE_IF_POSSIBLE]
 
 
 class TransactionBatch:
@@ -149,6 +151,8 @@ class TransactionBatch:
             statements.append(
                 metric_totals.increment({TOTALS + name: sums[name] for name in _SUMS})
             )
+        if counts := ending_counts.count(self._applied):
+            statements += count_statements.add_observed(counts)
         operator_actions = [
             _intervention(event) for event, _ in self._applied if event.kind == OPERATOR_EVENT
         ]

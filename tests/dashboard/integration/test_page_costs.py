@@ -39,6 +39,9 @@ EXTRA_ROWS_MAX = (LARGE - SMALL) // 2
 """A scan of one table's copies reads at least twice as many more. A changed plan reads fewer."""
 SHRUNK = 5
 LIMIT_NAME = re.compile(r"\w*(_ROWS|COUNT_MAX|_SCANNED|MARKERS_MAX|RECENT_INCIDENTS)")
+READERS = re.compile(
+    r"dashboard\.|coordination\.(admin_base|django_tasks\.operator|transactions\.endings)"
+)
 WITHOUT_QUERIES = {"asset", "favicon", "lab", "login"}
 SEARCHES = {"find", "palette"}
 
@@ -60,7 +63,7 @@ def undefined():
 def _small_limits(monkeypatch):
     """Make every page, window and cap on counts smaller than the small site."""
     for module_name, module in list(sys.modules.items()):
-        if re.match(r"dashboard\.|coordination\.(admin_base|django_tasks\.operator)", module_name):
+        if READERS.match(module_name):
             for key in filter(LIMIT_NAME.fullmatch, list(vars(module))):
                 if isinstance(getattr(module, key), int):
                     monkeypatch.setattr(module, key, SHRUNK)

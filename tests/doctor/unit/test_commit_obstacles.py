@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordination.doctor.commit_obstacles import DatabaseFacts, find_obstacles
+from coordination.kernel.commit_obstacles import DatabaseFacts, find_obstacles
 
 KINDS = {
     "ready": {"prepared_max": 64},

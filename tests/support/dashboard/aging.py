@@ -15,6 +15,7 @@ _GROWING = {
     "concord_transaction": ("ended_at IS NOT NULL", "gid"),
     "concord_branch": ("true", "transaction_id"),
     "concord_transaction_record": ("ended_at IS NOT NULL", "gid"),
+    "concord_commit_count": ("true", "name"),
     "concord_lock_record": (f"name = '{NAME}'", "key name"),
     "concord_lock_grant": (f"key LIKE '%{NAME}'", "key"),
     "concord_counter_record": (f"name = '{NAME}'", "key name counter"),

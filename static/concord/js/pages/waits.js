@@ -135,7 +135,7 @@ function Deadlocks() {
   const rows = graph.value.deadlocks;
   document.getElementById("deadlock-count").textContent = t("{count} detected recently", { count: rows.length });
   return html`<table class="t ph2 waits"><caption class="vh">${t("Detected deadlocks, newest first")}</caption><thead><tr><th scope="col">${t("Detected")}</th><th scope="col">${t("Cycle")}</th><th scope="col" class="cut">${t("Locks")}</th><th scope="col">${t("Victim")}</th><th scope="col">${t("Rule")}</th><th scope="col" class="r">${t("Duration")}</th></tr></thead>
-    <tbody>${rows.length === 0 ? html`<tr><td class="pm dim">${t("none detected")}</td><td></td><td></td><td></td><td></td><td></td></tr>` : rows.map((row) => html`<tr key=${`${row.at}${row.victim}`}>
+    <tbody>${rows.length === 0 ? html`<tr><td class="pm dim">${t("none among locks")}</td><td></td><td></td><td></td><td></td><td></td></tr>` : rows.map((row) => html`<tr key=${`${row.at}${row.victim}`}>
       <td class="pa mono"><${Time} ms=${row.at} format="auto" /></td><td class="pm main mono" title=${row.contexts.join(" → ")}>${row.owners.join(" → ")}</td>
       <td class="cut mono">${row.keys.map(keyName).join(", ")}</td><td class="ps mono" title=${row.victim}>${row.victim_owner}</td><td>${RULES[row.rule] ?? row.rule}</td>
       <td class="r pb mono">${row.lasted === null ? "" : span(row.lasted)}</td></tr>`)}</tbody></table>`;

@@ -1,0 +1,1 @@
+"""Counts of how commits ended, by name and error, for the dashboard and for health."""

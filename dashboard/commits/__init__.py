@@ -1,0 +1,1 @@
+"""The summary of commits by name."""

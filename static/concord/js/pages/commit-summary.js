@@ -1,0 +1,2 @@
+// The summary of commits by name. It is not updated live.
+import "../shell.js";

@@ -38,6 +38,7 @@ class Invoice(models.Model):
 
     message_id = models.CharField(primary_key=True, max_length=64)
     order = models.ForeignKey(Order, on_delete=models.PROTECT)
+    is_booked = models.BooleanField(db_default=False)
 
     def __str__(self) -> str:
         return f"invoice for order {self.order_id}"

@@ -1,4 +1,4 @@
-"""Settings of the shop's consumer, the only process of the shop that needs Concord."""
+"""Settings of the shop's consumer, which needs Concord."""
 
 from shop import settings as shop
 

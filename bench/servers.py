@@ -14,6 +14,7 @@ from config.servers.server_types import SERVER_TYPES
 _PROFILE = {
     "DEBUG": "0",
     "DEMO": "1",
+    "DEMO_ATOMIC": "0",
     "DJANGO_SETTINGS_MODULE": "bench.settings",
     "HTTPS": "0",
     "LOG_JSON": "0",

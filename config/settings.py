@@ -41,6 +41,8 @@ CSRF_TRUSTED_ORIGINS = ORIGINS
 DEMO = env.bool("DEMO", default=False)
 # The demo's staged mishaps, and its write-back cache, consumer and tasks, which need processes.
 DEMO_SCENES = DEMO and env.bool("DEMO_SCENES", default=False)
+# The demo's transfers in plain `atomic()`, and the card on the Overview that kills one.
+DEMO_ATOMIC = DEMO and env.bool("DEMO_ATOMIC", default=False)
 
 # --- Security: the defaults assume HTTPS; `make up` and the tests set HTTPS=0 ---
 
@@ -120,10 +122,13 @@ MIDDLEWARE = [
 ]
 ROOT_URLCONF = "config.urls"
 ASGI_APPLICATION = "config.asgi.application"
+_template_folders = [BASE_DIR / "templates"]
+if DEMO_ATOMIC:
+    _template_folders.insert(0, BASE_DIR / "examples" / "bank" / "crash" / "templates")
 TEMPLATES = [
     {
         "BACKEND": "django.template.backends.django.DjangoTemplates",
-        "DIRS": [BASE_DIR / "templates"],
+        "DIRS": _template_folders,
         "APP_DIRS": True,
         "OPTIONS": {
             "context_processors": [
@@ -227,6 +232,8 @@ COORDINATION: dict[str, Any] = {
     # The demo's participants run in workers. Participants not listed here run in the caller.
     "PARTICIPANTS": [("bank.*", NODE)],
 }
+if DEMO_ATOMIC:
+    COORDINATION["ATOMIC_DATABASES"] = ["default", "bank_a", "bank_b"]
 if ZOOKEEPER_HOSTS := env.str("ZOOKEEPER_HOSTS", default=""):
     COORDINATION["STORES"]["zookeeper"] = {"BACKEND": "zookeeper", "LOCATION": ZOOKEEPER_HOSTS}
 if METRICS_TOKEN := env.str("METRICS_TOKEN", default=""):
@@ -241,7 +248,7 @@ if _keys := keys_from("AUDIT_KEYS"):
     COORDINATION["AUDIT_KEYS"] = _keys
 if env.bool("READ_ONLY", default=False):
     COORDINATION["READ_ONLY"] = True
-# Named crash points, used only by the fault tests.
+# Named crash points, used only by the fault tests and by the transfer that the demo kills.
 if env.bool("FAILPOINTS", default=False):
     COORDINATION["FAILPOINTS"] = True
 

@@ -65,7 +65,7 @@ DOMAINS: Final = (
         ),
     ),
     Domain("coordination", "djangojs", ("static/concord/js/**/*.js",)),
-    Domain("examples/bank", "django", ("examples/bank/*.py",)),
+    Domain("examples/bank", "django", ("examples/bank/**/*.py", "examples/bank/**/*.html")),
 )
 
 

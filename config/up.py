@@ -93,6 +93,7 @@ def _local_profile(port: int) -> dict[str, str]:
     profile = {
         "DJANGO_SETTINGS_MODULE": "config.settings",
         "DEMO": "1",
+        "DEMO_ATOMIC": "1",
         "DEMO_SCENES": "1",
         "HTTPS": "0",
         "LOG_JSON": "0",

@@ -1,5 +1,6 @@
 """The project's URL configuration."""
 
+from django.conf import settings
 from django.contrib import admin
 from django.urls import include, path
 
@@ -12,3 +13,5 @@ urlpatterns = [
     path("admin/", admin.site.urls),
     path("", include("dashboard.urls")),
 ]
+if getattr(settings, "DEMO_ATOMIC", False):
+    urlpatterns.append(path("demo/", include("examples.bank.crash.urls")))

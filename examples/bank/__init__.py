@@ -19,7 +19,9 @@ both databases, always equals the number of accounts times the opening balance.
 | SendPayment      | checking - cents                       | peer's checking + cents             |
 
 A check larger than savings + checking costs a fee, as in SmallBank. Beyond the overdraft limit the
-participant votes no, as it does for any other operation with insufficient funds.
+bank declines it, like any other operation with insufficient funds.
+
+`transfers` runs these operations in plain `atomic()`, and `participants` in Celery workers.
 
 Source: M. Alomari, M. Cahill, A. Fekete, U. Röhm, "The Cost of Serializability on Platforms That
 Use Snapshot Isolation", ICDE 2008; H-Store's SmallBank (weights and operations).

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+from django.conf import settings
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BankDatabase:
@@ -20,6 +22,11 @@ DRAWERS = 16
 def database_of(account: int) -> BankDatabase:
     """Return the account's database: `bank_a` for even numbers and `bank_b` for odd ones."""
     return DATABASES[account % 2]
+
+
+def atomic_spans_both() -> bool:
+    """Return whether a plain `atomic()` covers both databases."""
+    return {"default", *ALIASES} <= set(settings.COORDINATION.get("ATOMIC_DATABASES", ()))
 
 
 def other_database(database: BankDatabase) -> BankDatabase:

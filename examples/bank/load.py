@@ -18,7 +18,9 @@ from django.db import InterfaceError, OperationalError, connections
 
 from coordination import distributed_transaction, exceptions
 from coordination.transactions.api import DistributedTransaction
-from examples.bank.databases import database_of
+from examples.bank import transfers
+from examples.bank.books import DeclinedError
+from examples.bank.databases import atomic_spans_both, database_of
 from examples.bank.latencies import Latencies
 from examples.bank.models import Account
 from examples.bank.statistics import LoadResult, LoadSample, LoadStatistics
@@ -31,10 +33,15 @@ LATE_S_MAX = 1.0
 BACKOFF_S_MIN = 0.05
 BACKOFF_S_MAX = 1.0
 REASONS_MAX = 100
+ATOMIC_SHARE = 0.8
+"""The share of transactions that use plain `atomic()`, if that covers both databases."""
 
 
 class Load:
     """Threads that start `rate` transactions per second until stopped.
+
+    With `ATOMIC_DATABASES`, most use plain `atomic()`. The rest use participants, and only those
+    have a gid in their sample and follow `wait` and `deadline`.
 
     Args:
         rate: transactions started per second. Throughput also depends on `threads`, because each
@@ -70,6 +77,7 @@ class Load:
         self._wait = wait
         self._deadline = deadline
         self._on_sample = on_sample
+        self._atomic_share = ATOMIC_SHARE if atomic_spans_both() else 0.0
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._next_index = 0
@@ -153,15 +161,18 @@ class Load:
             yield index, due_at
 
     def _start_transaction(self, index: int, due_at: float) -> LoadResult:
-        choice = choose(Random(f"{self._seed}:{index}"), accounts=self._accounts)
-        tx = distributed_transaction(
-            f"bank.{choice.operation}", deadline=self._deadline, wait=self._wait
-        )
+        random = Random(f"{self._seed}:{index}")
+        choice = choose(random, accounts=self._accounts)
+        tx = None
+        if random.random() >= self._atomic_share:
+            tx = distributed_transaction(
+                f"bank.{choice.operation}", deadline=self._deadline, wait=self._wait
+            )
         result, reason = self._run(tx, choice)
         sample = LoadSample(
             index=index,
             operation=choice.operation,
-            gid=tx.gid,
+            gid=None if tx is None else tx.gid,
             result=result,
             reason=reason,
             latency_ms=(time.monotonic() - due_at) * 1000,
@@ -178,14 +189,19 @@ class Load:
         return result
 
     def _run(
-        self, tx: DistributedTransaction, choice: TransactionChoice
+        self, tx: DistributedTransaction | None, choice: TransactionChoice
     ) -> tuple[LoadResult, str | None]:
         try:
+            if tx is None:
+                transfers.run(choice)
+                return LoadResult.COMMITTED, None
             branches = legs(choice, _read_holdings(choice))
             with tx:
                 for leg in branches:
                     arguments: dict[str, Any] = dict(leg.arguments)
                     tx.enlist(leg.participant, **arguments)
+        except DeclinedError as declined:
+            return LoadResult.ABORTED, str(declined)
         except exceptions.TransactionAborted as aborted:
             return LoadResult.ABORTED, aborted.reason or "aborted"
         except exceptions.OutcomeUnknown:

@@ -42,6 +42,7 @@ def pytest_load_initial_conftests(
         DEBUG="0", DEMO="1", HTTPS="0", SECRET_KEY="only-for-tests", STATIC_MANIFEST="0"
     )
     os.environ.pop("CONCORD_FAILPOINTS_DIR", None)
+    os.environ.pop("DEMO_ATOMIC", None)
     if "TMPDIR" not in os.environ and _has_room(_MEMORY):
         os.environ["TMPDIR"] = tempfile.tempdir = str(_MEMORY)
     if _need_servers(early_config):

@@ -27,6 +27,10 @@ SCENES = {
     "/transactions/?q=name:bank.card state:in_doubt": "bank.card.register",
     "/transactions/?q=name:bank.card state:committed": "2 of 2",
 }
+KILLS = {
+    "Kill between the two commits": "Concord finished the commit",
+    "Kill before the first commit": "Concord rolled the transfer back",
+}
 
 
 def test_demo_shows_every_scene_and_stays_healthy(up, browser):
@@ -44,6 +48,10 @@ def test_demo_shows_every_scene_and_stays_healthy(up, browser):
                 return text in page.request.get(address).text()
 
             until(is_shown, f"{address} shows {text}", within_s=WITHIN_S)
+
+    for button, text in KILLS.items():
+        page.get_by_role("button", name=button).click()
+        expect(page.locator("#drill")).to_contain_text(text, timeout=60_000)
 
     expect(page.locator("h1")).to_have_attribute("data-health", "ok")
     assert page.request.get("/incidents/?format=json").json()["rows"] == []

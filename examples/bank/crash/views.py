@@ -1,0 +1,55 @@
+"""The endpoint behind the demo's card on the Overview."""
+
+import threading
+from copy import copy
+from http import HTTPStatus
+
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import render
+from django.views.decorators.cache import never_cache
+from django.views.decorators.http import require_http_methods
+
+from coordination.admin_base.access import missing_permission, refusal_cause
+from coordination.audit.actions import Action
+from coordination.audit.permissions import VIEW_DASHBOARD
+from coordination.translatable import Text
+from examples.bank.crash.drill import FAILPOINTS, Drill
+
+
+class DrillRunner:
+    """Runs one drill at a time. `make up` has one web process, so all visitors see that drill."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.latest: Drill | None = None
+
+    def start(self, failpoint: str) -> None:
+        """Start a drill in the background, unless one is running."""
+        with self._lock:
+            if self.latest is None or self.latest.is_over:
+                self.latest = Drill(failpoint=failpoint)
+                threading.Thread(target=self.latest.run, name="drill", daemon=True).start()
+
+
+runner = DrillRunner()
+
+
+@never_cache
+@require_http_methods(["GET", "POST"])
+def crash(request: HttpRequest) -> HttpResponse:
+    """Render the latest drill as a part of the card. A POST starts a new drill first."""
+    if not VIEW_DASHBOARD.is_held_by(request.user):
+        return _error(missing_permission(VIEW_DASHBOARD), HTTPStatus.FORBIDDEN)
+    if request.method == "POST":
+        if cause := refusal_cause(request.user, Action.RESOLVE_TRANSACTION):
+            return _error(cause, HTTPStatus.FORBIDDEN)
+        when = request.POST.get("when", "")
+        if when not in FAILPOINTS:
+            return _error(f"when={when!r}: choose 'between' or 'before'", HTTPStatus.BAD_REQUEST)
+        runner.start(FAILPOINTS[when])
+    # The drill must not advance while the template reads it.
+    return render(request, "bank/drill.html", {"drill": copy(runner.latest)})
+
+
+def _error(message: Text, status: HTTPStatus) -> HttpResponse:
+    return HttpResponse(str(message), content_type="text/plain; charset=utf-8", status=status)

@@ -1,0 +1,103 @@
+"""A visitor of the demo kills a transfer in its commit, and sees the balances recover."""
+
+from copy import deepcopy
+
+import psutil
+import pytest
+from django.contrib.auth.models import Permission
+from django.db.transaction import atomic
+from django.urls import include, path
+
+from examples.bank.books import Books
+from examples.bank.crash import views
+from examples.bank.crash.drill import Balances
+from examples.bank.databases import ALIASES, DATABASES
+from examples.bank.seed_data import VISITOR_ACCOUNTS, seed
+from examples.bank.totals import settled_total, total
+from tests.support.transactions.block.writes import list_databases
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=True)
+
+URL = "/demo/crash"
+OPENING = Balances(50_000, 50_000)
+
+
+class Routes:
+    urlpatterns = [
+        path("demo/", include("examples.bank.crash.urls")),
+        path("", include("config.urls")),
+    ]
+
+
+@pytest.fixture(autouse=True)
+def _demo(settings, monkeypatch, process_environment):
+    list_databases(settings, "default", *ALIASES)
+    templates = deepcopy(settings.TEMPLATES)
+    templates[0]["DIRS"].insert(0, settings.BASE_DIR / "examples/bank/crash/templates")
+    settings.TEMPLATES = templates
+    settings.ROOT_URLCONF = Routes
+    monkeypatch.setattr(views, "runner", views.DrillRunner())
+    for name, value in (process_environment | {"DEMO_ATOMIC": "1"}).items():
+        monkeypatch.setenv(name, value)
+
+
+def final_text(client):
+    until(lambda: views.runner.latest.is_over, "the drill is over", within_s=60)
+    return client.get(URL).text
+
+
+@pytest.mark.slow
+@pytest.mark.core(1)
+@pytest.mark.parametrize(
+    ("when", "at_kill", "at_end", "text"),
+    [
+        ("between", Balances(40_000, 50_000), Balances(40_000, 60_000), "finished the commit"),
+        ("before", OPENING, OPENING, "rolled the transfer back"),
+    ],
+)
+def test_killed_transfer_is_recovered(admin_client, when, at_kill, at_end, text):
+    seed(2)
+    admin_client.post(URL, {"when": when})
+    drill = views.runner.latest
+    assert until(lambda: drill.at_kill or drill.error, within_s=60) == at_kill
+    assert not psutil.pid_exists(drill.pid)
+    assert total().in_flight == OPENING.total - at_kill.total
+    assert "Waiting for Concord" in admin_client.post(URL, {"when": when}).text
+
+    with atomic():  # A statement that waits for the locked row gets the commit finished.
+        Books(DATABASES[1]).lock(VISITOR_ACCOUNTS[1])
+
+    assert text in final_text(admin_client)
+    assert drill.at_end == at_end
+    assert settled_total().conserved
+
+
+def test_click_before_the_accounts_are_open_says_so(admin_client):
+    admin_client.post(URL, {"when": "between"})
+
+    assert "not open yet" in final_text(admin_client)
+
+
+@pytest.mark.slow
+def test_process_that_exits_early_is_not_reported_as_killed(admin_client, monkeypatch):
+    seed(2)
+    monkeypatch.setenv("DEMO_ATOMIC", "0")
+    admin_client.post(URL, {"when": "between"})
+
+    assert "did not reach its commit" in final_text(admin_client)
+    assert views.runner.latest.at_kill is None
+
+
+def test_refused_requests_start_no_drill(client, admin_client, django_user_model, settings):
+    assert client.get(URL).status_code == 403
+    viewer = django_user_model.objects.create(username="viewer")
+    viewer.user_permissions.add(Permission.objects.get(codename="view_dashboard"))
+    client.force_login(viewer)
+    assert client.get(URL).status_code == 200
+    assert client.post(URL, {"when": "between"}).status_code == 403
+    assert admin_client.post(URL, {"when": "later"}).status_code == 400
+    settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
+    assert admin_client.post(URL, {"when": "between"}).status_code == 403
+
+    assert views.runner.latest is None

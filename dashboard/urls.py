@@ -25,13 +25,14 @@ from .task_results import urls as task_result_urls
 from .transactions import urls as transaction_urls
 from .verdicts import views as verdict_views
 from .wait_graph import views as wait_graph_views
-from .web import assets, favicon, languages
+from .web import assets, favicon, languages, request_log
 from .web.login import DashboardLoginView, DashboardLogoutView
 from .web.rendering import render_outage
 from .web.requirements import with_requirements_page
 from .workers import views as worker_views
 
 app_name = PACKAGE
+request_log.omit_routes({"asset", "favicon", *POLLED_ROUTES})
 
 _DATABASE_ROUTES = [
     path("", overview_views.overview, name="overview"),

@@ -109,6 +109,16 @@ class RunPlan:
 
     processes: tuple[ProcessSpec, ...]
     skipped: Mapping[str, str]
+    unused: tuple[Role, ...]
+    """The skipped roles that the options or the settings do not call for."""
+
+    def summarize(self) -> list[str]:
+        """Like `describe`, with one line for all unused roles."""
+        mistakes = {name: why for name, why in self.skipped.items() if name not in self.unused}
+        lines = replace(self, skipped=mistakes).describe()
+        if self.unused:
+            lines.append(f"unused roles: {', '.join(self.unused)} (--dry-run shows why)")
+        return lines
 
     def describe(self) -> list[str]:
         """Return the plan as lines of text: each process's purpose, or why it is not started."""
@@ -183,13 +193,14 @@ def plan(
     sizes |= concurrency or {}
     processes: list[ProcessSpec] = []
     skipped: dict[str, str] = {}
+    unused: dict[Role, str] = {}
     for role in Role:
         if only and role not in only:
-            skipped[role] = "not in --only"
+            unused[role] = "not in --only"
         elif role in excluded:
-            skipped[role] = "in --except"
+            unused[role] = "in --except"
         elif (reason := why_not_needed(role, facts)) is not None:
-            skipped[role] = reason
+            unused[role] = reason
         elif role in QUEUE_SUFFIXES:
             worker = _celery_worker(role, facts, instance, sizes[role], extra_queues)
             is_unused = not only and _is_unused(role, facts, extra_queues)
@@ -206,7 +217,8 @@ def plan(
         else:
             processes.append(ProcessSpec(name=role, role=role, arguments=(role,)))
     skipped |= {f"module {found.module}": found.reason for found in skipped_modules}
-    return RunPlan(processes=tuple(processes), skipped=skipped)
+    skipped = {str(role): why for role, why in unused.items()} | skipped
+    return RunPlan(processes=tuple(processes), skipped=skipped, unused=tuple(unused))
 
 
 def _is_unused(role: Role, facts: ProjectFacts, extra_queues: Sequence[str]) -> bool:

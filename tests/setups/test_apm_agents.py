@@ -56,5 +56,5 @@ def test_every_role(project):
         output = supervisor.output
         assert supervisor.stop() == 0
 
-    for sign_of_failure in ("not started", "exited", "Traceback"):
+    for sign_of_failure in ("not started", "unused roles", "exited", "Traceback"):
         assert sign_of_failure not in output, output

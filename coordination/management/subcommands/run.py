@@ -160,7 +160,7 @@ def handle(options: Mapping[str, Any]) -> int:
         return 0
     names = [each.name for each in plan.processes]
     with closing(LogRelay(names, prefix=not options["no_prefix"])) as logs:
-        for line in plan.describe():
+        for line in plan.summarize():
             logs.log(line)
         for warning in startup_warnings():
             logs.log(f"WARNING: ({warning.id}) {warning.msg} {warning.hint}")

@@ -87,7 +87,8 @@ def test_without_a_broker_transactions_of_killed_callers_are_recovered(make_proj
         assert running.stop() == 0, running.output
 
     assert [ledger.amount(using) for using in ALIASES] == [101, 95, 104]
-    assert "prepare  not started: Celery has no broker" in running.output
+    assert "unused roles: prepare, finish, call" in running.output
+    assert "not started" not in running.output
     assert "Could not" not in running.output
     assert not project.tried_default_broker
 

@@ -14,6 +14,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 from coordination import conf
+from coordination.connections.database_errors import is_refusal
 from coordination.connections.postgresql.pooler_detection import (
     is_transaction_pooler,
     mixes_prepared_statements,
@@ -131,13 +132,23 @@ def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Prob
     except DatabaseError as error:
         # psycopg's message spans several lines.
         reason = " ".join(str(error).split())
-        message = Warning(
-            f"The database {alias!r} {failure_phrase(reason)}: {reason}",
-            hint=failure_hint(reason, "the database", "its entry in DATABASES"),
-            id="concord.W120",
-        )
+        message = _connection_warning(alias, reason, is_full=is_refusal(error))
         return Probe(name=name, answered=False, detail=reason, messages=(message,))
     return Probe(name=name, answered=True, detail=detail, messages=tuple(messages))
+
+
+def _connection_warning(alias: str, reason: str, *, is_full: bool) -> CheckMessage:
+    if is_full:
+        phrase = "is running, but its connections are full"
+        hint = (
+            "Restart the web server to free connections, then run `manage.py concord resolve`: "
+            "requests may be waiting for the rows of an unfinished transaction. If it lists none, "
+            "raise max_connections or the limit that the error names, or use a connection pool."
+        )
+    else:
+        phrase = failure_phrase(reason)
+        hint = failure_hint(reason, "the database", "its entry in DATABASES")
+    return Warning(f"The database {alias!r} {phrase}: {reason}", hint=hint, id="concord.W120")
 
 
 def _check_postgresql(

@@ -141,7 +141,10 @@ def _problem_json(problem: Problem) -> dict[str, Any]:
 def _summary(findings: DoctorFindings) -> str:
     if not findings.is_good:
         return "Problems found: see the lines marked BAD."
-    if findings.messages or (findings.health is not None and findings.health.problems):
+    if findings.health is not None and findings.health.problems:
+        status = findings.health.status
+        return f"Health is {status}: see the lines marked {_STATUS_LABELS[status]}."
+    if findings.messages:
         return "No errors, but there are warnings."
     if any(probe.finding is not ProbeFinding.PRESENT for probe in findings.probes):
         return "No errors, but not every background process is known to be running."

@@ -74,3 +74,18 @@ def test_ordinary_role_sees_each_limit_and_other_roles(unconfigured, monkeypatch
         "role": (40, 1, 0),
     }
     assert "consume: 60, web at WEB_CONCURRENCY=8: 24). The database 'default' allows 40" in report
+
+
+@pytest.mark.slow
+def test_full_server_is_not_taken_for_a_stopped_one(unconfigured, tmp_path):
+    project = UserProject(tmp_path, f"DATABASES = {{'default': {unconfigured.database!r}}}", {}, {})
+    with unconfigured.connect(user="admin") as superuser:
+        superuser.execute("ALTER ROLE concord CONNECTION LIMIT 0")
+        try:
+            doctor = project.manage("concord", "doctor")
+        finally:
+            superuser.execute("ALTER ROLE concord CONNECTION LIMIT -1")
+
+    assert doctor.returncode == 1
+    assert "'default' is running, but its connections are full" in doctor.stdout
+    assert "Check that the database is running" not in doctor.stdout

@@ -347,7 +347,7 @@ def test_doctor_lists_healthy_servers_and_mentions_warnings() -> None:
     assert re.search(r"good  database default  PostgreSQL [1-9]\d", done.stdout)
     # These databases have no tables, because the tests migrate separate ones.
     assert "warn  concord.W123" in done.stdout
-    assert done.stdout.endswith("No errors, but there are warnings.\n")
+    assert done.stdout.endswith("Health is down: see the lines marked down.\n")
 
 
 def test_doctor_omits_silenced_checks(

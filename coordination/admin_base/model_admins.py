@@ -209,13 +209,20 @@ class InterventionAdmin(ReadOnlyAdmin):
     ) -> HttpResponse:
         """Show a row's page, with a button for each action that applies and is permitted."""
         context["read_only"] = _read_only_notice()
-        context["row_actions"] = [
+        context["row_actions"] = self.row_actions(request, context["original"])
+        return super().render_change_form(request, context, *args, **kwargs)
+
+    def row_actions(self, request: HttpRequest, row: Any) -> list[AdminAction]:
+        """Return the actions that apply to a row and are permitted."""
+        return [
             entry
             for action, entry in self._entries()
-            if has_permission(request.user, action.audited_as)
-            and entry.applies(context["original"])
+            if has_permission(request.user, action.audited_as) and entry.applies(row)
         ]
-        return super().render_change_form(request, context, *args, **kwargs)
+
+    def selected_rows(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[Any]:
+        """Return the rows of an action, or enough of them to show that there are too many."""
+        return list(queryset.order_by("pk")[: SELECTED_MAX + 1])
 
     def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
         """Return the actions that the user may run now. Django runs no others."""
@@ -255,7 +262,7 @@ class InterventionAdmin(ReadOnlyAdmin):
         entry: AdminAction,
     ) -> HttpResponse | None:
         """Show the confirmation page or, once it is submitted, apply the action to each row."""
-        rows = list(queryset.order_by("pk")[: SELECTED_MAX + 1])
+        rows = self.selected_rows(request, queryset)
         if not 0 < len(rows) <= SELECTED_MAX:
             too_many = format_lazy(gettext_lazy("Select at most {count} rows."), count=SELECTED_MAX)
             message = too_many if rows else gettext_lazy("The selected rows no longer exist.")

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import django.db
 from django.core.handlers.base import BaseHandler
-from django.db import connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.template.response import SimpleTemplateResponse
 from django.urls import URLPattern
@@ -64,7 +64,7 @@ def with_outage_page(
         try:
             # A web server waits for its requests before it stops, so no query may wait for ever.
             with statement_deadlines():
-                response = BaseHandler().make_view_atomic(route.callback)(request, *args, **kwargs)
+                response = _with_atomic_requests(route.callback)(request, *args, **kwargs)
                 if isinstance(response, SimpleTemplateResponse):
                     return response.render()
                 return response
@@ -77,6 +77,14 @@ def with_outage_page(
     for alias in connections:
         view = transaction.non_atomic_requests(using=alias)(view)
     return URLPattern(route.pattern, view, route.default_args, route.name)
+
+
+def _with_atomic_requests(view: Callable[..., Any]) -> Callable[..., Any]:
+    """Apply ATOMIC_REQUESTS, except to the databases without which the pages must still open."""
+    others = set(connections) - {DEFAULT_DB_ALIAS, conf.current().transactions.using}
+    marked: Any = partial(view)
+    marked._non_atomic_requests = others.union(getattr(view, "_non_atomic_requests", ()))
+    return BaseHandler().make_view_atomic(marked)
 
 
 def _diagnose(error: Exception) -> Text | None:

@@ -1,11 +1,12 @@
 """The actions on transactions that the admin and the dashboard offer."""
 
+from dataclasses import replace
 from operator import attrgetter
 
 from django.contrib import messages
 from django.utils.text import format_lazy
+from django.utils.translation import get_language, ngettext_lazy
 from django.utils.translation import gettext_lazy as _
-from django.utils.translation import ngettext_lazy
 
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
@@ -17,9 +18,24 @@ from coordination.admin_base.operator_actions import (
 )
 from coordination.audit.actions import Action
 from coordination.transactions import operations
+from coordination.transactions.diagnostics import remaining_work
+from coordination.transactions.diagnostics.remaining_work import RemainingWork
 from coordination.transactions.recovery import manual_steps, uncertain_pivots
+from coordination.translatable import join_sentences
 
 _gid = attrgetter("name")
+
+
+def _remaining(gid: str) -> RemainingWork:
+    return remaining_work.of_transaction(gid, language=get_language())
+
+
+def _with_remaining(result: ActionResult, remaining: RemainingWork) -> ActionResult:
+    """Add what is left to do. An action that leaves rows locked has failed."""
+    if not remaining.text:
+        return result
+    level = max(result.level, messages.ERROR if remaining.locked else messages.WARNING)
+    return replace(result, text=join_sentences(result.text, remaining.text), level=level)
 
 
 @operator_action(
@@ -29,21 +45,29 @@ _gid = attrgetter("name")
     needs_reason=False,
 )
 def retry(attempt: ActionAttempt, gid: str) -> ActionResult:
-    """Resend a transaction's pending requests immediately. This action is idempotent."""
+    """Finish a transaction now, or say what it waits for. This action is idempotent."""
     reason = attempt.reason if attempt.in_admin else "retried from the dashboard"
-    if operations.retry_now([gid], actor=attempt.actor, reason=reason):
-        return ActionResult(_("Retried the pending requests."))
+    was_unfinished = operations.retry_now([gid], actor=attempt.actor, reason=reason)
+    remaining = _remaining(gid)
+    if remaining.locked:
+        return _with_remaining(ActionResult(_("The retry could not free the rows.")), remaining)
+    if was_unfinished and remaining.text:
+        return _with_remaining(ActionResult(_("Retried the pending requests.")), remaining)
+    if was_unfinished:
+        return ActionResult(_("The transaction has finished, and its rows are free."))
     text = _("The transaction has already finished, so there is nothing to retry.")
     return ActionResult(text, changed=False)
 
 
 @operator_action(Action.RETRY_ALL_TRANSACTIONS, _gid, needs_reason=False)
 def retry_all(attempt: ActionAttempt, _gid: str) -> ActionResult:
-    """Resend the pending requests of all transactions."""
+    """Retry all unfinished transactions."""
     count = operations.retry_all_now(actor=attempt.actor, reason="retried all from the dashboard")
-    if not count:
+    remaining = remaining_work.of_all()
+    if not count and not remaining.locked:
         return ActionResult(_("No transaction has pending requests."))
-    return ActionResult(format_lazy(_("Transactions retried: {count}."), count=count))
+    text = format_lazy(_("Transactions retried: {count}."), count=count)
+    return _with_remaining(ActionResult(text), remaining)
 
 
 def _chosen_outcome(attempt: ActionAttempt) -> str:
@@ -84,7 +108,8 @@ def resolve(attempt: ActionAttempt, outcome: str) -> ActionResult:
         now = _("The transaction is now aborted.")
         already = _("Nothing was changed: the transaction was already aborted.")
     level = messages.SUCCESS if result.outcome == outcome else messages.ERROR
-    return ActionResult(now if result.changed else already, level=level)
+    decision = ActionResult(now if result.changed else already, level=level)
+    return _with_remaining(decision, _remaining(attempt.name))
 
 
 def _chosen_branch(attempt: ActionAttempt) -> int:

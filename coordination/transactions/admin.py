@@ -1,8 +1,10 @@
 """Django admin pages for distributed transactions."""
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin, messages
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.utils import unquote
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
@@ -18,9 +20,12 @@ from coordination.admin_base.model_admins import (
     StatusFilter,
 )
 from coordination.audit.permissions import VIEW_DASHBOARD
+from coordination.exceptions import StoreUnavailable
 from coordination.transactions.stores.tables import Branch, Transaction
 
 if TYPE_CHECKING:
+    from coordination.transactions.core.live_commit import LiveCommit
+
     BranchTable = admin.TabularInline[Branch, Transaction]
 else:  # Django's class is not generic at runtime
     BranchTable = admin.TabularInline
@@ -28,6 +33,20 @@ else:  # Django's class is not generic at runtime
 # Exactly the unfinished transactions have `next_at`, which is indexed.
 _UNFINISHED = {"next_at__isnull": False}
 _NEEDS_ATTENTION = Q(**_UNFINISHED) | Q(heuristic__gt="")
+LIVE_ROWS = 20
+LIVE_AGE_MS = 1_000
+"""A younger commit is ordinary work."""
+
+
+def _unsaved_row(commit: "LiveCommit") -> Transaction:
+    """Return a stand-in for the row that a block's commit gets once it has ended."""
+    return Transaction(
+        gid=commit.gid,
+        name=commit.name,
+        outcome=commit.outcome,
+        pending=int(commit.outcome is None),
+        unfinished=len(commit.pending),
+    )
 
 
 def _callback(row: Transaction) -> object:
@@ -182,6 +201,7 @@ class TransactionAdmin(InterventionAdmin):
     actions_module = "coordination.transactions.actions"
     audit_object = "transaction"
     count_format = ngettext_lazy("{count} transaction", "{count} transactions", "count")
+    change_list_template = "admin/coordination/transactions.html"
     confirmation_template = "admin/coordination/confirm_transactions.html"
     form_fields = {"branch": "branch:{row.pk}"}
     list_display = TRANSACTION.pick("gid", "name", "outcome", "heuristic", "created_at")
@@ -214,7 +234,38 @@ class TransactionAdmin(InterventionAdmin):
     ) -> HttpResponse:
         """Render the list. A search for a gid also finds a block's commit that has no row yet."""
         self._report_if_live(request, request.GET.get("q", "").strip())
-        return super().changelist_view(request, extra_context)
+        context = {"live_commits": partial(self._live_commits, request), **(extra_context or {})}
+        return super().changelist_view(request, context)
+
+    def _live_commits(self, request: HttpRequest) -> list[dict[str, Any]]:
+        from coordination.transactions.deciding import lookup
+        from coordination.transactions.diagnostics.stuck_transactions import explain_commit
+
+        return [
+            {
+                "row": commit,
+                "explanation": explain_commit(commit, language=get_language()),
+                "actions": self.row_actions(request, _unsaved_row(commit)),
+            }
+            for commit in lookup.unfinished()[:LIVE_ROWS]
+            if commit.age_ms >= LIVE_AGE_MS
+        ]
+
+    def selected_rows(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[Any]:
+        """Return the selected rows, or a stand-in for a block's unfinished commit."""
+        gids = request.POST.getlist(ACTION_CHECKBOX_NAME)
+        if len(gids) == 1 and (commit := self._find_live(request, gids[0])):
+            return [_unsaved_row(commit)]
+        return super().selected_rows(request, queryset)
+
+    def _find_live(self, request: HttpRequest, gid: str) -> "LiveCommit | None":
+        from coordination.transactions.deciding import lookup
+
+        try:
+            return lookup.find(gid) if self.has_view_permission(request) else None
+        except StoreUnavailable as error:
+            self.message_user(request, str(error), messages.ERROR)
+            return None
 
     def change_view(
         self, request: HttpRequest, object_id: str, *args: Any, **kwargs: Any
@@ -227,10 +278,9 @@ class TransactionAdmin(InterventionAdmin):
 
     def _report_if_live(self, request: HttpRequest, gid: str) -> bool:
         """Import a block's ended commit. Explain any other in a message, and return True."""
-        from coordination.transactions.deciding import lookup
         from coordination.transactions.diagnostics.stuck_transactions import explain_commit
 
-        commit = lookup.find(gid) if self.has_view_permission(request) else None
+        commit = self._find_live(request, gid)
         if commit is None:
             return False
         explanation = explain_commit(commit, language=get_language())

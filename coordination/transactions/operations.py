@@ -20,10 +20,10 @@ from coordination.kernel.transaction_ids import is_gid
 from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import interventions, lookup
-from coordination.transactions.errors import InDoubt
 from coordination.transactions.execution import action_runner
 from coordination.transactions.participants import breakers
 from coordination.transactions.recovery import (
+    direct_recovery,
     lost_transactions,
     manual_steps,
     open_holds,
@@ -70,7 +70,7 @@ class Resolution:
 
 
 def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
-    """Resend the pending requests of the transactions `gids` without waiting for the sweeper.
+    """Finish the transactions `gids` as far as this process can, and request their other steps.
 
     Return how many of the transactions were unfinished. Raises InvalidArgument unless `reason` has
     at least ten characters.
@@ -88,19 +88,15 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
             stored = store().snapshots(gid for gid in gids if gid not in live)
             unfinished = [snapshot for snapshot in stored if not snapshot.ended]
             for snapshot in unfinished:
-                store().make_due(snapshot.gid)
                 _record_action(snapshot.gid, "retry", actor=actor, reason=reason)
-                try:
-                    action_runner.advance(snapshot.gid, resend=True)
-                except InDoubt as error:  # its register is unreachable; continue with the others
-                    logger.warning("Could not advance transaction %s: %s", snapshot.gid, error)
+            _advance(*(snapshot.gid for snapshot in stored))
         retried = len(unfinished) + len(commits)
         record.after = {"retried": retried}
         return retried
 
 
 def retry_all_now(*, actor: str, reason: str) -> int:
-    """Reset every process's circuit breakers and resend all pending requests, e.g. after an outage.
+    """Reset every process's circuit breakers and retry all transactions, e.g. after an outage.
 
     Return the number of unfinished transactions. Raises the same errors as `retry_now`.
     """
@@ -177,9 +173,7 @@ def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolu
     _record_action(
         gid, "commit" if requested is Outcome.COMMITTED else "abort", actor=actor, reason=reason
     )
-    if status.decided_now:
-        store().clear_retry_times(gid)
-    action_runner.advance(gid, resend=True)
+    _advance(gid)
     return Resolution(gid=gid, outcome=status.outcome, changed=status.decided_now)
 
 
@@ -219,8 +213,7 @@ def mark_done_by_hand(gid: str, *, branch: int, actor: str, reason: str) -> None
             manual_steps.finish(snapshots[0], chosen[0], actor=actor)
             _record_action(gid, "done_by_hand", actor=actor, reason=reason, seq=chosen[0].seq)
             record.after = {"participant": chosen[0].participant, "outcome": snapshots[0].outcome}
-            store().make_due(gid)
-            action_runner.advance(gid)
+            _advance(gid)
 
 
 def acknowledge(gid: str, *, actor: str, reason: str) -> int:
@@ -267,8 +260,8 @@ def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
     finished. The operator must choose `outcome`, because the stored outcome was lost too. A hold
     can only be released, because the message or amount to apply was in the lost rows.
 
-    This also finishes a block's commit whose deciding database is gone or was replaced, unless a
-    record in any database contradicts `outcome`.
+    This also finishes a block's commit whose deciding database was removed or replaced, unless a
+    record in any database contradicts `outcome`. A database that is only down does not count.
 
     Raises InvalidArgument if the transaction still has a row, if `reason` is missing, or for a
     commit of a transaction that has holds.
@@ -461,6 +454,12 @@ def _finish_from_record(commit: LiveCommit) -> OrphanResolution:
         return unchanged(because=str(error))
     because = f"a record shows that it was {commit.outcome}"
     return OrphanResolution(gid=commit.gid, outcome=commit.outcome, ended=ended, because=because)
+
+
+def _advance(*gids: str) -> None:
+    breakers.clear()  # the operator may know that a database is back
+    for gid in gids:
+        direct_recovery.advance(gid)
 
 
 def _record_action(gid: str, action: str, *, actor: str, reason: str, **more: int) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from django.contrib import messages
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
@@ -57,8 +58,14 @@ def run_each(actions: Sequence[RowAction]) -> list[RowResult]:
         except CoordinationError as error:
             results.append(RowResult(action, "failed", describe_error(error)))
         else:
-            results.append(RowResult(action, "done" if result.changed else "skipped", result.text))
+            results.append(RowResult(action, _status_of(result), result.text))
     return results
+
+
+def _status_of(result: ActionResult) -> str:
+    if result.level == messages.ERROR:
+        return "failed"
+    return "done" if result.changed else "skipped"
 
 
 def render_results(

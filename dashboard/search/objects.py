@@ -166,8 +166,8 @@ def _transactions(search: ObjectSearch, limit: int) -> Iterator[SearchResult]:
             Q(key=text) | by_part
         )
     rows = list(records.values_list("gid", "name", "key")[:limit])
-    if not rows and is_gid(gid) and (block := transaction_queries.diagnose_block(gid)):
-        rows = [(gid, block[0].name, None)]
+    if not rows and is_gid(gid) and (live := transaction_queries.diagnose(gid)):
+        rows = [(gid, live[0].name, None)]
     for found, name, key in rows:
         is_tail = _ID_TAIL.fullmatch(part) is not None and found.endswith(part)
         yield SearchResult(

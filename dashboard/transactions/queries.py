@@ -13,13 +13,14 @@ from functools import reduce
 from typing import Final, Self
 
 from django.db.models import BooleanField, Case, F, Func, Q, QuerySet, TextField, Value, When
-from django.db.models.functions import Cast
+from django.db.models.functions import Cast, Now
 from django.utils.translation import get_language
 
 from coordination import conf
-from coordination.exceptions import InvalidArgument
+from coordination.exceptions import InvalidArgument, StoreUnavailable
+from coordination.health.api import unfinished_commits
 from coordination.transactions.core.types import Mode
-from coordination.transactions.diagnostics import stuck_transactions
+from coordination.transactions.diagnostics import live_commits, stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.stores.tables import Transaction
@@ -52,6 +53,9 @@ PREPARED: Final = reduce(
     ),
 )
 """Matches records that have a prepared branch waiting for the outcome."""
+UNRECORDED_ROWS: Final = 20
+UNRECORDED_AGE: Final = timedelta(seconds=5)
+"""A running observer has recorded a transaction long before this age."""
 _COLUMNS: Final = columns(TransactionRecord)
 _UNDECIDED: Final = frozenset({TransactionDisplayState.VOTING, TransactionDisplayState.IN_DOUBT})
 _CURSOR: Final = re.compile(r"^([ou])\.(\d{1,17})\.([a-z0-9_-]{1,64})$")
@@ -93,13 +97,31 @@ def get_row(gid: str) -> TransactionDisplayRow | None:
     return None if row is None else TransactionDisplayRow.from_record(row)
 
 
-def diagnose_block(gid: str) -> tuple[TransactionProgress, Explanation] | None:
-    """Return the current state of a block's commit, or None if `gid` names no such commit."""
+def diagnose(gid: str) -> tuple[TransactionProgress, Explanation] | None:
+    """Return a transaction's current state, or None if no database that responds has it."""
     try:
-        progress, explanation = stuck_transactions.diagnose(gid, language=get_language())
-    except InvalidArgument:
+        return stuck_transactions.diagnose(gid, language=get_language())
+    except (InvalidArgument, StoreUnavailable):
         return None
-    return (progress, explanation) if progress.is_plain_block else None
+
+
+def is_unfinished_commit(gid: str) -> bool:
+    """Return whether health has found a block's branch prepared, whatever its record says."""
+    return any(commit.gid == gid for commit in unfinished_commits())
+
+
+def unrecorded() -> list[TransactionProgress]:
+    """Return unfinished transactions that the observer has not recorded, oldest first."""
+    recorded = TransactionRecord.objects.filter(ended_at__isnull=True).values("gid")
+    # Exactly the unfinished transactions have `next_at`, which is indexed.
+    waiting = Transaction.objects.using(records_alias()).filter(
+        next_at__isnull=False, created_at__lt=Now() - UNRECORDED_AGE
+    )
+    missing = waiting.exclude(gid__in=recorded).order_by("next_at")
+    gids = list(missing.values_list("gid", flat=True)[:UNRECORDED_ROWS])
+    found = stuck_transactions.read(gids) if gids else []
+    found += map(live_commits.progress_of, unfinished_commits())
+    return sorted(found, key=lambda progress: -progress.age_ms)[:UNRECORDED_ROWS]
 
 
 def get_rows(gids: list[str]) -> dict[str, TransactionDisplayRow]:

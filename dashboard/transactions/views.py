@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
 from django.utils.translation import get_language, gettext_lazy, ngettext
@@ -15,10 +15,11 @@ from coordination.admin_base.operator_actions import ActionAttempt, confirmation
 from coordination.audit.actions import Action
 from coordination.connections.django_db.database import StatementError
 from coordination.exceptions import CoordinationError
+from coordination.kernel.transaction_ids import is_gid
 from coordination.security.encryption import HIDDEN
 from coordination.transactions import actions
-from coordination.transactions.core.types import BranchSnapshot, Outcome
-from coordination.transactions.diagnostics import stuck_transactions
+from coordination.transactions.core.types import BranchSnapshot, Mode, Outcome, Vote
+from coordination.transactions.diagnostics import remaining_work, stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
 from coordination.transactions.recovery import manual_steps, uncertain_pivots
 
@@ -47,7 +48,7 @@ from ..web.actions import (
 from ..web.page import render_page
 from ..web.permissions import viewer_required
 from .branch_rows import TransactionBranchRow
-from .queries import LIST, diagnose_block, get_row, get_rows
+from .queries import LIST, diagnose, get_row, get_rows, is_unfinished_commit, unrecorded
 from .rows import (
     TRANSACTION_GRAMMAR,
     TRANSACTION_STATES,
@@ -57,14 +58,16 @@ from .rows import (
 from .summaries import no_voter
 from .table import TABLE
 
+_AnyTransaction = TransactionDisplayRow | TransactionProgress
+
 
 @require_safe
 @viewer_required
 def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
     """Render a transaction's page."""
     row, events = get_row(gid), event_queries.transaction_events(gid)
-    if row is None:
-        return _unrecorded_commit(request, gid)
+    if row is None or is_unfinished_commit(gid):
+        return _unrecorded_page(request, gid)
     freshness = read_freshness()
     now, progress = freshness.as_of_ms, _progress(row)
     outcome = row.outcome or (progress.outcome if progress else None)
@@ -74,7 +77,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
     return render_page(
         request,
         "transaction.html",
-        title=confirmation_text(gid),
+        title=row.name,
         current="transactions",
         crumbs=[(_("Transactions"), reverse_page("transactions"))],
         data={
@@ -94,58 +97,70 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
         violations=list_violations(ATOMICITY, gid=gid),
         failures=failures,
         explanation=_explanation(row, errors),
-        manual_steps=_manual_steps(gid) if outcome and not has_ended else [],
-        disabled_reasons={
-            "by_hand": disabled_reason(request, Action.MARK_DONE_BY_HAND),
-            "act": disabled_reason(request, Action.ACKNOWLEDGE_TRANSACTION),
-            "retry": disabled_reason(
-                request,
-                Action.RETRY_TRANSACTION,
-                _("The transaction has already finished") if has_ended else "",
-            ),
-            "resolve": disabled_reason(
-                request,
-                Action.RESOLVE_TRANSACTION,
-                _("The transaction is already decided") if outcome else "",
-            ),
-        },
-        commit_disabled_reason=_commit_disabled_reason(row),
-        awaits_own_commit=_awaits_own_commit(row),
+        **_action_context(request, row, is_decided=bool(outcome), has_ended=has_ended),
     )
 
 
-def _unrecorded_commit(request: HttpRequest, gid: str) -> HttpResponse:
-    """Render a block's commit from its live state. The observer records only ended ones."""
-    found = diagnose_block(gid)
-    if found is None:
-        raise Http404(_("No transaction {gid} was found.").format(gid=gid))
-    commit, explanation = found
-    finished = _("The transaction has already finished") if commit.ended else ""
-    return render_page(
+def _action_context(
+    request: HttpRequest, row: _AnyTransaction, *, is_decided: bool, has_ended: bool
+) -> dict[str, Any]:
+    """Return what the buttons and dialogs of a transaction's page need."""
+    finished = _("The transaction has already finished") if has_ended else ""
+    decided = _("The transaction is already decided") if is_decided else ""
+    return {
+        "manual_steps": _manual_steps(row.gid) if is_decided and not has_ended else [],
+        "disabled_reasons": {
+            "by_hand": disabled_reason(request, Action.MARK_DONE_BY_HAND),
+            "act": disabled_reason(request, Action.ACKNOWLEDGE_TRANSACTION),
+            "retry": disabled_reason(request, Action.RETRY_TRANSACTION, finished),
+            "resolve": disabled_reason(request, Action.RESOLVE_TRANSACTION, decided),
+        },
+        "commit_disabled_reason": _commit_disabled_reason(row),
+        "awaits_own_commit": _awaits_own_commit(row),
+    }
+
+
+def _unrecorded_page(request: HttpRequest, gid: str) -> HttpResponse:
+    """Render a transaction from its live state, which needs no observer."""
+    render = partial(
+        render_page,
         request,
-        "commit.html",
-        title=confirmation_text(gid),
         current="transactions",
         crumbs=[(_("Transactions"), reverse_page("transactions"))],
         data={},
+    )
+    found = diagnose(gid)
+    if found is None:
+        if not is_gid(gid) or not (remaining := remaining_work.of_unknown(gid)).locked:
+            raise Http404(_("No transaction {gid} was found.").format(gid=gid))
+        return render(
+            "unreadable_transaction.html",
+            title=confirmation_text(gid),
+            script="concord/js/shell.js",
+            gid=gid,
+            remaining=remaining,
+        )
+    commit, explanation = found
+    return render(
+        "commit.html",
+        title=commit.name,
         commit=commit,
-        row={"gid": gid, "ended_ms": None},
-        state=_state_of(commit, explanation),
-        databases=[branch.using for branch in commit.branches],
+        row={"gid": gid, "ended_ms": commit.ended},
+        age_ms=commit.age_ms,
+        state=_state_of(commit, is_stuck=explanation.stuck),
         applied=sum(branch.ended for branch in commit.branches),
         explanation=explanation if explanation.next else None,
-        manual_steps=[],
-        disabled_reasons={
-            "act": disabled_reason(request, Action.RETRY_ALL_TRANSACTIONS, finished),
-            "retry": disabled_reason(request, Action.RETRY_TRANSACTION, finished),
-        },
+        **_action_context(request, commit, is_decided=bool(commit.outcome), has_ended=commit.ended),
     )
 
 
-def _state_of(commit: TransactionProgress, explanation: Explanation) -> TransactionDisplayState:
+def _state_of(commit: TransactionProgress, *, is_stuck: bool = False) -> TransactionDisplayState:
     if commit.outcome is None:
-        return TransactionDisplayState.IN_DOUBT
-    if commit.heuristic or (commit.ended and explanation.stuck):
+        has_prepared = any(b.vote is Vote.YES and b.mode is not Mode.SAGA for b in commit.branches)
+        if has_prepared or commit.is_plain_block:
+            return TransactionDisplayState.IN_DOUBT
+        return TransactionDisplayState.VOTING
+    if commit.heuristic or (commit.ended and is_stuck):
         return TransactionDisplayState.HEURISTIC
     if commit.ended:
         return TransactionDisplayState(commit.outcome.value)
@@ -256,26 +271,32 @@ def _transaction_url(gid: str) -> str:
     return reverse_page("transaction", gid)
 
 
-def _missing_forms(row: TransactionDisplayRow) -> list[str]:
+def _no_voter(row: _AnyTransaction) -> str:
+    if isinstance(row, TransactionDisplayRow) and (voter := no_voter(row.branches)):
+        return voter.participant  # only a record tells a refusal from a skipped branch
+    return next((branch.participant for branch in row.branches if branch.vote == Vote.NO), "")
+
+
+def _missing_forms(row: _AnyTransaction) -> list[str]:
     return [b.form for b in row.branches if b.vote is None and b.form != "forward"]
 
 
-def _awaits_own_commit(row: TransactionDisplayRow) -> bool:
+def _awaits_own_commit(row: _AnyTransaction) -> bool:
     """Return whether the only missing vote is that of a branch which commits before it votes."""
-    return _missing_forms(row) in (["pivot"], ["one_phase"]) and not no_voter(row.branches)
+    return _missing_forms(row) in (["pivot"], ["one_phase"]) and not _no_voter(row)
 
 
-def _awaits_external_pivot(row: TransactionDisplayRow) -> bool:
+def _awaits_external_pivot(row: _AnyTransaction) -> bool:
     try:
         return _awaits_own_commit(row) and uncertain_pivots.is_awaited(row.gid)
     except (CoordinationError, StatementError):
         return False
 
 
-def _commit_disabled_reason(row: TransactionDisplayRow) -> str:
+def _commit_disabled_reason(row: _AnyTransaction) -> str:
     missing = 0 if _awaits_external_pivot(row) else len(_missing_forms(row))
-    if voter := no_voter(row.branches):
-        return _("Unavailable: {branch} voted no.").format(branch=voter.participant)
+    if voter := _no_voter(row):
+        return _("Unavailable: {branch} voted no.").format(branch=voter)
     if missing:
         return ngettext(
             "Unavailable: {count} of {total} votes is missing.",
@@ -323,6 +344,12 @@ PAGE: Final = ListPage(
 )
 
 
-transaction_list = PAGE.as_view(
-    lambda request: {"retry_disabled_reason": disabled_reason(request, Action.RETRY_TRANSACTION)}
-)
+def _list_context(request: HttpRequest) -> dict[str, Any]:
+    return {
+        "retry_disabled_reason": disabled_reason(request, Action.RETRY_TRANSACTION),
+        # The template calls this, so that exports and suggestions do not pay for it.
+        "unrecorded": lambda: [(progress, _state_of(progress)) for progress in unrecorded()],
+    }
+
+
+transaction_list = PAGE.as_view(_list_context)

@@ -3,11 +3,12 @@
 import json
 import sys
 from argparse import ArgumentParser
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
 from django.core.management.base import CommandError
+from django.utils import translation
 
 from coordination.admin_base.reasons import require_reason
 from coordination.audit.actions import Action
@@ -17,10 +18,12 @@ from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
 from coordination.management.command_origin import command_origin
 from coordination.transactions import operations
+from coordination.transactions.core import branch_names
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import lookup
-from coordination.transactions.diagnostics import stuck_transactions
-from coordination.transactions.recovery import manual_steps, open_holds, orphans
+from coordination.transactions.diagnostics import prepared_scan, remaining_work, stuck_transactions
+from coordination.transactions.diagnostics.remaining_work import RemainingWork
+from coordination.transactions.recovery import manual_steps, open_holds
 from coordination.transactions.stores.backends import store
 
 NO_ROW = "no transaction row: --orphan finishes such branches as their sibling branches finished"
@@ -48,7 +51,9 @@ def add_arguments(parser: ArgumentParser) -> None:
         help="Abort the transaction, unless it is already decided.",
     )
     actions.add_argument(
-        "--retry", action="store_true", help="Resend the transaction's messages now."
+        "--retry",
+        action="store_true",
+        help="Finish the transaction's prepared branches now, and request its other steps.",
     )
     actions.add_argument(
         "--retry-all",
@@ -87,10 +92,19 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def handle(options: Mapping[str, Any]) -> None:
     """Run the requested action and print its result. Raises CommandError or CoordinationError."""
-    with command_origin():
+    with command_origin(), translation.override(None):
         result = _run_action(options)
     sys.stdout.write(json.dumps(result, indent=2) if options["json"] else _as_text(result))
     sys.stdout.write("\n")
+    if "locked" in result:
+        raise CommandError(f"Could not free the rows in: {', '.join(result['locked'])}.")
+    if "incomplete" in result and not result["in_doubt"]:  # that must not pass as an all-clear
+        raise CommandError(f"The list is incomplete: {result['incomplete']}", returncode=2)
+
+
+def _report(remaining: RemainingWork) -> dict[str, Any]:
+    fields = {"locked": sorted(remaining.locked), "remaining": str(remaining.details)}
+    return {key: value for key, value in fields.items() if value}
 
 
 def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -99,7 +113,7 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
         count = operations.retry_all_now(
             actor=actor, reason=_reason(options, Action.RETRY_ALL_TRANSACTIONS)
         )
-        return {"retried": count}
+        return {"retried": count} | _report(remaining_work.of_all())
     has_action = (
         options["outcome"] or options["retry"] or options["explain"] or options["acknowledge"]
     )
@@ -114,11 +128,50 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
         return {"orphans": [asdict(each) for each in resolved]}
     if gid is None:
         return _listing()
-    return _act_on(gid, actor, options)
+    result = _act_on(gid, actor, options)
+    if options["retry"] or options["outcome"]:
+        result |= _report(remaining_work.of_transaction(gid))
+    return result
 
 
 def _listing() -> dict[str, Any]:
-    of_blocks = [
+    """List the prepared branches and holds that can be read, and say what could not be."""
+    found = prepared_scan.scan()
+    errors = dict(found.unreadable)
+    branches: list[dict[str, Any]] = [
+        {
+            "branch": branch.name,
+            "gid": branch.gid,
+            "database": branch.using,
+            "prepared_s": round(branch.age_s, 1),
+        }
+        for branch in found.branches
+        if not branch.name.startswith(branch_names.PREFIX)
+    ]
+    holds, unreachable = open_holds.list_holds()
+    held = [hold._asdict() for hold in holds]
+    try:
+        _add_outcomes(branches + held)
+    except DATABASE_ERRORS as error:
+        errors.setdefault(store().using, one_line(error))
+        for entry in branches + held:
+            entry.update(outcome=None, row=None, waits_for=[store().using])
+    branches += _branches_of_blocks({branch.using for branch in found.branches})
+    listing: dict[str, Any] = {"in_doubt": branches, "held": held, "unseen": unreachable}
+    if errors:
+        listing["incomplete"] = "; ".join(errors.values())
+    return listing
+
+
+def _add_outcomes(entries: list[dict[str, Any]]) -> None:
+    snapshots = store().snapshots({entry["gid"] for entry in entries})
+    outcomes = {snapshot.gid: snapshot.outcome for snapshot in snapshots}
+    for entry in entries:
+        entry.update(outcome=outcomes.get(entry["gid"]), row=entry["gid"] in outcomes)
+
+
+def _branches_of_blocks(aliases: set[str]) -> list[dict[str, Any]]:
+    return [
         {
             "branch": part.prepared_as,
             "gid": commit.gid,
@@ -128,18 +181,9 @@ def _listing() -> dict[str, Any]:
             "row": not commit.lost,
             "waits_for": [other.alias for other in commit.in_the_way],
         }
-        for commit in lookup.unfinished()
+        for commit in lookup.unfinished(aliases)
         for part in commit.prepared
     ]
-    try:
-        held, unreachable = open_holds.list_holds()
-        unseen = [*map(list, unreachable)]
-        return {"in_doubt": in_doubt() + of_blocks, "held": holds(held), "unseen": unseen}
-    except DATABASE_ERRORS as error:
-        if not of_blocks:
-            raise
-        # An outage is the usual reason why those branches are still prepared.
-        return {"in_doubt": of_blocks, "held": [], "unseen": [], "incomplete": one_line(error)}
 
 
 def _act_on(gid: str, actor: str, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -206,48 +250,6 @@ def _reason(options: Mapping[str, Any], action: Action) -> str:
     return reason
 
 
-def in_doubt() -> list[dict[str, Any]]:
-    """Return a dict for each branch of this service that is prepared but not yet finished.
-
-    Each dict includes the transaction's outcome, which is None if the transaction is undecided or
-    has no row in the coordinator's database.
-    """
-    branches = orphans.all_prepared()
-    rows = {one.gid: one for one in store().snapshots({each.gid for each in branches})}
-    return [
-        {
-            "branch": each.branch_gid,
-            "gid": each.gid,
-            "database": each.using,
-            "prepared_s": round(each.age_s, 1),
-            "outcome": rows[each.gid].outcome if each.gid in rows else None,
-            "row": each.gid in rows,
-        }
-        for each in branches
-    ]
-
-
-def holds(held: Sequence[open_holds.OpenHold]) -> list[dict[str, Any]]:
-    """Describe the counter and queue capacity that this service's transactions have reserved.
-
-    Return one dict per reservation, which includes its transaction's outcome.
-    """
-    rows = {one.gid: one for one in store().snapshots({each.gid for each in held})}
-    return [
-        {
-            "branch": each.branch,
-            "gid": each.gid,
-            "kind": each.kind,
-            "name": each.name,
-            "store": each.store,
-            "amount": each.amount,
-            "outcome": rows[each.gid].outcome if each.gid in rows else None,
-            "row": each.gid in rows,
-        }
-        for each in held
-    ]
-
-
 def _as_text(result: dict[str, Any]) -> str:
     if "orphans" in result:
         lines = [
@@ -258,6 +260,8 @@ def _as_text(result: dict[str, Any]) -> str:
         return "\n".join(lines) or "No orphaned branches were found."
     if "waits" in result:
         result = result | {"outcome": result["outcome"] or "not known yet"}
+    if "locked" in result:
+        result = result | {"locked": ", ".join(result["locked"])}
     if "in_doubt" not in result:
         return "\n".join(f"{key}: {value}" for key, value in result.items())
     lines = [

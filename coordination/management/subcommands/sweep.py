@@ -57,9 +57,11 @@ def handle(options: Mapping[str, Any]) -> None:
     _report_skipped_modules()
     if options["once"]:
         if is_coordinator:
-            with local_workers.unless_broker(finish_queued=True):
-                sweeper.sweep_once()
-            orphans.sweep()
+            try:
+                with local_workers.unless_broker(finish_queued=True):
+                    sweeper.sweep_once()
+            finally:
+                orphans.sweep()  # which frees some rows even without the coordinator's database
         relay.relay_all()
         pending_deletions.sweep_all()
         if is_coordinator:

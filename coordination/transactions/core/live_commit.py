@@ -112,7 +112,14 @@ class LiveCommit:
         visible = self.outcome or self.recorded
         if visible not in (None, requested):
             return f"a record shows that it was {visible}"
-        if not self.lost and self.decider.state is not PartState.UNREADABLE:
+        is_decider_down = self.decider.state is PartState.UNREADABLE
+        if is_decider_down and self.outcome is None:
+            return (
+                f"database {self.decider.alias!r} cannot be read, and may hold the opposite "
+                "decision. Bring that database back or, if it is gone for good, point its alias "
+                "at the replacement"
+            )
+        if not self.lost and not is_decider_down:
             return (
                 f"it is not an orphan, because database {self.decider.alias!r} decides it. "
                 "Use resolve(), or leave out --orphan"

@@ -19,10 +19,10 @@ from coordination.transactions.diagnostics.explanation import BlockedSession, Bl
 logger = logging.getLogger(__name__)
 
 DEADLINE_MS = 2_000
-SESSIONS_MAX = 20
 # Call `pg_blocking_pids` only for waiting sessions, because it locks the whole lock table.
+# Only the first waiter for a row waits for the branch itself. The others queue behind that one.
 BLOCKED_SESSIONS = """
-WITH prepared AS (
+WITH RECURSIVE prepared AS (
     SELECT x.gid, x.prepared, x.transaction AS xid, o.virtualtransaction AS holder
     FROM pg_prepared_xacts x LEFT JOIN pg_locks o ON o.locktype = 'transactionid'
         AND o.transactionid = x.transaction AND o.mode = 'ExclusiveLock' AND o.pid IS NULL
@@ -32,16 +32,19 @@ WITH prepared AS (
     JOIN pg_locks h ON h.virtualtransaction = p.holder AND h.pid IS NULL AND h.granted
 ), waits AS MATERIALIZED (
     SELECT w.*, pg_blocking_pids(w.pid) AS blockers FROM pg_locks w WHERE NOT w.granted
-), held_up AS (
-    SELECT DISTINCT ON (h.gid, w.pid) h.gid, w.pid,
-        extract(epoch FROM clock_timestamp() - coalesce(w.waitstart, clock_timestamp()))::float8
-            AS waited_s, left(coalesce(a.query, ''), 120) AS query
+), queued AS (
+    SELECT h.gid, w.pid
     FROM held h JOIN waits w ON 0 = ANY (w.blockers) AND w.locktype = h.locktype
         AND (w.database, w.relation, w.page, w.tuple, w.transactionid, w.classid, w.objid)
             IS NOT DISTINCT FROM
             (h.database, h.relation, h.page, h.tuple, h.transactionid, h.classid, h.objid)
-    LEFT JOIN pg_stat_activity a ON a.pid = w.pid
-    ORDER BY h.gid, w.pid
+    UNION
+    SELECT q.gid, w.pid FROM queued q JOIN waits w ON q.pid = ANY (w.blockers)
+), held_up AS (
+    SELECT q.gid, w.pid,
+        extract(epoch FROM clock_timestamp() - coalesce(w.waitstart, clock_timestamp()))::float8
+            AS waited_s, left(coalesce(a.query, ''), 120) AS query
+    FROM queued q JOIN waits w ON w.pid = q.pid LEFT JOIN pg_stat_activity a ON a.pid = w.pid
 )
 SELECT p.gid, extract(epoch FROM clock_timestamp() - p.prepared)::float8, age(p.xid),
     (SELECT count(*) FROM held h WHERE h.gid = p.gid),
@@ -81,7 +84,7 @@ def read(using: str, branch_gids: Sequence[str]) -> list[BlockingBranch]:
             sessions=tuple(
                 BlockedSession(pid=pid, waited_s=waited_s, query=redact_text(query))
                 for pid, waited_s, query in zip(pids, waits, queries, strict=True)
-            )[:SESSIONS_MAX],
+            ),
         )
         for gid, prepared_s, age, locks, tables, pids, waits, queries in rows
     ]

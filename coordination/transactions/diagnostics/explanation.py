@@ -31,7 +31,7 @@ for example because no worker consumes the Celery queue.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockedSession:
-    """A database session that waits for a lock held by a prepared branch."""
+    """A database session that waits for a prepared branch's lock, or behind another that does."""
 
     pid: int
     waited_s: float
@@ -93,9 +93,11 @@ class BranchProgress:
 
     @property
     def label(self) -> str:
-        """Return the participant's name, with its database if that is known."""
+        """Return the participant's name, with its database if known. A block has only the alias."""
         if not self.using:
             return self.participant
+        if self.participant.startswith(BLOCK_PARTICIPANT):
+            return self.using
         message = _("{participant} on {database}")
         return message.format(participant=self.participant, database=self.using)
 
@@ -127,6 +129,8 @@ class TransactionProgress:
     quorum: QuorumSpec | None = None
     is_pivot_uncertain: bool = False
     """Whether the deadline has passed, and an external pivot may have taken effect."""
+    has_broker: bool = True
+    """Without a Celery broker, the sweeper does the workers' part."""
 
     @property
     def is_plain_block(self) -> bool:
@@ -229,8 +233,9 @@ def _explain_decided(progress: TransactionProgress, *, stuck_ms: int) -> Explana
     if waiting:
         committed = progress.outcome is Outcome.COMMITTED
         action = _("{branches} to be committed") if committed else _("{branches} to be rolled back")
-        todo, actor = action.format(branches=_join_names(waiting)), _actors(waiting, Phase.FINISH)
-        blocks = _blockers(waiting, Phase.FINISH, since_ms)
+        todo = action.format(branches=_join_names(waiting))
+        actor = _actors(progress, waiting, Phase.FINISH)
+        blocks = _blockers(progress, waiting, Phase.FINISH, since_ms)
     else:
         todo = _("its continuation to be sent")
         actor = _("a sweeper (concord sweep), through the broker")
@@ -267,8 +272,9 @@ def _explain_undecided(progress: TransactionProgress, *, resend_after_ms: int) -
             if late_ms
             else _("{branches} to vote")
         )
-        todo, actor = action.format(branches=_join_names(waiting)), _actors(waiting, Phase.PREPARE)
-        blocks = _blockers(waiting, Phase.PREPARE, progress.age_ms)
+        todo = action.format(branches=_join_names(waiting))
+        actor = _actors(progress, waiting, Phase.PREPARE)
+        blocks = _blockers(progress, waiting, Phase.PREPARE, progress.age_ms)
         if progress.is_pivot_uncertain:
             blocks = (*blocks, _describe_uncertain_pivot(progress, waiting[0]))
     return Explanation(
@@ -304,7 +310,9 @@ def _join(names: Sequence[str]) -> str:
     return reduce(lambda first, second: pair.format(first=first, second=second), names)
 
 
-def _actors(branches: Sequence[BranchProgress], phase: Phase) -> str:
+def _actors(progress: TransactionProgress, branches: Sequence[BranchProgress], phase: Phase) -> str:
+    if not progress.has_broker:
+        return _("the sweeper of `concord run`")
     queues = sorted({f"{branch.node}.{phase}" for branch in branches})
     swept = phase is Phase.FINISH and all(
         branch.mode is Mode.XA and not branch.peer for branch in branches
@@ -313,7 +321,9 @@ def _actors(branches: Sequence[BranchProgress], phase: Phase) -> str:
     return actors.format(queues=_join(queues))
 
 
-def _blockers(branches: Sequence[BranchProgress], phase: Phase, since_ms: int) -> tuple[str, ...]:
+def _blockers(
+    progress: TransactionProgress, branches: Sequence[BranchProgress], phase: Phase, since_ms: int
+) -> tuple[str, ...]:
     blockers = []
     # A failing or blocked branch holds up those that run after it, however healthy the workers are.
     is_held_up = any(
@@ -328,9 +338,16 @@ def _blockers(branches: Sequence[BranchProgress], phase: Phase, since_ms: int) -
             message = _("{branch}: no answer from the project {node}")
             blockers.append(message.format(branch=branch.label, node=repr(branch.node)))
         elif branch.attempts == 0 and branch.form is not Form.LAST and since_ms > UNCONSUMED_MS:
-            message = _("{branch}: no worker has received its message; is one consuming {queue}?")
-            blockers.append(message.format(branch=branch.label, queue=f"{branch.node}.{phase}"))
+            blockers.append(_describe_unstarted(progress, branch, phase))
     return tuple(dict.fromkeys(blockers))
+
+
+def _describe_unstarted(progress: TransactionProgress, branch: BranchProgress, phase: Phase) -> str:
+    if progress.has_broker:
+        message = _("{branch}: no worker has received its message; is one consuming {queue}?")
+    else:
+        message = _("{branch}: no process has started this step; is `concord run` running?")
+    return message.format(branch=branch.label, queue=f"{branch.node}.{phase}")
 
 
 def _sweeper_warning(progress: TransactionProgress) -> tuple[str, ...]:

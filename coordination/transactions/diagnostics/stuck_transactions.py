@@ -10,6 +10,7 @@ from django.db import connections
 from django.utils import translation
 
 from coordination import conf
+from coordination.celery_support import application
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.exceptions import DecryptionFailed, InvalidArgument
@@ -142,7 +143,7 @@ def read(gids: Sequence[str]) -> list[TransactionProgress]:
 
 def _explain(progress: TransactionProgress, language: str | None = None) -> Explanation:
     settings = conf.current().transactions
-    progress = _with_lock_holders(progress)
+    progress = replace(_with_lock_holders(progress), has_broker=application.has_broker())
     if progress.outcome is None and progress.remaining_ms < 0:
         progress = replace(progress, is_pivot_uncertain=uncertain_pivots.is_awaited(progress.gid))
     with translation.override(language):

@@ -10,7 +10,7 @@ A pooler hides the session, and the server does not notice a lost host. The dead
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from django.db import connections
 
@@ -52,6 +52,10 @@ _SLOW = f"""
 SELECT t.gid, b.participant, b."using", b.args {_WAITING}
     AND t.node = %s AND t.created_at <= statement_timestamp() - {_GRACE}
 ORDER BY t.created_at DESC LIMIT %s"""
+_OF_ONE = f"""
+SELECT transaction_id, participant, "using", args FROM concord_branch
+WHERE node = %s AND transaction_id = %s AND actual IS NULL
+    AND starts_with(participant, '{BLOCK_PARTICIPANT}')"""  # noqa: S608
 # Every role may read these columns of every session.
 _IS_CONNECTED = """
 SELECT EXISTS (SELECT FROM pg_stat_activity WHERE pid = %s AND datname = current_database())"""
@@ -64,8 +68,20 @@ class _CallerSession(NamedTuple):
 
 def due_checks() -> Iterator[tuple[str, DueAction]]:
     """Yield the gid of each block that is taking long, with the action that checks its caller."""
-    sessions: dict[str, list[_CallerSession]] = {}
     rows = database.rows(store().using, _SLOW, (conf.current().node, BATCH))
+    for gid, own in _sessions_by_gid(rows).items():
+        server = "sessions of " + ", ".join(sorted(session.using for session in own))
+        yield gid, DueAction(server, partial(_finish_if_dead, gid, own))
+
+
+def abort_if_dead(gid: str) -> None:
+    """Decide one transaction now, if it is a block whose caller has died."""
+    rows = database.rows(store().using, _OF_ONE, (conf.current().node, gid))
+    _decide_if_dead(gid, _sessions_by_gid(rows).get(gid, ()))
+
+
+def _sessions_by_gid(rows: Sequence[tuple[Any, ...]]) -> dict[str, list[_CallerSession]]:
+    sessions: dict[str, list[_CallerSession]] = {}
     for gid, participant, using, stored in rows:
         try:
             pid = arguments_of(gid, participant, stored).get(SESSION_ARGUMENT)
@@ -73,18 +89,23 @@ def due_checks() -> Iterator[tuple[str, DueAction]]:
             continue
         if pid is not None and using in connections:
             sessions.setdefault(gid, []).append(_CallerSession(using, pid))
-    for gid, own in sessions.items():
-        server = "sessions of " + ", ".join(sorted(session.using for session in own))
-        yield gid, DueAction(server, partial(_finish_if_dead, gid, own))
+    return sessions
 
 
 def _finish_if_dead(gid: str, sessions: Sequence[_CallerSession]) -> bool:
-    found = {_is_connected(session) for session in sessions}
-    if False in found and True not in found:
-        for snapshot in store().snapshots([gid]):
-            _abort_if_undecided(snapshot)
+    if _decide_if_dead(gid, sessions):
         action_runner.advance(gid, finish_locally=True)
     return False
+
+
+def _decide_if_dead(gid: str, sessions: Sequence[_CallerSession]) -> bool:
+    """Return whether the caller is dead."""
+    found = {_is_connected(session) for session in sessions}
+    is_dead = False in found and True not in found
+    if is_dead:
+        for snapshot in store().snapshots([gid]):
+            _abort_if_undecided(snapshot)
+    return is_dead
 
 
 def _is_connected(session: _CallerSession) -> bool | None:

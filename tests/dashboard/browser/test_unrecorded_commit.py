@@ -1,9 +1,10 @@
-"""An operator opens and retries a block's commit that has not ended."""
+"""An operator finds, retries and aborts a block's commit that has not ended."""
 
 import pytest
 from playwright.sync_api import expect
 
 from coordination import conf
+from coordination.health.api import read_health, unfinished_commits
 from coordination.kernel.transaction_ids import make_gid
 from coordination.transactions.core.branch_names import BranchName
 from coordination.transactions.deciding import records
@@ -13,6 +14,7 @@ from tests.support.dashboard.users import operator
 from tests.support.transactions.block.abandoned_commits import BANKS, restored
 from tests.support.transactions.block.writes import add, elsewhere
 from tests.support.transactions.ledger import execute, prepared
+from tests.support.waiting import until
 
 pytestmark = [*MARKS, pytest.mark.usefixtures("ledgers")]
 
@@ -47,4 +49,29 @@ def test_page_names_the_database_in_the_way_and_retries(web, open_tab):
 
         expect(page.locator("#facts")).to_contain_text("aborted")
         looks.take(page, "commit-ended")
+    assert prepared("bank_b") == []
+
+
+def test_list_leads_to_the_commit_and_its_abort(web, open_tab, admin_user):
+    gid = elsewhere(leave_prepared)
+    until(lambda: read_health(fresh=True) and unfinished_commits())
+    with open_tab(web, admin_user) as page:
+        page.goto("/admin/coordination/transaction/")
+        expect(page.locator("#live-commits button")).to_have_text(["Retry now", "Abort"])
+        looks.check_width(page, "commit-admin")
+        page.goto("/transactions/")
+        looks.take(page, "commit-listed")
+        page.locator("#unrecorded").get_by_role("link", name="shop.views.checkout").click()
+        with restored("bank_a"):
+            page.locator("#retry").click()
+            expect(page.locator("main")).to_contain_text("Rows may still be locked in: bank_b")
+        looks.take(page, "commit-still-locked")
+
+        page.locator("#resolve-open").click()
+        page.locator("#resolve-confirm").fill(gid[-6:])
+        page.locator("#resolve-reason").fill("its caller was killed")
+        looks.take(page, "commit-abort")
+        page.locator("#resolve-submit").click()
+
+        expect(page.locator("#facts")).to_contain_text("its caller was killed")
     assert prepared("bank_b") == []

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import psutil
@@ -110,9 +111,11 @@ def abort_open_order(site):
     """Abort the undecided order, repair the provider's network, and wait for the compensation."""
     unfinished = "SELECT gid FROM concord_transaction WHERE ended_at IS NULL"
     ((gid,),) = query(site.stock, unfinished)
-    site.warehouse.manage("concord", "resolve", gid, "--abort", "--reason", "no reply arrives")
+    # The stock may stay locked until the refund, which the command reports with 1.
+    resolve = partial(site.warehouse.manage, "concord", "resolve", statuses=(0, 1))
+    resolve(gid, "--abort", "--reason", "no reply arrives")
     site.payments.repair()
-    site.warehouse.manage("concord", "resolve", "--retry-all", "--reason", "the provider is back")
+    resolve("--retry-all", "--reason", "the provider is back")
     until(lambda: not query(site.stock, unfinished), "the order is compensated", within_s=120)
 
 

@@ -45,7 +45,7 @@ class ExampleProject:
         }
         self._options = {"cwd": ROOT / "examples" / name, "env": inherited | variables}
 
-    def manage(self, *arguments):
+    def manage(self, *arguments, statuses=(0,)):
         """Run a management command and return its output."""
         done = subprocess.run(
             [sys.executable, "manage.py", *arguments],
@@ -55,7 +55,7 @@ class ExampleProject:
             check=False,
             **self._options,
         )
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert done.returncode in statuses, done.stdout + done.stderr
         return done.stdout
 
     @contextmanager

@@ -159,3 +159,12 @@ def test_blocking_branch_has_a_one_line_summary() -> None:
         "cc:x:1 has been prepared on shop for 61 s and holds 4 locks on stock; 2 sessions wait for "
         "it, the longest for 10 s; its age is 1200 database transactions"
     )
+
+
+def test_project_without_a_broker_is_not_asked_about_workers() -> None:
+    branch = replace(STOCK, participant="concord.atomic:shop", attempts=0)
+
+    found = told(replace(COMMITTED, branches=(branch,), has_broker=False))
+
+    assert found.blocks == ("shop: no process has started this step; is `concord run` running?",)
+    assert "worker" not in found.sentence

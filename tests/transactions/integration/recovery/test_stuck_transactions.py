@@ -56,9 +56,11 @@ def somebody_waits() -> Iterator[None]:
         done.set()
 
     thread = threading.Thread(target=disconnected, args=(change,))
+    waiting = "SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (pid)"
+    waiting += " WHERE NOT granted AND datname = current_database()"
+    ((before,),) = ledger.execute("bank_a", waiting)
     thread.start()
-    waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted"
-    until(lambda: ledger.execute("bank_a", waiting)[0][0] > 0)
+    until(lambda: ledger.execute("bank_a", waiting)[0][0] > before)
     yield
     for gid in ledger.prepared("bank_a"):
         ledger.execute("bank_a", f"COMMIT PREPARED '{gid}'")
@@ -79,6 +81,14 @@ def test_stuck_transaction_lists_the_sessions_it_blocks() -> None:
         (True, True)
     ]
     assert (one.locks > 0, one.transactions >= 0, other.sessions) == (True, True, ())
+
+
+def test_sessions_that_queue_behind_a_waiter_are_counted() -> None:
+    left_prepared()
+    with somebody_waits(), somebody_waits(), somebody_waits():
+        (found,) = stuck_transactions.stuck()
+
+    assert [len(branch.sessions) for branch in found.radius] == [3, 0]
 
 
 def test_unreachable_database_leaves_the_rest_of_the_explanation() -> None:

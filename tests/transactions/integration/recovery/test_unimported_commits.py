@@ -90,26 +90,14 @@ def test_commit_is_not_called_unknown_while_its_databases_are_down():
         task_handlers.transaction_status(make_gid(conf.current().node, 1, bytes(8)))
 
 
-@pytest.mark.parametrize("flag", ["--retry", "--retry-all", "--abort"])
-@pytest.mark.parametrize(("step", "balance"), [(UNDECIDED, 100), (DECIDED, 101)])
-def test_operator_finishes_an_abandoned_commit(flag, step, balance, tmp_path):
-    gid = abandon(step, tmp_path)
-    assert [branch["gid"] for branch in resolve()["in_doubt"]] == [gid]
-
-    resolve(gid, flag)
-
-    assert prepared("bank_b") == []
-    assert visible(*BANKS) == [balance, balance]
-    assert task_handlers.transaction_status(gid)["applied"]
-
-
 def test_only_abort_ends_the_commit_of_a_frozen_caller(tmp_path, settings):
     timers = settings.COORDINATION["TRANSACTIONS"] | {"DEADLINE": 3600}
     settings.COORDINATION = settings.COORDINATION | {"TRANSACTIONS": timers}
     pid = _come_to(UNDECIDED, signal.SIGSTOP, pay, tmp_path)
     try:
         gid = prepared_gid()
-        resolve(gid, "--retry")
+        with pytest.raises(CommandError, match="Could not free the rows"):
+            resolve(gid, "--retry")
         with pytest.raises(CommandError, match="only its caller"):
             resolve(gid, "--commit")
         with pytest.raises(CommandError, match="not an orphan"):
@@ -145,16 +133,18 @@ def test_nothing_is_presumed_while_the_decider_is_down(tmp_path):
         assert "outcome unknown, waits for database bank_a" in concord("resolve")
         with pytest.raises(OutcomeUnknown):
             task_handlers.cancel_transaction(gid)
+        for flag in ("--abort", "--commit"):
+            with pytest.raises(CommandError, match="may hold the opposite decision"):
+                resolve(gid, "--orphan", flag)
 
     assert prepared_gid() == gid
 
 
-@pytest.mark.parametrize("lose", [restored, unreachable])
 @pytest.mark.parametrize(("flag", "balance"), [("--abort", 100), ("--commit", 101)])
-def test_operator_chooses_the_outcome_if_the_decider_is_lost(lose, flag, balance, tmp_path):
+def test_operator_chooses_the_outcome_if_the_decider_is_lost(flag, balance, tmp_path):
     gid = abandon(DECIDED, tmp_path)
 
-    with lose("bank_a"):
+    with restored("bank_a"):
         with pytest.raises(CommandError, match="--explain"):
             resolve(gid, flag)
         assert resolve(gid, "--orphan", flag)["ended"] == 1

@@ -131,7 +131,7 @@ def _add(ctx: Context, store: str, rules: CounterRules, amount: int) -> None:
     except StoreUnavailable as error:
         if isinstance(error.__cause__, ConnectionLost):
             raise
-        ctx.vote_no(str(error))
+        ctx.vote_no(f"{type(error).__name__}: {error}")
     if result.status is ChangeStatus.EXCEEDED:
         current = CounterReading(result.value, result.version)
         ctx.vote_no(str(bound_exceeded_error(rules, amount, current, store=store)))

@@ -239,7 +239,7 @@ def _publish_in_branch(
     except StoreUnavailable as error:
         if isinstance(error.__cause__, ConnectionLost):
             raise
-        ctx.vote_no(str(error))
+        ctx.vote_no(f"{type(error).__name__}: {error}")
 
 
 register(

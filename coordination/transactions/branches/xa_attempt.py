@@ -56,6 +56,7 @@ from coordination.transactions.branches.hidden_errors import describe_without_va
 from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.branches.retries import BodyRetries
 from coordination.transactions.branches.step_failures import Sequel
+from coordination.transactions.core.endings import as_failed_vote, is_failed_vote
 from coordination.transactions.core.types import BranchWork, Form, Vote
 from coordination.transactions.errors import AttemptPostponed, BranchBusy, InDoubt, NoVoteReason
 from coordination.transactions.participants import commit_hooks
@@ -611,9 +612,9 @@ def describe_error(error: Exception) -> str:
         return str(error)
     try:
         if encryption.current_key_id() is not None:
-            return describe_without_values(error)
-        if isinstance(error, StatementError):
+            return as_failed_vote(describe_without_values(error))
+        if isinstance(error, StatementError) and is_failed_vote(str(error)):
             return str(error)
-        return f"{type(error).__name__}: {error}"
+        return as_failed_vote(f"{type(error).__name__}: {error}")
     except Exception:  # noqa: BLE001 - __str__ itself may raise
-        return type(error).__name__
+        return as_failed_vote(type(error).__name__)

@@ -15,7 +15,7 @@ VOTED_NO: Final = " voted no"
 # A stored no vote has only its reason. One capitalized word, as in "Declined: no funds", is more
 # likely a reason for `vote_no()` than an exception's class.
 _EXCEPTION_CLASS: Final = re.compile(
-    r"(Exception|Error|Timeout|_?[A-Z]\w*[A-Z][a-z]\w*)(?=:| \(message hidden|$)"
+    r"(raised \w+|Exception|Error|Timeout|_?[A-Z]\w*[A-Z][a-z]\w*)(?=:| \(message hidden|$)"
 )
 _CONCORDS_VOTE: Final = re.compile(
     r"the (participant|deadline passed|saga step|branch|block's|capacity that it) "
@@ -120,10 +120,19 @@ def ending_of(outcome: str, reason: str, *, timed_out: bool) -> Ending:
     if not has_vote:
         is_cancelled = reason.startswith("cancelled") and not timed_out
         return Ending.REFUSED if is_cancelled else Ending.FAILED
-    is_error = _EXCEPTION_CLASS.match(vote) or _CONCORDS_VOTE.match(vote)
-    if is_error or participant.startswith(BLOCK_PARTICIPANT):
+    if is_failed_vote(vote) or participant.startswith(BLOCK_PARTICIPANT):
         return Ending.FAILED
     return Ending.REFUSED
+
+
+def is_failed_vote(reason: str) -> bool:
+    """Return whether a no vote's reason is an error, rather than the project's own refusal."""
+    return bool(_EXCEPTION_CLASS.match(reason) or _CONCORDS_VOTE.match(reason))
+
+
+def as_failed_vote(description: str) -> str:
+    """Mark the description of an exception, such as `Forbidden`, that would read as a refusal."""
+    return description if _EXCEPTION_CLASS.match(description) else f"raised {description}"
 
 
 def with_vote(reason: str, no_votes: Iterable[str]) -> str:

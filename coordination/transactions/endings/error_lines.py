@@ -18,6 +18,7 @@ _MAY_QUOTE_VALUES: Final = (None, ErrorKind.BAD_VALUE, ErrorKind.MISTAKE)
 _SAFE_SQLSTATES: Final = (*sqlstates.CLASSES_WITHOUT_VALUES, sqlstates.FEATURE_NOT_SUPPORTED)
 _NAME_AND_GID: Final = re.compile(r"^transaction .*? (committed nothing|was not committed): ")
 _NUMBER_OR_ID: Final = re.compile(r"\b(?=[a-f-]*\d)[\da-f][\da-f.-]*\b")
+_MARKED_EXCEPTION: Final = re.compile(r"^: raised (\w+).*")
 _BLOCK_VOTE: Final = re.compile(rf"^{re.escape(BLOCK_PARTICIPANT)}(.*?){VOTED_NO}")
 
 
@@ -40,6 +41,7 @@ def of_reason(reason: str) -> str:
     """Describe an abort. The transaction's page has the message of a participant's exception."""
     line = _one_line(without_message(reason).replace(f" {HIDDEN}", ""))
     participant, separator, vote = line.partition(VOTED_NO)
+    vote = _MARKED_EXCEPTION.sub(r": \1", vote)
     line = participant + separator + _NUMBER_OR_ID.sub("#", vote)
     return _BLOCK_VOTE.sub(r"database '\1' failed", line)
 

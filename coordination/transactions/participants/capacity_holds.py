@@ -57,7 +57,7 @@ def register_held(name: str, *, hold: Step, confirm: Step, cancel: Step) -> None
             if not isinstance(error.__cause__, StatementError):
                 raise
             # The server responded. A lock timeout must not open the store's circuit breaker.
-            ctx.vote_no(str(error))
+            ctx.vote_no(f"{type(error).__name__}: {error}")
 
     _held_names.add(held_name)
     register(

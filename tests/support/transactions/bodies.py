@@ -129,7 +129,7 @@ class Speechless(Exception):
         raise RuntimeError("no words")
 
 
-@broken("^Speechless$")
+@broken("^raised Speechless$")
 def raises_what_cannot_tell_of_itself(ctx: Context, using: str) -> None:
     change(using)
     raise Speechless

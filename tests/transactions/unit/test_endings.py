@@ -2,8 +2,10 @@
 
 import pytest
 
+from coordination.connections.database_errors import StatementError
 from coordination.transactions.branches import one_phase, tcc
 from coordination.transactions.branches.idempotency_barrier import ENDED_REASON
+from coordination.transactions.branches.xa_attempt import describe_error
 from coordination.transactions.core.endings import Ending, ending_of, with_vote
 from coordination.transactions.endings.error_lines import of_reason
 from coordination.transactions.recovery import dead_callers
@@ -11,6 +13,7 @@ from coordination.transactions.recovery import dead_callers
 FAILED_VOTES = [
     "KeyError: 'card'",
     "Timeout: no reply",
+    describe_error(StatementError("could not extend file", sqlstate="53100")),
     "KeyError (message hidden, because encryption is on)",
     "Unknown participant 'pay'. Known: none.",
     "pay has been unavailable for 9 s (refused); a trial call is in progress",
@@ -46,3 +49,12 @@ def test_ending_of_an_abort(reason, expected):
 )
 def test_line_of_an_abort(reason, line):
     assert of_reason(reason) == line
+
+
+@pytest.mark.parametrize("name", ["Forbidden", "Http404", "gaierror", "KeyError"])
+def test_every_exception_is_a_failure(name):
+    error = type(name, (Exception,), {})("ada@example.com")
+    reason = f"pay voted no: {describe_error(error)}"
+
+    assert ending_of("aborted", reason, timed_out=False) is Ending.FAILED
+    assert of_reason(reason) == f"pay voted no: {name}"

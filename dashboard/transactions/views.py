@@ -107,7 +107,9 @@ def _action_context(
     """Return what the buttons and dialogs of a transaction's page need."""
     finished = _("The transaction has already finished") if has_ended else ""
     decided = _("The transaction is already decided") if is_decided else ""
+    is_block = isinstance(row, TransactionProgress) and row.is_plain_block
     return {
+        "block_label": row.name if is_block else "",
         "manual_steps": _manual_steps(row.gid) if is_decided and not has_ended else [],
         "disabled_reasons": {
             "by_hand": disabled_reason(request, Action.MARK_DONE_BY_HAND),
@@ -145,7 +147,7 @@ def _unrecorded_page(request: HttpRequest, gid: str) -> HttpResponse:
         "commit.html",
         title=commit.name,
         commit=commit,
-        row={"gid": gid, "ended_ms": commit.ended},
+        row={"gid": gid, "ended_ms": commit.ended, "branches": ()},
         age_ms=commit.age_ms,
         state=_state_of(commit, is_stuck=explanation.stuck),
         applied=sum(branch.ended for branch in commit.branches),

@@ -96,8 +96,8 @@ def handle(options: Mapping[str, Any]) -> None:
         result = _run_action(options)
     sys.stdout.write(json.dumps(result, indent=2) if options["json"] else _as_text(result))
     sys.stdout.write("\n")
-    if "locked" in result:
-        raise CommandError(f"Could not free the rows in: {', '.join(result['locked'])}.")
+    if locked := result.get("locked"):
+        raise CommandError(f"Could not free the rows in: {', '.join(locked)}.")
     if "incomplete" in result and not result["in_doubt"]:  # that must not pass as an all-clear
         raise CommandError(f"The list is incomplete: {result['incomplete']}", returncode=2)
 
@@ -260,8 +260,8 @@ def _as_text(result: dict[str, Any]) -> str:
         return "\n".join(lines) or "No orphaned branches were found."
     if "waits" in result:
         result = result | {"outcome": result["outcome"] or "not known yet"}
-    if "locked" in result:
-        result = result | {"locked": ", ".join(result["locked"])}
+    if locked := result.get("locked"):
+        result = result | {"locked": ", ".join(locked)}
     if "in_doubt" not in result:
         return "\n".join(f"{key}: {value}" for key, value in result.items())
     lines = [

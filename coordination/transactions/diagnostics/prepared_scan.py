@@ -26,7 +26,7 @@ class ScannedBranch:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PreparedScan:
+class PreparedListing:
     """What some databases have shown."""
 
     branches: Sequence[ScannedBranch]
@@ -34,7 +34,7 @@ class PreparedScan:
     """The error of each database that could not be read, by alias."""
 
 
-def scan(aliases: Iterable[str] | None = None) -> PreparedScan:
+def scan(aliases: Iterable[str] | None = None) -> PreparedListing:
     """Read these databases, or all. An outage is reported, not raised."""
     branches: dict[str, ScannedBranch] = {}
     unreadable: dict[str, str] = {}
@@ -50,4 +50,4 @@ def scan(aliases: Iterable[str] | None = None) -> PreparedScan:
                 if gid and node_of(gid) == conf.current().node:
                     branch = ScannedBranch(name=name, gid=gid, using=using, age_s=float(age_s))
                     branches.setdefault(name, branch)  # two aliases may name one database
-    return PreparedScan(branches=list(branches.values()), unreadable=unreadable)
+    return PreparedListing(branches=list(branches.values()), unreadable=unreadable)

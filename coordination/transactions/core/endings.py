@@ -22,6 +22,8 @@ _CONCORDS_VOTE: Final = re.compile(
     r"|it was already (aborted|cancelled)|its (caller's database|vote arrived) |abandoned after \d"
     r"|database '|PostgreSQL answered |Concord |[Uu]nknown participant |never asked for"
     rf"|\S+ has been unavailable for |{SKIPPED_REASON}"
+    # Paxos Commit stores the reason of a timeout as the missing vote.
+    r"|deadline \S+ s passed"
     # An error of PREPARE TRANSACTION is stored without a class name.
     r"|.*(violates [a-z -]+ constraint|prepared transactions|cannot PREPARE|could not serialize)"
 )

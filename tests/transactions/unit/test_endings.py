@@ -13,6 +13,7 @@ from coordination.transactions.recovery import dead_callers
 FAILED_VOTES = [
     "KeyError: 'card'",
     "Timeout: no reply",
+    "deadline 5 s passed before pay voted",
     describe_error(StatementError("could not extend file", sqlstate="53100")),
     "KeyError (message hidden, because encryption is on)",
     "Unknown participant 'pay'. Known: none.",

@@ -51,6 +51,8 @@ DATABASE_ERRORS: Final = (*_WRAPPERS, StatementError)
 
 _OUTAGES: Final = (ErrorKind.UNREACHABLE, ErrorKind.READ_ONLY, ErrorKind.FULL)
 _TRANSIENT: Final = (*_OUTAGES, ErrorKind.CONFLICT, ErrorKind.TIMEOUT)
+_MAY_QUOTE_VALUES: Final = (None, ErrorKind.BAD_VALUE, ErrorKind.MISTAKE)
+_SAFE_SQLSTATES: Final = (*sqlstates.CLASSES_WITHOUT_VALUES, sqlstates.FEATURE_NOT_SUPPORTED)
 
 _FATAL_SEVERITIES: Final = ("FATAL", "PANIC")
 """These end the session whatever the SQLSTATE, possibly after the commit record was written."""
@@ -158,6 +160,17 @@ def is_transient(error: BaseException | None) -> bool:
 def is_refusal(error: BaseException) -> bool:
     """Return whether a server has refused a connection because it has none left."""
     return any(text in str(error) for text in _REFUSALS)
+
+
+def has_safe_summary(error: BaseException | None) -> bool:
+    """Return whether the first line of a driver's error cannot quote a row or a parameter."""
+    if getattr(getattr(error, "diag", None), "source_function", None) == "exec_stmt_raise":
+        return False  # a trigger chooses its own text, with any SQLSTATE
+    sqlstate = sqlstate_of(error)
+    kind = classify(error)
+    if kind is ErrorKind.CONSTRAINT and not sqlstate:  # MySQL quotes the duplicate
+        return hasattr(error, "sqlite_errorname")
+    return kind not in _MAY_QUOTE_VALUES or sqlstate.startswith(_SAFE_SQLSTATES)
 
 
 def sqlstate_of(error: BaseException | None) -> str:

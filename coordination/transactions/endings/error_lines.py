@@ -3,8 +3,11 @@
 import re
 from typing import Final
 
-from coordination.connections import sqlstates
-from coordination.connections.database_errors import ErrorKind, classify, driver_error, sqlstate_of
+from coordination.connections.database_errors import (
+    driver_error,
+    has_safe_summary,
+    sqlstate_of,
+)
 from coordination.exceptions import CoordinationError, InvalidArgument, TransactionAborted
 from coordination.kernel.text_sanitizer import storable
 from coordination.security.clear_errors import without_message
@@ -14,8 +17,6 @@ from coordination.transactions.core.endings import VOTED_NO
 from coordination.transactions.core.types import BLOCK_PARTICIPANT
 
 CHARS_MAX: Final = 400
-_MAY_QUOTE_VALUES: Final = (None, ErrorKind.BAD_VALUE, ErrorKind.MISTAKE)
-_SAFE_SQLSTATES: Final = (*sqlstates.CLASSES_WITHOUT_VALUES, sqlstates.FEATURE_NOT_SUPPORTED)
 _NAME_AND_GID: Final = re.compile(r"^transaction .*? (committed nothing|was not committed): ")
 _NUMBER_OR_ID: Final = re.compile(r"\b(?=[a-f-]*\d)[\da-f][\da-f.-]*\b")
 _MARKED_EXCEPTION: Final = re.compile(r"^: raised (\w+).*")
@@ -30,7 +31,7 @@ def of_exception(error: BaseException) -> str:
     if isinstance(error, CoordinationError) and not isinstance(error, InvalidArgument):
         return _one_line(f"{name}: {_NAME_AND_GID.sub('', str(error))}")
     cause = driver_error(error)
-    if _has_safe_message(cause):
+    if has_safe_summary(cause):
         return _one_line(f"{name}: {cause}")
     if sqlstate := sqlstate_of(error):
         return f"{name}: {type(cause).__name__} (SQLSTATE {sqlstate})"
@@ -44,16 +45,6 @@ def of_reason(reason: str) -> str:
     vote = _MARKED_EXCEPTION.sub(r": \1", vote)
     line = participant + separator + _NUMBER_OR_ID.sub("#", vote)
     return _BLOCK_VOTE.sub(r"database '\1' failed", line)
-
-
-def _has_safe_message(error: BaseException | None) -> bool:
-    if getattr(getattr(error, "diag", None), "source_function", None) == "exec_stmt_raise":
-        return False  # a trigger chooses its own text, with any SQLSTATE
-    sqlstate = sqlstate_of(error)
-    kind = classify(error)
-    if kind is ErrorKind.CONSTRAINT and not sqlstate:  # MySQL quotes the duplicate
-        return hasattr(error, "sqlite_errorname")
-    return kind not in _MAY_QUOTE_VALUES or sqlstate.startswith(_SAFE_SQLSTATES)
 
 
 def _one_line(text: str) -> str:

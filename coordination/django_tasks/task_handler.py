@@ -62,6 +62,7 @@ from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime import clock
 from coordination.runtime.retry import RetryPace
+from coordination.runtime.task_names import running_task
 from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
 from coordination.security.tracebacks import error_text
 
@@ -481,5 +482,6 @@ def _call_task(
     task: Task[..., Any], result: TaskResult[..., Any], schemas: dict[str, str] | None
 ) -> Any:
     context = [TaskContext(task_result=result)] if task.takes_context else []
-    with tenants.activated(tenants.resolve(schemas) if schemas else tenants.current()):
+    active = tenants.resolve(schemas) if schemas else tenants.current()
+    with tenants.activated(active), running_task(task.module_path):
         return task.call(*context, *result.args, **result.kwargs)

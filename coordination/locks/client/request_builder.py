@@ -8,6 +8,7 @@ from coordination.locks.client import caller_context
 from coordination.locks.client.options import LockOptions
 from coordination.locks.core.types import RESULT_TTL_MS, LockRequest, Resource
 from coordination.runtime.process_identity import identity
+from coordination.runtime.task_names import current_task_name
 
 
 def build_request(resource: Resource, options: LockOptions) -> LockRequest:
@@ -19,11 +20,17 @@ def build_request(resource: Resource, options: LockOptions) -> LockRequest:
         mode=options.mode,
         limit=options.limit,
         ttl_ms=options.ttl_ms,
-        owner=options.owner or f"{identity()}:{request_id[10:]}",
+        owner=options.owner or _default_owner(request_id),
         context=caller_context.current(),
         metadata=options.metadata,
         result_ttl_ms=RESULT_TTL_MS,
     )
+
+
+def _default_owner(request_id: str) -> str:
+    unique = f"{identity()}:{request_id[10:]}"
+    task = current_task_name()
+    return f"{task}@{unique}" if task else unique
 
 
 class _RequestIds:

@@ -15,6 +15,10 @@ TRANSACTION_EVENTS: Final = 2_000
 VIOLATION_ROWS: Final = 100
 INCIDENT_ROWS: Final = 4
 INTERVENTION_ROWS: Final = 6
+WORK_NAMES: Final = 4
+"""The failing names, and the long-running tasks, in each of the overview's first panels."""
+LONG_RUN_MS: Final = 10_000
+"""The overview lists a task once it has been running for this long."""
 HISTORY_BUCKETS: Final = 60
 FILTER_CHARS: Final = 500
 FILTER_TERMS: Final = 12
@@ -94,6 +98,8 @@ REREAD_MS: Final = 10_000
 """The interval at which a query is repeated without a detected change. Rates advance as often."""
 SLOW_REREAD_MS: Final = 60_000
 """The same interval for data that does not depend on the time."""
+WORK_REREAD_MS: Final = 5_000
+"""The interval for the overview's commits and tasks, whose changes are not detected."""
 REUSED_RESULTS: Final = 300
 KEEP_CONNECTIONS_S: Final = 3.0
 HEALTH_POLL_S: Final = 1.0

@@ -18,7 +18,7 @@ from coordination.exceptions import CoordinationError, InvalidArgument, StoreUna
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import is_gid
 from coordination.transactions.core.live_commit import LiveCommit
-from coordination.transactions.core.types import Outcome
+from coordination.transactions.core.types import OPERATOR_REASON, Outcome
 from coordination.transactions.deciding import interventions, lookup
 from coordination.transactions.execution import action_runner
 from coordination.transactions.participants import breakers
@@ -146,7 +146,7 @@ def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
 
 
 def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolution:
-    full_reason = f"resolved by {actor}: {reason}"
+    full_reason = f"{OPERATOR_REASON}{actor}: {reason}"
     if (commit := lookup.find(gid)) is not None:
         decided = interventions.decide(commit, requested, reason=full_reason)
         assert decided.outcome is not None

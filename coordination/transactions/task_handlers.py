@@ -16,7 +16,7 @@ from coordination.security.redaction import redact
 from coordination.transactions.api import distributed_transaction
 from coordination.transactions.core.live_commit import LiveCommit
 from coordination.transactions.core.steps import Step
-from coordination.transactions.core.types import Outcome, TransactionStatus
+from coordination.transactions.core.types import OPERATOR_REASON, Outcome, TransactionStatus
 from coordination.transactions.deciding import interventions, lookup
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation
@@ -182,7 +182,7 @@ def cancel_transaction(
     action, actor = Action.RESOLVE_TRANSACTION, callers.signer()
     with intervention(action, object="transaction", name=gid, actor=actor, reason=reason) as record:
         callers.require_action(action)
-        response = _cancel(gid, commit, f"resolved by {actor}: {reason}")
+        response = _cancel(gid, commit, f"{OPERATOR_REASON}{actor}: {reason}")
         record.after = {"outcome": response["outcome"]}
     return response
 

@@ -11,6 +11,7 @@ from ..format.timestamps import now_ms
 from ..limits import POLL_BACKOFF_FACTOR
 from ..locks import queries as lock_queries
 from ..overview import queries as overview_queries
+from ..overview.work_queries import read_work
 from ..queues import list_queries as queue_queries
 from ..task_results import live as live_tasks
 from ..task_results.schedules import read_schedules
@@ -30,6 +31,7 @@ COUNT_QUERIES: Final[dict[str, Callable[[int], dict[str, int]]]] = {
 DOCUMENT_QUERIES: Final[dict[str, Callable[[int], dict[str, Any]]]] = {
     "waits": lambda _now_ms: wait_graph_queries.read_wait_graph().to_json(),
     "schedule": lambda _now_ms: read_schedules(),
+    "work": read_work,
     "caches": cache_queries.list_json,
     "workers": lambda now_ms: worker_queries.read_workers(now_ms).to_json(),
 }

@@ -26,6 +26,7 @@ from ..lists.conditions import time_at
 from ..wait_graph import queries as wait_graph_queries
 from ..workers import queries as worker_queries
 from .background_reads import BackgroundReads
+from .unused_pages import is_task_queue
 
 _BUCKET_MS: Final = 10_000
 _RATE_WINDOW_S: Final = 30
@@ -134,10 +135,12 @@ def _counter_figures(as_of_ms: int) -> tuple[Figure, ...]:
 @until_changed("queues")
 def _queue_figures(as_of_ms: int) -> tuple[Figure, ...]:
     is_letters = Q(key__endswith=DEAD_LETTER_SUFFIX)
-    queues = QueueRecord.objects.exclude(is_letters)
-    buckets = QueueBucket.objects.filter(_rate_window("start", as_of_ms)).exclude(is_letters)
+    is_tasks = is_task_queue()  # tasks have a panel of their own
+    queues = QueueRecord.objects.exclude(is_letters | is_tasks)
+    buckets = QueueBucket.objects.filter(_rate_window("start", as_of_ms))
+    buckets = buckets.exclude(is_letters | is_tasks)
     found = aggregate_each(
-        used=count_of(QueueRecord.objects.all(), 1),
+        used=count_of(QueueRecord.objects.exclude(is_tasks), 1),
         ready=("sum(ready)", queues.values("ready")),
         in_flight=("sum(in_flight)", queues.values("in_flight")),
         dead=(

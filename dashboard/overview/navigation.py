@@ -10,9 +10,10 @@ from coordination.health.api import read_health
 from coordination.health.causes import QUEUE_CAUSES, WRITE_BACK_CAUSES
 from coordination.locks.observe.records import LockRecord
 from coordination.queues.observe.records import QueueRecord
+from coordination.transactions.endings.queries import has_endings
 from coordination.transactions.observe.records import TransactionRecord
 
-from ..database import aggregate_each, count_of
+from ..database import aggregate_each, count_of, query_timeout
 from ..event_log.changes import until_changed
 from ..format.guarantee_descriptions import COUNTING, EXCLUSION
 from ..format.problems import WORKER_CAUSES, with_symptoms
@@ -21,11 +22,12 @@ from ..transactions.queries import in_doubt_records
 from ..verdicts.queries import open_violations
 from ..wait_graph import queries as wait_graph_queries
 from .figures import live_processes
+from .unused_pages import is_task_queue
 
 NAVIGATION_COUNT_KEYS: Final[tuple[str, ...]] = (
     *("doubt", "broken", "disputed", "miscounted", "deadlocks", "queues", "caches", "workers"),
     *("total_locks", "total_counters", "total_queues", "total_caches", "total_transactions"),
-    "total_workers",
+    *("total_workers", "message_queues", "commits"),
 )
 
 
@@ -52,7 +54,7 @@ def navigation_counts(as_of_ms: int) -> dict[str, int]:
 def count_records(as_of_ms: int) -> dict[str, Any]:
     """Return the totals that the menu and the overview share. May raise QueryTimeoutError."""
     in_doubt, violations, most = in_doubt_records(as_of_ms), open_violations(), COUNT_MAX + 1
-    return aggregate_each(
+    totals = aggregate_each(
         doubt=count_of(in_doubt, most),
         doubt_since=("min(begun_at)", in_doubt.values("begun_at")[:1]),
         broken=count_of(violations, VIOLATION_ROWS),
@@ -63,6 +65,9 @@ def count_records(as_of_ms: int) -> dict[str, Any]:
         total_locks=count_of(LockRecord.objects.all(), most),
         total_counters=count_of(CounterRecord.objects.filter(shard=0), most),
         total_queues=count_of(QueueRecord.objects.all(), most),
+        message_queues=count_of(QueueRecord.objects.exclude(is_task_queue()), 1),
         total_caches=count_of(CacheRecord.objects.all(), most),
         total_transactions=count_of(TransactionRecord.objects.all(), most),
     )
+    with query_timeout():  # a commit that failed early has no transaction record
+        return totals | {"commits": int(totals["total_transactions"] > 0 or has_endings())}

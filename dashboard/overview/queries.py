@@ -9,6 +9,7 @@ import django.db
 
 from concord_dashboard import panels
 from concord_dashboard.panels import Panel
+from coordination import conf
 from coordination.health.api import read_health
 from coordination.health.types import Health
 
@@ -25,6 +26,7 @@ from .background_reads import BackgroundReads
 from .figures import FigureGroup, read_figures
 from .navigation import count_records
 from .transaction_rates import InDoubtSummary, RateBucket, read_rates
+from .unused_pages import has_participants, task_queue_prefixes, unused_verdicts
 
 _PANELS: Final = BackgroundReads[Panel](SIDE_READ_S)
 
@@ -37,8 +39,13 @@ class OverviewData:
     health: Health
     incidents: tuple[IncidentRow, ...]
     verdicts: tuple[VerdictRow, ...]
+    unused_verdicts: tuple[str, ...]
     broken: int
     has_transactions: bool
+    has_only_blocks: bool
+    """Whether all transactions are `atomic()` blocks, for which the protocol is left out."""
+    has_message_queues: bool
+    task_queue_prefixes: tuple[str, ...]
     doubt: InDoubtSummary
     rates: tuple[RateBucket, ...]
     figures: tuple[FigureGroup, ...]
@@ -58,6 +65,10 @@ class OverviewData:
             "verdicts": [verdict.to_json() for verdict in self.verdicts],
             "broken": self.broken,
             "has_transactions": self.has_transactions,
+            "has_only_blocks": self.has_only_blocks,
+            "has_message_queues": self.has_message_queues,
+            "task_queue_prefixes": self.task_queue_prefixes,
+            "unused_verdicts": self.unused_verdicts,
             "doubt": asdict(self.doubt),
             "rates": [rate.to_json() for rate in self.rates],
             "figures": [asdict(group) for group in self.figures],
@@ -83,8 +94,12 @@ def read_overview(as_of_ms: int) -> OverviewData:
             health=health,
             incidents=_past_incidents(),
             verdicts=verdicts,
+            unused_verdicts=unused_verdicts(verdicts, totals),
             broken=max(totals["broken"], sum(each.violations for each in verdicts)),
             has_transactions=totals["total_transactions"] > 0,
+            has_only_blocks=bool(conf.current().atomic_databases) and not has_participants(),
+            has_message_queues=totals["message_queues"] > 0,
+            task_queue_prefixes=task_queue_prefixes(),
             doubt=InDoubtSummary(count=totals["doubt"], oldest_ms=epoch_ms(totals["doubt_since"])),
             rates=read_rates(using, as_of_ms),
             figures=figures,

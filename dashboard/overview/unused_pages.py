@@ -1,21 +1,33 @@
-"""Decides which pages the menus and the search leave out. Their URLs keep working."""
+"""Decides which pages the menus, the search and the overview leave out. Their URLs keep working."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
+
+from django.db.models import Q
 
 from coordination import conf
 from coordination.connections.backend_settings import cache_aliases
 from coordination.django_tasks.configured_backends import task_backends
+from coordination.health.abandoned.layouts import TASK_QUEUE_PREFIX
 from coordination.kernel.settings.values import DATABASE, RABBITMQ
+from coordination.transactions.participants.registry import registered
 
-_OPTIONAL_PAGES: Final = frozenset(
-    {"caches", "rings", "task-results", "task-summary", "schedule", "waits", "lab"}
-)
+from ..format.guarantee_descriptions import GUARANTEES
+from ..verdicts.queries import VerdictRow
 
-# Locks and local participants need no setting, and another project may write to the same records.
-_TOTALS: Final = {"caches": "total_caches", "waits": "total_locks", "lab": "total_transactions"}
+# Locks need no setting, and another project may write to the same records. A violation counts
+# too, because it outlasts the record of its object.
+_COUNTS: Final = {
+    "transactions": ("commits",),
+    "commit-summary": ("commits",),
+    "locks": ("total_locks", "disputed"),
+    "waits": ("total_locks",),
+    "counters": ("total_counters", "miscounted"),
+    "queues": ("total_queues",),
+    "caches": ("total_caches",),
+}
 
 
 def unused_pages(counts: Mapping[str, int]) -> frozenset[str]:
@@ -23,21 +35,52 @@ def unused_pages(counts: Mapping[str, int]) -> frozenset[str]:
 
     `counts` has the totals of `count_records()`. A page stays if its total is unknown.
     """
-    recorded = {page for page, total in _TOTALS.items() if counts.get(total) != 0}
-    return _OPTIONAL_PAGES - _configured_pages() - recorded
+    settings = _settings_by_page()
+    configured = {page for page, setting in settings.items() if setting}
+    recorded = {page for page, keys in _COUNTS.items() if any(counts.get(key) != 0 for key in keys)}
+    return frozenset({*settings, *_COUNTS} - configured - recorded)
 
 
-def _configured_pages() -> set[str]:
+def unused_verdicts(verdicts: Iterable[VerdictRow], counts: Mapping[str, int]) -> tuple[str, ...]:
+    """Return the names of the verdicts whose feature is unused, and that have nothing to report."""
+    unused = unused_pages(counts)
+    blank = (verdict.name for verdict in verdicts if verdict.is_blank)
+    return tuple(name for name in blank if f"{GUARANTEES[name].object}s" in unused)
+
+
+def has_participants() -> bool:
+    """Return whether the project has participants or saga steps besides the built-in ones."""
+    settings = conf.current()
+    has_own = any(participant.route is None for participant in list(registered().values()))
+    return bool(has_own or settings.participants or settings.peers)
+
+
+def task_queue_prefixes() -> tuple[str, ...]:
+    """Return the starts of the keys of the queues that hold this project's tasks."""
+    return tuple(f"{backend.store} {TASK_QUEUE_PREFIX}" for backend in task_backends().usable)
+
+
+def is_task_queue() -> Q:
+    """Return the condition for the records of the queues that hold this project's tasks."""
+    condition = Q(pk__in=[])
+    for prefix in task_queue_prefixes():
+        condition |= Q(key__startswith=prefix)
+    return condition
+
+
+def _settings_by_page() -> dict[str, object]:
     settings = conf.current()
     tasks = task_backends()
     membership_backends = {store.backend for store in settings.stores.values()}
     membership_backends -= {DATABASE, RABBITMQ}
-    entries = {
+    commits = settings.atomic_databases or has_participants()
+    return {
+        "transactions": commits,
+        "commit-summary": commits,
         "caches": cache_aliases(),
         "rings": membership_backends or cache_aliases("WriteMigrateCache"),
         "task-results": tasks.usable or tasks.errors,  # the page explains the errors
         "task-summary": tasks.usable,
         "schedule": tasks.usable,
-        "lab": settings.participants or settings.peers,
+        "lab": has_participants(),
     }
-    return {page for page, configured in entries.items() if configured}

@@ -14,6 +14,7 @@ from ..limits import FEED_LINES
 from ..web.page import render_page
 from ..web.permissions import viewer_required
 from .queries import read_overview
+from .work_queries import read_fresh_work
 
 
 @require_safe
@@ -29,7 +30,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "overview.html",
         title=_("Overview"),
         current="overview",
-        data={"overview": data.to_json(), "events": events},
+        data={"overview": data.to_json(), "events": events} | read_fresh_work(),
         overview=data,
         freshness=freshness,
         health=health,
@@ -45,6 +46,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         tiles=[
             (row, state, VERDICTS[state][1])
             for row in data.verdicts
+            if row.name not in data.unused_verdicts
             for state in [row.state_at(data.at_ms, is_data_stale=freshness.is_stale)]
         ],
     )

@@ -22,6 +22,7 @@ from ..format.timestamps import epoch_ms, now_ms
 from ..limits import COUNT_MAX
 from ..locks.rows import LockDisplayRow, lock_state_label, summarize_owners
 from ..overview import navigation
+from ..overview.menu import build_menu
 from ..overview.unused_pages import unused_pages
 from ..package import route_name
 from ..queues.rows import QueueDisplayRow
@@ -63,7 +64,7 @@ def import_map(context: dict[str, Any]) -> SafeString:
 
 @register.simple_tag(takes_context=True)
 def navigation_counts(context: dict[str, Any]) -> dict[str, Any]:
-    """Return the counts for the navigation entries, and as `unused` the entries to leave out.
+    """Return the counts for the navigation entries, the `unused` pages, and the `menu`.
 
     The counts are zero if the query times out.
     """
@@ -73,7 +74,10 @@ def navigation_counts(context: dict[str, Any]) -> dict[str, Any]:
     except QueryTimeoutError:
         counts = {}
     unused = unused_pages(counts) - {context.get("current")}
-    return {**dict.fromkeys(navigation.NAVIGATION_COUNT_KEYS, 0), **counts, "unused": unused}
+    hidden = unused if context.get("may_audit") else unused | {"interventions"}
+    menu = build_menu(context.get("current", ""), counts=counts, hidden=hidden)
+    zeros = dict.fromkeys(navigation.NAVIGATION_COUNT_KEYS, 0)
+    return {**zeros, **counts, "unused": unused, "menu": menu}
 
 
 @register.simple_tag

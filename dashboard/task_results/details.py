@@ -83,6 +83,7 @@ def _detail(stored: Any) -> TaskResultDetail:
     ending = "".join(error["traceback"] for error in stored.errors[-1:] if _is_ending(error))
     free_run_count = free_runs.count(stored.free_runs)
     annotations = {
+        "skipped": call.get("skipped"),
         "attempts": len(stored.workers),
         "run_after": call["run_after"],
         "ended_at": stored.finished_at,

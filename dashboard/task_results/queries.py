@@ -26,7 +26,7 @@ from .rows import TaskResultRow, whole_ms
 _ARGUMENT_CHARS: Final = 200
 FIELDS: Final = (
     *("id", "state", "task", "queue_name", "attempts", "last_attempted_at", "next_attempt_at"),
-    *("enqueued_at", "run_after", "started_at", "ended_at", "duration"),
+    *("enqueued_at", "run_after", "started_at", "ended_at", "duration", "skipped"),
 )
 """The fields and annotations that are read for each row of the task result list.
 
@@ -40,6 +40,7 @@ def all_tasks(using: str) -> QuerySet[Any]:
     tasks: QuerySet[Any] = listed_tasks(using).annotate(
         attempts=attempt_count(),
         run_after=call_text("run_after"),
+        skipped=call_text("skipped"),
         ended_at=Case(When(is_lost, then="heard_until"), default="finished_at"),
         duration=Case(
             When(is_cancelled=False, then=F("finished_at") - F("last_attempted_at")),
@@ -80,6 +81,7 @@ def to_row(record: Mapping[str, Any]) -> TaskResultRow:
         attempted_ms=epoch_ms(record["last_attempted_at"]),
         finished_ms=epoch_ms(record["ended_at"]),
         duration_ms=whole_ms(record["duration"]),
+        was_skipped=record["state"] == "successful" and bool(record["skipped"]),
     )
 
 

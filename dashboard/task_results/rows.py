@@ -6,6 +6,8 @@ from dataclasses import asdict, dataclass, field
 from datetime import timedelta
 from typing import Any, Final
 
+from django.utils.translation import gettext_lazy as _
+
 from coordination.django_tasks.operator.states import FAILED_STATES, READY_STATES, STATE_LABELS
 
 from ..format.timestamps import now_ms
@@ -21,6 +23,7 @@ _LOOKS: Final = {
     "successful": ("ok", "ok", True),
 }
 """The icon and colour of each state, and whether only the icon is coloured."""
+SKIPPED_BADGE: Final = {"label": _("Skipped"), "icon": "ended", "hue": "idle", "muted": True}
 
 
 def badge(state: str) -> dict[str, Any]:
@@ -47,6 +50,8 @@ class TaskResultRow:
     finished_ms: int | None
     duration_ms: int | None
     """The run time of the last attempt, once the task has finished."""
+    was_skipped: bool = False
+    """Whether the task succeeded without running, because `@locked` found its lock busy."""
     arguments: str | None = field(default=None, compare=False)
     """The start of the masked arguments, unless they are encrypted or too long."""
     error: str = field(default="", compare=False)
@@ -88,7 +93,7 @@ class TaskResultRow:
     @property
     def badge(self) -> dict[str, object]:
         """The template data of the status badge."""
-        return badge(self.state)
+        return SKIPPED_BADGE if self.was_skipped else badge(self.state)
 
 
 def whole_ms(duration: timedelta | None) -> int | None:

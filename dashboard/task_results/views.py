@@ -30,7 +30,7 @@ from .action_views import denied_actions
 from .details import TaskResultDetail, find_task_result
 from .live import discard_shared_rows
 from .result_list import list_page, listed_database
-from .rows import badge
+from .rows import SKIPPED_BADGE, badge
 from .schedules import read_schedules
 from .summaries import summary_context
 
@@ -141,7 +141,7 @@ def schedule(request: HttpRequest) -> HttpResponse:
 
 def _script_data() -> dict[str, Any]:
     return {
-        "badges": {state: badge(state) for state in STATE_LABELS},
+        "badges": {state: badge(state) for state in STATE_LABELS} | {"skipped": SKIPPED_BADGE},
         "tasks_url": reverse_page("task-results"),
     }
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from django.utils.translation import gettext, gettext_lazy, pgettext_lazy
 
 from coordination.security.redaction import redact_text
-from coordination.transactions.core.types import SKIPPED_REASON
+from coordination.transactions.core.types import BLOCK_PARTICIPANT, SKIPPED_REASON
 from coordination.transactions.observe.projection import DONE_BY_HAND
 from coordination.translatable import Text
 
@@ -84,10 +84,20 @@ class TransactionBranchRow:
         return self.using or (gettext("a service") if self.mode == "http" else self.node)
 
     @property
+    def is_of_block(self) -> bool:
+        """Whether the branch has a block's own writes to one database."""
+        return self.participant.startswith(BLOCK_PARTICIPANT)
+
+    @property
+    def name(self) -> str:
+        """The participant's name or, for a block's own writes, the alias of the database."""
+        return self.participant.removeprefix(BLOCK_PARTICIPANT)
+
+    @property
     def label(self) -> str:
         """The participant's name, with its database if it has one."""
-        name = self.participant or gettext("branch {seq}").format(seq=self.seq)
-        if not self.using:
+        name = self.name or gettext("branch {seq}").format(seq=self.seq)
+        if self.is_of_block or not self.using:
             return name
         return gettext("{participant} on {database}").format(participant=name, database=self.using)
 

@@ -107,6 +107,11 @@ class TransactionDisplayRow:
         return self.version
 
     @property
+    def is_block(self) -> bool:
+        """Whether this is the commit of an `atomic()` block that enlisted no participant."""
+        return bool(self.branches) and all(branch.is_of_block for branch in self.branches)
+
+    @property
     def begun_ms(self) -> int:
         """The start time in milliseconds."""
         return self.begun_us // 1000
@@ -235,6 +240,7 @@ class TransactionDisplayRow:
         """Return the row as the detail page receives it."""
         return self.to_json() | {
             "key": self.key,
+            "is_block": self.is_block,
             "heuristic": self.heuristic,
             "deadline": self.deadline_ms,
             "gap": self.gap,

@@ -30,6 +30,8 @@ class SummarizedTransaction(Protocol):
     @property
     def protocol(self) -> str: ...
     @property
+    def is_block(self) -> bool: ...
+    @property
     def outcome(self) -> str | None: ...
     @property
     def reason(self) -> str: ...
@@ -73,6 +75,9 @@ def no_voter(branches: Sequence[TransactionBranchRow]) -> TransactionBranchRow |
 def _undecided(row: SummarizedTransaction) -> list[str]:
     if voter := no_voter(row.branches):
         return [_voted_no(voter), _("Waiting for the abort to be recorded.")]
+    if row.is_block:
+        unready = [branch for branch in row.branches if branch.vote is None]
+        return _waiting(_("Waiting for {branches} to commit."), unready or row.branches)
     if due := [branch for branch in row.branches if branch.phase == "prepare"]:
         return _waiting(_("Waiting for {branches} to vote."), due)
     if missing := [b for b in row.branches if b.vote is None and b.form != "forward"]:
@@ -108,6 +113,8 @@ def _waiting(message: str, branches: Sequence[TransactionBranchRow]) -> list[str
 
 
 def _committed(row: SummarizedTransaction) -> list[str]:
+    if row.is_block:
+        return [_("Committed in {databases}.").format(databases=_names(row.branches))]
     read_only = sum(branch.actual == "read_only" for branch in row.branches)
     applied = sum(branch.actual == "committed" for branch in row.branches)
     total = len(row.branches) - read_only
@@ -120,8 +127,17 @@ def _committed(row: SummarizedTransaction) -> list[str]:
 
 
 def _aborted(row: SummarizedTransaction) -> list[str]:
+    if row.reason.startswith(types.OPERATOR_REASON):
+        actor, _separator, reason = row.reason.removeprefix(types.OPERATOR_REASON).partition(": ")
+        return [_("Aborted by {actor}: {reason}.").format(actor=actor, reason=_clause(reason))]
     if voter := no_voter(row.branches):
         return [_voted_no(voter)]
+    if row.is_block:
+        sentences = [_("Rolled back in {databases}.").format(databases=_names(row.branches))]
+        if row.reason:
+            reason = _clause(row.reason).replace(types.BLOCK_PARTICIPANT, "")
+            sentences.append(_("Cause: {reason}.").format(reason=reason))
+        return sentences
     if row.deadline_ms and row.decided_ms and row.decided_ms >= row.deadline_ms:
         seconds = round((row.deadline_ms - row.begun_ms) / 1000, 1)
         message = _("The deadline of {seconds} s passed before every branch had voted.")
@@ -150,8 +166,13 @@ def _heuristic(row: SummarizedTransaction) -> list[str]:
 
 
 def _voted_no(branch: TransactionBranchRow) -> str:
-    message = _("{branch} voted no: {reason}.") if branch.reason else _("{branch} voted no.")
-    return message.format(branch=branch.participant, reason=_clause(branch.reason))
+    if branch.is_of_block and branch.reason:
+        message = _("{branch} could not commit: {reason}.")
+    elif branch.reason:
+        message = _("{branch} voted no: {reason}.")
+    else:
+        message = _("{branch} voted no.")
+    return message.format(branch=branch.name, reason=_clause(branch.reason))
 
 
 def _clause(text: str) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Final
 
 from django.db.models import QuerySet
 from django.utils.text import format_lazy
@@ -27,6 +27,17 @@ from ..format.links import object_url
 from ..format.timestamps import epoch_ms
 from ..limits import SLOW_REREAD_MS, VIOLATION_ROWS
 from .evidence import comparison_facts, evidence_facts, violation_facts
+
+# The auditors' reasons for a feature that was never used. Any other reason keeps a verdict visible.
+_NEVER_USED: Final = frozenset(
+    {
+        "nothing has ended yet",
+        "there has been no lock grant to check yet",
+        "there has been no counter change to check yet",
+        "no message has been published yet",
+        "no copy has been read yet",
+    }
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +102,17 @@ class VerdictRow:
     def comparisons(self) -> list[list[dict[str, Any]]]:
         """For each store, what the auditor compared with it and when, with display labels."""
         return comparison_facts(self.evidence)
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether there was never anything to check, nor a violation, loss, gap or outage."""
+        if self.checked or self.violations or self.acknowledged:
+            return False
+        if self.evidence.get("last_gap_at") or self.evidence.get("overdue"):
+            return False
+        if self.checked_ms is None or self.stored is VerdictState.CHECKING:
+            return True
+        return self.stored is VerdictState.UNPROVEN and self.reason in _NEVER_USED
 
     def is_outdated_at(self, now_ms: int) -> bool:
         """Return whether the last check is more than two check periods old.

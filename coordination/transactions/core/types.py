@@ -20,6 +20,8 @@ ATTEMPTS_MAX = 10
 """After this many attempts in a row without a vote or a recorded failure, the participant's code is
 assumed to crash its workers, and the branch votes no.
 """
+OPERATOR_REASON = "resolved by "
+"""The start of the reason for an operator's decision. The operator's name follows."""
 BLOCK_PARTICIPANT = "concord.atomic:"
 """With a database's alias, the participant of the writes of a `distributed_atomic()` block."""
 SESSION_ARGUMENT = "session"

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Any
 
 from coordination.kernel.events import StoreEvent
-from coordination.transactions.core.types import SKIPPED_REASON, Protocol
+from coordination.transactions.core.types import OPERATOR_REASON, SKIPPED_REASON, Protocol
 
 DONE_BY_HAND = "done_by_hand"
 
@@ -230,6 +230,8 @@ def _no_voter(record: ProjectedTransaction) -> BranchRecord | None:
 
 
 def _describe_abort(record: ProjectedTransaction) -> str:
+    if record.reason.startswith(OPERATOR_REASON):  # often after the deadline
+        return f"aborted: {record.reason}"
     if voter := _no_voter(record):
         return f"voted no: {voter.participant}" + (f", {voter.reason}" if voter.reason else "")
     if deadline_s := _missed_deadline_s(record):

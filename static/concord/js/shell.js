@@ -4,7 +4,7 @@ import { effect } from "@preact/signals-core";
 import { data, shell } from "./boot.js";
 import { dataAgeMs, dataStale } from "./live/freshness.js";
 import { health } from "./live/health.js";
-import { age, isReadFailing, lag, observer, polling, rail, seq, feedStatus } from "./live/socket.js";
+import { age, isReadFailing, lag, observer, polling, rail, feedStatus } from "./live/socket.js";
 import { sourceStates } from "./live/sources.js";
 import { capped, duration, number, span, TIME_FORMATS } from "./format.js";
 import { t } from "./i18n.js";
@@ -54,7 +54,6 @@ show("#live", (pill) => {
   pill.title = polling.value ? t("No WebSocket is available, so this page asks for updates every {seconds} s.", { seconds: shell.poll_ms / 1000 }) : "";
   document.documentElement.dataset.feed = feedStatus.value;
   return html`<span class="dot"></span><b>${label}</b>
-    ${state !== "simulated" && seq.value > 0 && detail(t("seq {number}", { number: html`<span class="mono">${number(seq.value)}</span>` }))}
     ${state === "live" && lag.value != null && detail(span(lag.value))}`;
 });
 

@@ -63,7 +63,7 @@ def test_runserver_polls_and_says_so(tmp_path, open_tab):
 
         page.goto("/ops/concord/workers/")
         expect(page.locator("#live b")).to_have_text("Polling")
-        expect(page.locator("#queues")).to_contain_text("no broker is configured")
+        expect(page.locator("#celery")).to_have_attribute("hidden", "")
 
         assert "Own page with own tag /own/" in page.request.get("/own/").text()
         log = web.log.read_text()

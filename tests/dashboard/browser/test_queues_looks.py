@@ -27,7 +27,7 @@ def test_the_list_of_queues(web: Web, open_tab: OpenTab, emails: QueueRecord) ->
         expect(page.locator("#rows .flow").first).to_have_count(1)
         take(page, "queues")
         page.set_viewport_size({"width": 1200, "height": 900})
-        expect(page.locator("#asof")).to_be_in_viewport(ratio=1)
+        expect(page.locator("#facets a").last).to_be_in_viewport(ratio=1)
         expect(page.locator("#rows .tag").first).to_be_in_viewport(ratio=1)
         for address in ("/", "/queues/?q=state:dead%20-name:x.*", "/queues/database/invoices"):
             live(page, address)

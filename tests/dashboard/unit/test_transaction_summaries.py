@@ -29,7 +29,22 @@ def refused():
     return history.decided("aborted").ended("aborted")
 
 
+def block():
+    return History().begun(
+        branch(1, "concord.atomic:default", "default"),
+        branch(2, "concord.atomic:billing", "billing"),
+    )
+
+
 SUMMARIES = {
+    "Waiting for billing to commit.": block().voted(1, "yes"),
+    "Committed in default and billing.": block().decided("committed").ended("committed"),
+    "Rolled back in default and billing. Cause: its process died.": (
+        block().decided("aborted", reason="its process died", at_s=11).ended("aborted")
+    ),
+    "Aborted by ada: no charge.": (
+        begun().decided("aborted", reason="resolved by ada: no charge", at_s=90).ended("aborted")
+    ),
     "Waiting for bank.withdraw on bank_a and bank.deposit on bank_b to vote.": begun(),
     "Waiting for bank.deposit on bank_b to vote. Retried 1 time.": (
         begun().voted(1, "yes").add("branch.sent", seq=2, phase="prepare")

@@ -39,6 +39,11 @@ export const GROUPS = {
       chart("dead", t("Dead letters"), [["dead", t("Peak dead letters"), "bad"]], { whole: true }),
     ],
   },
+  // The series of `queues`, for a project whose queues hold only tasks.
+  tasks: {
+    title: t("Tasks"),
+    charts: [chart("tasks", t("Tasks per second"), [["published", t("Enqueued"), "busy"], ["acked", t("Finished"), "ok"]])],
+  },
   caches: {
     title: t("Caches"),
     charts: [

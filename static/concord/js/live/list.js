@@ -90,7 +90,6 @@ export function liveList({ idOf, before, Row, arrangeMs = 0, liveCounts = true }
   }
 
   function updateCounts(frame) {
-    document.getElementById("asof").textContent = t("as of seq {position}", { position: number(frame.seq) });
     const counts = frame.agg.counts;
     if (!liveCounts || !counts || Object.keys(counts).length === 0) return;
     for (const facet of document.querySelectorAll("#facets a")) {

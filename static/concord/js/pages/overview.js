@@ -1,5 +1,5 @@
 // The overview page.
-import { signal, effect } from "@preact/signals-core";
+import { computed, signal, effect } from "@preact/signals-core";
 import "@preact/signals";
 import "../shell.js";
 import { data, shell } from "../boot.js";
@@ -10,7 +10,8 @@ import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
 import { FigureGroup, Panel, TransactionStats, Windows } from "../overview/figures.js";
 import { Headline, Problems } from "../overview/problems.js";
-import { describeEvent } from "../parts/events.js";
+import { WorkPanel } from "../overview/work.js";
+import { describeBlockEvent, describeEvent, describeTaskEvent } from "../parts/events.js";
 import { HistoryCharts } from "../parts/history_chart.js";
 import { captionOf, verdictAt } from "../parts/verdict.js";
 import { objectUrl, html, Icon, mount, Named, nameOf, Time, VerdictState } from "../ui.js";
@@ -18,9 +19,11 @@ import { objectUrl, html, Icon, mount, Named, nameOf, Time, VerdictState } from 
 const LINES = 14;
 
 const overview = signal(data.overview);
+const work = signal(data.work);
 const events = signal(data.events);
 const skipped = signal(0);
 const holding = signal(false);
+const hasOnlyTasks = computed(() => !overview.value.has_message_queues && overview.value.task_queue_prefixes.length > 0);
 
 function Incidents() {
   const rows = overview.value.incidents;
@@ -38,6 +41,11 @@ function Tile({ verdict }) {
     <header><h2>${verdict.title}</h2><${VerdictState} state=${state} /></header><p>${captionOf(verdict, now.value)}</p></a>`;
 }
 
+function Tiles() {
+  const { verdicts, unused_verdicts: unused } = overview.value;
+  return verdicts.filter(({ name }) => !unused.includes(name)).map((verdict) => html`<${Tile} key=${verdict.name} verdict=${verdict} />`);
+}
+
 function Interventions() {
   const rows = overview.value.interventions;
   if (rows.length === 0) return html`<p class="pad dim">${t("No manual interventions.")}</p>`;
@@ -46,14 +54,24 @@ function Interventions() {
       <td class="main ps">${row.action}</td><td class="pm short" title=${row.name}>${row.key ? html`<a href=${objectUrl(row.object, row.key)}><${Named} object=${row.object} name=${row.key} /></a>` : row.name}</td><td class="cut pa" title=${row.reason}>${row.reason}</td></tr>`)}</tbody></table>`;
 }
 
+// Describe an event in the terms of the feature that the project uses.
+function describe(event) {
+  const { has_only_blocks: hasOnlyBlocks, task_queue_prefixes: prefixes } = overview.peek();
+  if (event.object === "queue" && prefixes.some((prefix) => event.gid.startsWith(prefix))) return describeTaskEvent(event);
+  if (event.object !== "transaction") return describeEvent(event);
+  const [icon, hue, text] = hasOnlyBlocks ? describeBlockEvent(event) : describeEvent(event);
+  if (event.data.seq === undefined) return [icon, hue, text];
+  const values = { number: event.data.seq, event: text };
+  return [icon, hue, hasOnlyBlocks ? t("database {number}: {event}", values) : t("branch {number}: {event}", values)];
+}
+
 function Events() {
   return [...events.value].reverse().map((event) => {
-    const [icon, hue, text] = describeEvent(event);
-    const isOfBranch = event.object === "transaction" && event.data.seq !== undefined;
+    const [icon, hue, text] = describe(event);
     // The name of a queue event is the queue's key and the event's number.
     const key = event.object === "queue" ? event.gid.replace(/ \S+$/, "") : event.gid;
     return html`<li key=${event.seq} data-s=${hue}><${Time} ms=${event.at} format="ms" /><${Icon} name=${icon} />
-      <span><a href=${objectUrl(event.object, key)}><b>${nameOf(event.object, key)}</b></a> ${isOfBranch ? t("branch {number}: {event}", { number: event.data.seq, event: text }) : text}</span></li>`;
+      <span><a href=${objectUrl(event.object, key)}><b>${nameOf(event.object, key)}</b></a> ${text}</span></li>`;
   });
 }
 
@@ -69,20 +87,25 @@ function delta(frame) {
   events.value = [...events.peek(), ...frame.ev].slice(-LINES);
 }
 
+function updateWork(frame) {
+  if (frame.agg.work) work.value = frame.agg.work;
+}
+
 mount("headline", Headline);
 mount("problems", Problems);
 mount("incidents", Incidents);
-mount("tiles", () => overview.value.verdicts.map((verdict) => html`<${Tile} key=${verdict.name} verdict=${verdict} />`));
+mount("work", () => work.value.map((panel) => html`<${WorkPanel} key=${panel.key} panel=${panel} />`));
+mount("tiles", Tiles);
 mount("stats", () => html`<${TransactionStats} rates=${overview.value.rates} doubt=${overview.value.doubt} />`);
 mount("figures", () => overview.value.figures.map((group) => html`<${FigureGroup} key=${group.page} group=${group} />`));
 mount("panels", () => overview.value.panels.map((panel) => html`<${Panel} key=${panel.key} panel=${panel} />`));
-mount("charts", () => html`<${HistoryCharts} compact />`);
+mount("charts", () => html`<${HistoryCharts} compact queuesAs=${hasOnlyTasks.value ? "tasks" : "queues"} />`);
 mount("interventions", Interventions);
 mount("windows", () => html`<${Windows} rates=${overview.value.rates} />`);
 mount("events", Events);
 
 effect(() => {
-  for (const part of document.querySelectorAll("[data-transactions]")) part.hidden = !overview.value.has_transactions;
+  for (const part of document.querySelectorAll("[data-transactions]")) part.hidden = overview.value.has_only_blocks || !overview.value.has_transactions;
 });
 const hold = document.getElementById("hold");
 hold.addEventListener("click", () => { holding.value = !holding.value; });
@@ -91,3 +114,4 @@ effect(() => {
   document.getElementById("event-rate").textContent = holding.value ? t("paused") : skipped.value > 0 ? t("sampled") : "";
 });
 subscribe(new Topic("overview", { onSnap: snapshot, onDelta: delta }));
+subscribe(new Topic("work", { onSnap: updateWork, onDelta: updateWork }));

@@ -27,7 +27,7 @@ function Timing({ row }) {
 function Row({ source }) {
   const row = source.value;
   return html`<tr data-id=${row.id}>
-    <td class="ps"><${TaskState} state=${row.state} /><${Timing} row=${row} /></td>
+    <td class="ps"><${TaskState} state=${row.was_skipped ? "skipped" : row.state} /><${Timing} row=${row} /></td>
     <td class="main pm"><a class="mono" href=${taskUrl(row.id)} title=${row.task}><bdi>${row.task}</bdi></a>${row.error && html`<span class="task-error" title=${row.error}>${row.error}</span>`}</td>
     <td class="mono pa" title=${row.arguments}>${row.arguments ?? html`<span class="dim">${t("encrypted or too long")}</span>`}</td>
     <td class="mono task-queue">${row.queue}</td><td class="r mono">${row.attempts}</td>

@@ -11,12 +11,13 @@ import { Topic } from "../live/topic.js";
 import { onResize } from "../parts/chart.js";
 import { setUpCopyLink } from "../parts/copy.js";
 import { setUp, setUpAcknowledgeDialog, setUpResolveDialog } from "../parts/dialog.js";
-import { describeEvent } from "../parts/events.js";
+import { describeBlockEvent, describeEvent } from "../parts/events.js";
 import { setUpReveal } from "../parts/reveal.js";
 import { StatusNote, UpdatingBadge } from "../parts/status_note.js";
-import { Branches } from "../transaction/branches.js";
-import { layout } from "../transaction/layout.js";
-import { DONE_BY_HAND, fold, locationOf, preparedSince, withAttempts } from "../transaction/reducer.js";
+import { Branches, Databases } from "../transaction/branches.js";
+import { drawBlock, layout } from "../transaction/layout.js";
+import { branchName, DONE_BY_HAND, fold, isOfBlock, locationOf, preparedSince, withAttempts } from "../transaction/reducer.js";
+import { countedEvents, groupRetries } from "../transaction/retries.js";
 import { Scrubber } from "../transaction/scrubber.js";
 import { summarize, summarizePast, summarizeUnrecorded } from "../transaction/summary.js";
 import { Legend, Swimlane } from "../transaction/swimlane.js";
@@ -24,6 +25,7 @@ import { html, Icon, mount, State, stateAt, Time } from "../ui.js";
 
 const IDLE_MS = 1000;
 
+const isBlock = data.row.is_block;
 const row = signal(data.row);
 const events = signal(data.events);
 const requested = Number.parseInt(new URLSearchParams(location.search).get("at"), 10);
@@ -57,15 +59,15 @@ function Facts() {
   const outcome = tx.value.outcome ?? unrecorded.value;
   const applied = branches.filter((branch) => branch.actual !== null).length;
   return [
-    html`<${Fact} name=${t("Name")} mono=${true}>${row.value.name}<//>`,
-    html`<${Fact} name=${t("Protocol")}>${row.value.protocol}<//>`,
+    html`<${Fact} name=${t("Id")} mono=${true}>${data.gid}<//>`,
+    !isBlock && html`<${Fact} name=${t("Protocol")}>${row.value.protocol}<//>`,
     row.value.key && html`<${Fact} name=${t("Key")} mono=${true}>${row.value.key}<//>`,
     html`<${Fact} name=${t("Started")}><${Time} ms=${begun} format="auto" /><//>`,
     html`<${Fact} name=${ended === null ? t("Age") : t("Duration")}>${(ended === null ? duration : span)(Math.max(0, moment.value - (begun ?? moment.value)))}<//>`,
     html`<${Fact} name=${t("Outcome")} hue=${outcome === "committed" ? "ok" : ""}>${OUTCOMES[outcome] ?? t("none yet")}<//>`,
-    html`<${Fact} name=${t("Applied")}>${t("{applied} of {total}", { applied, total: branches.length })}<//>`,
-    html`<${Fact} name=${t("Node")} mono=${true}>${row.value.node}<//>`,
-    html`<${Fact} name=${t("Version")} mono=${true}>${version}<//>`,
+    !isBlock && html`<${Fact} name=${t("Applied")}>${t("{applied} of {total}", { applied, total: branches.length })}<//>`,
+    !isBlock && html`<${Fact} name=${t("Node")} mono=${true}>${row.value.node}<//>`,
+    !isBlock && html`<${Fact} name=${t("Version")} mono=${true}>${version}<//>`,
   ];
 }
 
@@ -86,11 +88,11 @@ const ByHandNotes = () => shown.value.filter((event) => event.data?.action === D
 
 function Timeline() {
   if (width.value === 0 || shown.value.length === 0) return html`<div class="timeline-space"></div>`;
-  const picture = layout(shown.value, width.value - (innerWidth <= 640 ? 108 : 148), live.value ? moment.value : null);
+  const picture = layout(shown.value, width.value - (innerWidth <= 640 ? 108 : 148), live.value ? moment.value : null, isBlock ? drawBlock : undefined);
   return html`<${Swimlane} picture=${picture} nowLabel=${dataStale.value ? t("stale") : t("now")} />`;
 }
 
-const TimelineCard = () => html`<header><h2>${t("Timeline")}</h2><div class="r"><${Legend} /></div></header><${Timeline} />
+const TimelineCard = () => html`<header><h2>${t("Timeline")}</h2>${!isBlock && html`<div class="r"><${Legend} /></div>`}</header><${Timeline} />
   <${Scrubber} at=${at} count=${events.value.length} live=${live.value} />`;
 
 function BranchValue({ branch, value, open }) {
@@ -100,7 +102,7 @@ function BranchValue({ branch, value, open }) {
     <pre class="code" tabindex="0">${whole ? text : text.slice(0, data.payload_chars)}</pre>${!whole && html`<p class="dim pad">${t("Truncated at {count} characters. Download the events for the full payload.", { count: number(data.payload_chars) })}</p>`}</details>`;
 }
 
-const Payload = () => fold(events.value).branches.map((branch) => html`<${BranchValue} key=${branch.seq} branch=${branch} value=${branch.args ?? {}} open=${branch.seq <= 2} />`);
+const Payload = () => fold(events.value).branches.filter((branch) => !isOfBlock(branch)).map((branch) => html`<${BranchValue} key=${branch.seq} branch=${branch} value=${branch.args ?? {}} open=${branch.seq <= 2} />`);
 
 // A result comes with the branch's vote, or else with its commit.
 const results = computed(() => tx.value.branches.flatMap((branch) => {
@@ -112,19 +114,30 @@ const Results = () => results.value.map(({ branch, value, error }, i) => (error
   ? html`<details key=${branch.seq}><summary>${branch.seq} <span class="mono">${branch.participant}</span><small>${t("could not be stored")}</small></summary><p class="dim pad">${error}</p></details>`
   : html`<${BranchValue} key=${branch.seq} branch=${branch} value=${value} open=${i < 2} />`));
 
+// One event, or the repeated attempts of one request with the latest error and their number.
+function LogRow({ group, branch }) {
+  const counted = countedEvents(group);
+  const event = counted.at(-1);
+  const [icon, hue, text] = isBlock ? describeBlockEvent(event) : describeEvent(event, branch && locationOf(branch));
+  const source = branch ? branchName(branch) : event.node;
+  const selected = shown.value.at(-1).v;
+  const isSelected = !live.value && group.some(({ v }) => v === selected);
+  const tense = group[0].v > selected ? "later" : "";
+  const time = html`<${Time} ms=${event.at} />`;
+  return html`<li class=${isSelected ? "at" : tense} data-s=${hue}>
+    <${Time} ms=${group[0].at} format="ms" /><span class="who" title=${[source, event.actor].filter(Boolean).join(", ")}>${source}</span>
+    <span class="what"><${Icon} name=${icon} />${text}${counted.length > 1 && html` <b class="repeats">${t("{count} times, last at {time}", { count: number(counted.length), time })}</b>`}</span></li>`;
+}
+
 function Log() {
-  const names = new Map(fold(events.value).branches.map((branch) => [branch.seq, branch]));
+  const branches = new Map(fold(events.value).branches.map((branch) => [branch.seq, branch]));
   let before = null;
-  return withAttempts(events.value).flatMap((event, i) => {
-    const branch = names.get(event.data?.seq);
-    const [icon, hue, text] = describeEvent(event, branch && locationOf(branch));
-    const source = branch?.participant ?? event.node;
-    const gap = before !== null && event.at - before > IDLE_MS
-      ? [html`<li class="gap" key=${`gap${event.v}`}>${t("{duration} without events", { duration: duration(event.at - before) })}</li>`] : [];
-    before = event.at;
-    return [...gap, html`<li key=${event.v} class=${i === shown.value.length - 1 && !live.value ? "at" : i >= shown.value.length ? "later" : ""} data-s=${hue}>
-      <span class="q">${number(event.seq)}</span><${Time} ms=${event.at} format="ms" /><span class="who" title=${[source, event.actor].filter(Boolean).join(", ")}>${source}</span>
-      <span class="what"><${Icon} name=${icon} />${text}</span></li>`];
+  return groupRetries(withAttempts(events.value)).flatMap((group) => {
+    const [first] = group;
+    const gap = before !== null && first.at - before > IDLE_MS
+      ? [html`<li class="gap" key=${`gap${first.v}`}>${t("{duration} without events", { duration: duration(first.at - before) })}</li>`] : [];
+    before = Math.max(before ?? 0, group.at(-1).at);
+    return [...gap, html`<${LogRow} key=${first.v} group=${group} branch=${branches.get(first.data?.seq)} />`];
   });
 }
 
@@ -133,10 +146,12 @@ mount("facts", Facts);
 mount("sentence", Summary);
 mount("by-hand-notes", ByHandNotes);
 mount("timeline", TimelineCard);
-mount("branches", () => html`<${Branches} tx=${tx.value} events=${shown.value} />`);
-mount("payload", Payload);
-mount("results", Results);
-effect(() => { document.getElementById("results-card").hidden = results.value.length === 0; });
+mount("branches", () => html`<${isBlock ? Databases : Branches} tx=${tx.value} events=${withAttempts(shown.value)} />`);
+if (!isBlock) {
+  mount("payload", Payload);
+  mount("results", Results);
+  effect(() => { document.getElementById("results-card").hidden = results.value.length === 0; });
+}
 mount("log", Log);
 onResize(document.getElementById("timeline"), (size) => { width.value = size; });
 setUpResolveDialog();

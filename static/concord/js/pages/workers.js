@@ -1,5 +1,5 @@
 // The page that shows the running processes and the Celery queues.
-import { signal } from "@preact/signals-core";
+import { effect, signal } from "@preact/signals-core";
 import "@preact/signals";
 import "../shell.js";
 import { data, shell } from "../boot.js";
@@ -59,12 +59,13 @@ function Workers() {
 const Consumers = ({ row }) => html`${row.takers.join(", ")}${row.silent.length > 0 && html`${row.takers.length > 0 && "; "}<span class="dim">${t("silent: {names}", { names: row.silent.join(", ") })}</span>`}`;
 
 const Queues = () => html`<table class="t ph2"><caption class="vh">${t("Celery queues, those without a worker first")}</caption><thead><tr><th scope="col">${t("Queue")}</th><th scope="col">${t("State")}</th><th scope="col" class="r">${t("Waiting")}</th><th scope="col" class="cut">${t("Workers")}</th></tr></thead>
-  <tbody>${snapshot.value.queues.length === 0 ? html`<tr><td class="pm dim" colspan="4">${t("no broker is configured")}</td></tr>` : snapshot.value.queues.map((row) => html`<tr key=${row.name}><td class="pm main mono short" title=${row.name}>${row.name}</td><td class="ps"><${State} words=${shell.labels.taken} state=${row.state} /></td>
+  <tbody>${snapshot.value.queues.map((row) => html`<tr key=${row.name}><td class="pm main mono short" title=${row.name}>${row.name}</td><td class="ps"><${State} words=${shell.labels.taken} state=${row.state} /></td>
     <td class=${`r mono pb ${row.waiting ? "" : "z"}`.trim()}>${row.waiting === null ? "–" : number(row.waiting)}<span class="ponly"> ${t("waiting")}</span></td><td class="cut pa mono"><${Consumers} row=${row} /></td></tr>`)}</tbody></table>`;
 
 mount("sentence", Summary);
 mount("workers", Workers);
 mount("queues", Queues);
+effect(() => { document.getElementById("celery").hidden = snapshot.value.queues.length === 0; });
 
 function applyUpdate(frame) {
   if (frame.agg.lead) snapshot.value = frame.agg;

@@ -1,9 +1,9 @@
 // Describe an event as [icon, hue, text].
 import { number } from "../format.js";
 import { t, tn } from "../i18n.js";
-import { wasSkipped } from "../transaction/reducer.js";
+import { wasSkipped, withAliases } from "../transaction/reducer.js";
 
-const because = (event, reason) => (reason ? t("{event}: {reason}", { event, reason }) : event);
+const because = (event, reason) => (reason ? t("{event}: {reason}", { event, reason: withAliases(reason) }) : event);
 const actorOf = (data) => ({ actor: data.said?.actor ?? data.actor ?? t("an operator") });
 const withReason = (event, data) => because(event, data.said?.reason ?? data.reason);
 
@@ -147,3 +147,29 @@ export function describeEvent(event, location = "") {
   const describe = DESCRIBERS[event.kind];
   return describe ? describe(event.data ?? {}, location) : ["unknown", "", event.kind];
 }
+
+// The events of an `atomic()` block, without the protocol's terms.
+const BLOCKS = {
+  "transaction.begun": () => ["tx", "", t("commit started")],
+  "branch.sent": () => ["send", "", t("retried")],
+  "branch.voted": ({ vote, actual, reason }) => (vote === "no"
+    ? ["x", "", because(t("could not commit"), reason)] : FINISHED[actual] ?? ["check", "ok", t("ready to commit")]),
+  "branch.delayed": ({ error }) => ["cut", "wait", because(t("failed"), error)],
+};
+
+// The events of a queue whose messages are tasks.
+const TASKS = {
+  "message.published": (data) => ["send", "", tn("{count} task enqueued", "{count} tasks enqueued", size(data))],
+  "message.taken": (data) => ["busy", "", tn("{count} task started", "{count} tasks started", size(data))],
+  "message.extended": (data) => ["clock", "", tn("{count} task still running", "{count} tasks still running", size(data))],
+  "message.acked": (data) => ["ok", "ok", tn("{count} task finished", "{count} tasks finished", size(data))],
+  "message.retried": (data) => ["cycle", "wait", tn("{count} task failed, retry scheduled", "{count} tasks failed, retry scheduled", size(data))],
+  "message.released": (data) => ["undo", "", tn("{count} task postponed", "{count} tasks postponed", size(data))],
+  "message.lapsed": (data) => ["clock", "wait", tn("{count} task lost its worker", "{count} tasks lost their worker", size(data))],
+  "message.died": (data) => ["mail", "wait", tn("{count} task failed, no retry left", "{count} tasks failed, no retry left", size(data))],
+  "message.buried": (data) => ["mail", "wait", tn("{count} failed task stored", "{count} failed tasks stored", size(data))],
+};
+
+const preferring = (describers) => (event) => describers[event.kind]?.(event.data ?? {}) ?? describeEvent(event);
+export const describeBlockEvent = preferring(BLOCKS);
+export const describeTaskEvent = preferring(TASKS);

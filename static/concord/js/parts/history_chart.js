@@ -86,11 +86,12 @@ function Plots({ plots, data, title }) {
     <${Disclosure} summary=${t("Values as a table")} content=${() => html`<${ValueTable} plots=${plots} data=${data} title=${title} />`} />`;
 }
 
-const plotsOf = (data, group, count) => GROUPS[group].charts.slice(0, count).map((chart) => ({ chart, series: data.series[group] }));
+const plotsOf = (data, group, count, shownAs = group) => GROUPS[shownAs].charts.slice(0, count).map((chart) => ({ chart, series: data.series[group] }));
 
 // `group` is a key of GROUPS; without it, every primitive in use is shown. `object` is the key of
 // one queue or cache. `range` applies if the URL has none. `compact` shows one chart per primitive.
-export function HistoryCharts({ group = "all", object = "", range: fallback = "1h", compact = false, title = t("History") }) {
+// `queuesAs` is the group whose charts show the series of the queues.
+export function HistoryCharts({ group = "all", object = "", range: fallback = "1h", compact = false, queuesAs = "queues", title = t("History") }) {
   const { range, error: rangeError } = currentRange(fallback);
   const { data, error, isLoading } = useTopic(`history:${rangeKey(range)} ${group}${object && ` ${object}`}`);
   const groups = Object.keys(data?.series ?? {});
@@ -106,7 +107,7 @@ export function HistoryCharts({ group = "all", object = "", range: fallback = "1
       ${!data && !error && html`<p class="hist-loading dim"><${Icon} name="glass" />${t("Loading the history…")}</p>`}
       ${data && groups.length === 0 && html`<p class="pad dim">${t("No history yet. The observer records it while transactions, locks, counters, queues or caches are in use.")}</p>`}
       ${groups.length > 0 && !hasCardPerGroup && html`<${Plots} data=${data} title=${title}
-        plots=${groups.flatMap((name) => plotsOf(data, name, compact ? 1 : undefined))} />`}
+        plots=${groups.flatMap((name) => plotsOf(data, name, compact ? 1 : undefined, name === "queues" ? queuesAs : name))} />`}
       ${data && html`<${Markers} data=${data} />`}
     </section>
     ${hasCardPerGroup && groups.map((name) => html`<section class="card" key=${name} data-group=${name}>

@@ -1,7 +1,7 @@
 // The table of a transaction's branches.
 import { t, tp } from "../i18n.js";
 import { html, Icon, Time } from "../ui.js";
-import { DONE_BY_HAND, locationOf, wasNeverRequested, wasSkipped } from "./reducer.js";
+import { branchName, DONE_BY_HAND, locationOf, wasNeverRequested, wasSkipped } from "./reducer.js";
 
 // [icon, hue, label]
 const VOTES = {
@@ -52,7 +52,7 @@ const triesOf = (branch, events) => events.reduce((most, { kind, data }) => (
 function Branch({ branch, outcome, tries }) {
   const state = stateOf(branch, outcome);
   const location = locationOf(branch);
-  return html`<tr><td class="pm main cut" title=${`${branch.participant}, ${location}`}>${branch.seq} <span class="mono">${branch.participant}</span> <span class="under">${location}</span></td>
+  return html`<tr><td class="pm main cut" title=${`${branchName(branch)}, ${location}`}>${branch.seq} <span class="mono">${branchName(branch)}</span> <span class="under">${location}</span></td>
     <td class="pa"><${Vote} branch=${branch} /></td>
     <td class="ps">${state === null ? html`<span class="dim">${t("not started yet")}</span>` : html`<${Badge} style=${state} title=${branch.error || branch.reason} />`}</td>
     <td class="mono"><${Time} ms=${branch.finished ?? branch.voted} format="ms" /></td><td class="r mono">${tries}</td></tr>`;
@@ -61,3 +61,12 @@ function Branch({ branch, outcome, tries }) {
 export const Branches = ({ tx, events }) => html`<table class="t ph2 branches"><thead><tr><th scope="col">${t("Branch")}</th><th scope="col">${t("Vote")}</th>
   <th scope="col">${t("State")}</th><th scope="col">${t("Since")}</th><th scope="col" class="r">${t("Tries")}</th></tr></thead>
   <tbody>${tx.branches.map((branch) => html`<${Branch} key=${branch.seq} branch=${branch} outcome=${tx.outcome} tries=${triesOf(branch, events)} />`)}</tbody></table>`;
+
+function Database({ branch }) {
+  const state = RESULTS[branch.actual] ?? (branch.error ? ["cut", "wait", t("Failing")] : ["glass", "wait", t("Pending")]);
+  return html`<tr><td class="pm main cut mono">${branchName(branch)}</td><td class="ps"><${Badge} style=${state} title=${branch.error || branch.reason} /></td></tr>`;
+}
+
+// The same table for an `atomic()` block, whose branches are its databases.
+export const Databases = ({ tx }) => html`<table class="t ph2"><thead><tr><th scope="col">${t("Database")}</th><th scope="col">${t("State")}</th></tr></thead>
+  <tbody>${tx.branches.map((branch) => html`<${Database} key=${branch.seq} branch=${branch} />`)}</tbody></table>`;

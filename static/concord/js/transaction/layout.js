@@ -3,7 +3,8 @@ import { span } from "../format.js";
 import { t, tp } from "../i18n.js";
 import { describeEvent } from "../parts/events.js";
 import { axis, letters, pieces, LabelSpace, ticks } from "./axis.js";
-import { fold, locationOf, preparedSince, wasNeverRequested, wasSkipped, withAttempts } from "./reducer.js";
+import { branchName, fold, isOfBlock, locationOf, preparedSince, wasNeverRequested, wasSkipped, withAttempts } from "./reducer.js";
+import { thinRetries } from "./retries.js";
 
 export const LANE = 52, HEAD = 28, BAR = 20;
 const TAIL_ENDED = 132, TAIL_LIVE = 30, LABEL = 6.6, ICON = 26, IN_DOUBT_MS = 1000;
@@ -31,25 +32,40 @@ function ends(branch) {
 export const middle = (lane) => HEAD + lane * LANE + LANE / 2;
 
 // `now` is the current time for a live view, or null when replaying part of the history.
-export function layout(events, width, now) {
+export function layout(events, width, now, draw = drawProtocol) {
   const tx = fold(events);
-  const times = events.map((event) => event.at);
+  const drawnEvents = thinRetries(withAttempts(events));
+  const times = drawnEvents.map((event) => event.at);
   const moment = tx.ended === null && now !== null ? Math.max(now, times.at(-1)) : null;
   const place = moment === null ? axis(times, width, TAIL_ENDED) : axis([...times, moment], width, TAIL_LIVE);
   const edge = moment === null ? place.end - 12 : place.x(moment);
-  const lanes = [
-    { name: t("decision"), note: t("register") },
-    { name: t("coordinator"), note: tx.node },
-    ...tx.branches.map((branch) => ({ name: branch.participant, note: `${locationOf(branch)}, ${branch.mode}` })),
-  ];
-  const picture = { lanes, bars: [], arrows: [], decided: null, folds: place.folds, end: place.end, edge, places: new LabelSpace() };
-  const numbered = withAttempts(events);
-  const eventsOf = (branch) => numbered.filter((event) => event.data?.seq === branch.seq);
+  const picture = { lanes: [], bars: [], arrows: [], decided: null, folds: place.folds, end: place.end, edge, places: new LabelSpace() };
+  draw(picture, tx, { place, moment, events: drawnEvents });
+  const { places, ...drawn } = picture;
+  return { ...drawn, ticks: ticks(place, moment === null ? null : edge), now: moment === null ? null : edge, height: HEAD + picture.lanes.length * LANE };
+}
+
+const laneOf = (branch) => ({ name: branchName(branch), note: isOfBlock(branch) ? t("database") : `${locationOf(branch)}, ${branch.mode}` });
+
+function drawProtocol(picture, tx, { place, moment, events }) {
+  picture.lanes = [{ name: t("decision"), note: t("register") }, { name: t("coordinator"), note: tx.node }, ...tx.branches.map(laneOf)];
+  const eventsOf = (branch) => events.filter((event) => event.data?.seq === branch.seq);
   tx.branches.forEach((branch, i) => drawRetries(picture, eventsOf(branch), i + 2, place));
   drawDecision(picture, tx, place);
   tx.branches.forEach((branch, i) => drawBranch(picture, tx, branch, i + 2, { place, moment, events: eventsOf(branch) }));
-  const { places, ...drawn } = picture;
-  return { ...drawn, ticks: ticks(place, moment === null ? null : edge), now: moment === null ? null : edge, height: HEAD + lanes.length * LANE };
+}
+
+// Draw the commit of an `atomic()` block: a lane for each database, and no messages.
+export function drawBlock(picture, tx, { place }) {
+  picture.lanes = tx.branches.map(laneOf);
+  tx.branches.forEach((branch, lane) => {
+    const begun = place.x(tx.begun);
+    const finished = branch.finished === null ? picture.edge : place.x(branch.finished);
+    const ready = branch.vote === "yes" ? place.x(branch.voted) : finished;
+    if (ready > begun) addBar(picture, lane, begun, ready, "busy", "busy", t("committing"));
+    if (finished > ready) addBar(picture, lane, ready, finished, "wait", "lock", t("ready to commit"));
+    if (branch.actual !== null) addBar(picture, lane, finished, picture.edge, ...ENDS[branch.actual]);
+  });
 }
 
 // Add a bar with the first of `labels` that fits into its widest visible part.
@@ -143,7 +159,7 @@ function drawRequest(picture, branch, lane, { place, events, asked, until }) {
   if (received > start) addBar(picture, lane, start, received, "unknown", "glass", t("no response"));
   if (first === -1) return;
   const failed = events[first].kind === "branch.delayed" ? Math.min(until, place.x(events[first].at)) : until;
-  addBar(picture, lane, Math.max(start, received), failed, "busy", "busy", branch.participant.split(".").at(-1), "");
+  addBar(picture, lane, Math.max(start, received), failed, "busy", "busy", branchName(branch).split(".").at(-1), "");
   if (until > failed) addBar(picture, lane, failed, until, "wait", "cycle", t("retrying"));
 }
 

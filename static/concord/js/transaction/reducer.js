@@ -29,6 +29,12 @@ const blank = (given) => ({
   actual: null, attempts: 0, voted: null, finished: null, phase: null, error: "", retry: null, ...given,
 });
 
+// A block's own writes to a database are a branch, named by the alias. Mirrors `BLOCK_PARTICIPANT`.
+const BLOCK_PARTICIPANT = "concord.atomic:";
+export const isOfBlock = (branch) => branch.participant.startsWith(BLOCK_PARTICIPANT);
+export const withAliases = (text) => text.replaceAll(BLOCK_PARTICIPANT, "");
+export const branchName = (branch) => withAliases(branch.participant);
+
 // Return where a branch runs: a local database alias, an HTTP service or another node.
 export const locationOf = (branch) => branch.using || (branch.mode === "http" ? t("a service") : branch.node);
 

@@ -2,7 +2,7 @@
 import { duration, span } from "../format.js";
 import { t } from "../i18n.js";
 import { html, Time } from "../ui.js";
-import { locationOf } from "./reducer.js";
+import { branchName, isOfBlock, locationOf } from "./reducer.js";
 
 const STYLES = { committed: ["ok", "ok"], aborted: ["ended", "idle"], heuristic: ["bolt", "bad"], in_doubt: ["doubt", "wait"] };
 const styleOf = (state) => STYLES[state] ?? ["glass", "busy"];
@@ -40,7 +40,7 @@ function endedDetail({ begun, decided, ended }) {
 
 // Return [icon, hue, headline, explanation] for the latest state.
 export function summarize(row, tx, state, now) {
-  if (tx.ended !== null) return [...styleOf(state), row.summary, endedDetail(tx)];
+  if (tx.ended !== null) return [...styleOf(state), row.summary, row.is_block ? "" : endedDetail(tx)];
   const detail = tx.outcome === null ? undecidedDetail(tx, now) : decidedDetail(tx, now);
   if (row.stuck_at === null || now < row.stuck_at) return [...styleOf(state), row.summary, detail];
   const stuck = t("Stuck for {duration}.", { duration: duration(now - (row.decided ?? row.begun)) });
@@ -48,8 +48,9 @@ export function summarize(row, tx, state, now) {
 }
 
 function nextStep({ ended, outcome, branches }) {
-  const named = (some) => ({ branches: some.map((branch) => branch.participant || t("branch {seq}", branch)).join(", ") });
+  const named = (some) => ({ branches: some.map((branch) => branchName(branch) || t("branch {seq}", branch)).join(", ") });
   if (ended !== null) return outcome === "committed" ? t("Committed.") : t("Aborted.");
+  if (branches.every(isOfBlock)) return outcome === "aborted" ? t("Rolling back.") : t("Committing.");
   if (outcome !== null) {
     const open = branches.filter((branch) => branch.actual === null);
     return open.length ? t("Waiting for {branches} to apply the decision.", named(open)) : t("Waiting for its completion to be recorded.");

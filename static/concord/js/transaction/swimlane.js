@@ -39,7 +39,7 @@ function Background({ picture }) {
   </g>`;
 }
 
-const Folds = ({ picture }) => picture.folds.map((fold) => html`<g><title>${t("{duration} without events", { duration: fold.text })}</title>
+const Folds = ({ picture }) => picture.folds.map((fold) => html`<g><title>${t("{duration}, not drawn", { duration: fold.text })}</title>
   <rect class="gapw" x=${fold.x} y=${HEAD} width=${fold.width} height=${picture.height - HEAD} />
   <rect class="gapb" fill="url(#fold)" x=${fold.x} y=${HEAD} width=${fold.width} height=${picture.height - HEAD} />
   <rect class="gapw" x=${fold.x} y="2" width=${fold.width} height=${HEAD - 4} />

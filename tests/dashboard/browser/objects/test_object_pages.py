@@ -56,6 +56,26 @@ def test_a_branch_that_never_responded_or_never_ran(web, open_tab):
         picture(page, "transaction-skipped")
 
 
+def test_repeated_retries_are_one_row(web, open_tab):
+    story = Story(ago_s=200).voted(1)
+    for attempt in range(1, 41):
+        story.delayed(2, "prepare", f"Timeout {attempt}", attempt=attempt, after_ms=50)
+        story.sent(2, "prepare", after_ms=4_000)
+    story.decided("aborted", reason="resolved by otto: no charge was made", after_ms=900)
+    observe(story.finished(1, "aborted").finished(2, "aborted").ended("aborted"))
+    with open_tab(web, viewer()) as page:
+        live(page, f"/transactions/{story.gid}/")
+        expect(page.locator("#log li")).to_have_count(7)
+        expect(page.locator("#log li:has(.repeats)")).to_contain_text("Timeout 40 40 times")
+        expect(page.locator("#timeline .scroll .msg.lost")).to_have_count(2)
+        expect(page.locator("#sentence .lead")).to_have_text("Aborted by otto: no charge was made.")
+        expect(page.locator("#branches td").last).to_have_text("41")
+        picture(page, "transaction-retries")
+
+        live(page, f"/transactions/{story.gid}/?at=30")
+        expect(page.locator("#log li.at")).to_contain_text("40 times")
+
+
 def test_stale_pages_derive_nothing_from_the_clock(web, open_tab):
     Teller().tell(record("a", holders=[held("web", 7, ago_s=700, left_s=-200)]))
     counters.record("c", 5, rates=counters.waves(50), ago_s=602)

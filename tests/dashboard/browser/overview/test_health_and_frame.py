@@ -122,7 +122,6 @@ def test_the_frame_follows_the_viewers_zone_and_language(web, open_tab):
         session.send("Emulation.setTimezoneOverride", {"timezoneId": "Asia/Kolkata"})
         live(page, "/workers/?kept=1")
         expect(page.locator("[data-zone]")).to_have_text("UTC+5:30")
-        expect(page.locator("#live")).not_to_contain_text("seq 0")
         page.locator(".top [name=language]").click()
         expect(page.locator("html")).to_have_attribute("lang", "zh-hans")
         assert page.url.endswith("/workers/?kept=1")

@@ -119,7 +119,7 @@ def test_admin_cancels_more_than_one_page_of_tasks(web, open_tab, backend, name)
 def test_run_pause_and_resume_a_periodic_task(web, open_tab):
     with open_tab(web, task_operator()) as page:
         page.goto("/task-results/")
-        page.locator(".rail").get_by_role("link", name="Schedule").click()
+        page.locator(".page-tabs").get_by_role("link", name="Schedule").click()
         row = page.locator("tr", has_text="periodic_app.tasks.send_report")
         row.get_by_role("button", name="Run now").click()
         confirm(page, "Run now")

@@ -53,8 +53,8 @@ def test_list_detail_and_setup_pages(web, open_tab, database, name, settings):
         page.goto("/task-results/")
         expect(page.get_by_role("columnheader", name="Duration")).to_be_in_viewport(ratio=1)
         looks.take(page, "task-results")
-        page.set_viewport_size({"width": 1440, "height": 900})  # A narrow page has no side menu.
-        page.locator(".rail").get_by_role("link", name="Task summary").click()
+        page.set_viewport_size({"width": 1440, "height": 900})
+        page.locator(".page-tabs").get_by_role("link", name="Summary").click()
         expect(page.locator("h1")).to_have_text("Task summary")
         looks.take(page, "task-summary")
         page.get_by_role("link", name="ValueError").click()

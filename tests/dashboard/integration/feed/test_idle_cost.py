@@ -26,9 +26,9 @@ from tests.support.dashboard.users import signed_in, viewer
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
-# Task results and schedules emit no events, so their pages read them even while nothing changes.
+# Tasks, schedules and early failures of commits emit no events, so they are read while idle too.
 RECORDED_LISTS = sorted(
-    {*snapshots.GRAMMARS, *snapshots.DOCUMENT_QUERIES} - {"task-results", "schedule"}
+    {*snapshots.GRAMMARS, *snapshots.DOCUMENT_QUERIES} - {"task-results", "schedule", "work"}
 )
 
 

@@ -12,7 +12,7 @@ from coordination.django_tasks.tables import TaskRow
 from dashboard.format.links import message_url
 from dashboard.lists import pagination
 from tests.support.dashboard import queues
-from tests.support.dashboard.task_results import every_status
+from tests.support.dashboard.task_results import every_status, store_tasks
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
@@ -185,3 +185,12 @@ def test_page_shows_free_runs_between_the_attempts(client, database, name, tmp_p
     runs = re.findall(r"<dt>([\w ]+ \d)</dt>", page)
     assert runs == ["Attempt 2", "Free run 2", "Attempt 1", "Free run 1"]
     assert page.count(">Postpone<") == 2
+
+
+@pytest.mark.slow
+def test_a_run_that_a_busy_lock_skipped_is_labelled(client, database):
+    (task_id,) = store_tasks("successful", 1, using=database.database)
+    stored = TaskRow.objects.using(database.database)
+    stored.update(call=stored.get().call | {"skipped": True})
+    for url in ("/task-results/", f"/task-results/{task_id}/"):
+        assert "</svg>Skipped</span>" in client.get(url).text

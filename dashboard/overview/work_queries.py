@@ -1,0 +1,99 @@
+"""Reads the overview's panels of commits and tasks.
+
+They are a topic of their own, so that a slow database of task results delays no other figure.
+"""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from datetime import UTC, datetime, timedelta
+from functools import lru_cache
+from typing import Any, Final
+
+import django.db
+
+from coordination import conf
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.django_tasks.configured_backends import task_backends
+from coordination.django_tasks.core.run_summaries import TaskRun, summarize
+from coordination.django_tasks.operator.last_errors import read_last_errors
+from coordination.django_tasks.operator.recent_runs import recent_runs
+from coordination.django_tasks.operator.scopes import count_by_state
+from coordination.exceptions import CoordinationError
+from coordination.transactions.endings import queries as ending_queries
+
+from ..database import QueryTimeoutError, query_timeout
+from ..format.timestamps import now_ms
+from ..limits import COUNT_MAX, SIDE_READ_S, WORK_REREAD_MS
+from .background_reads import BackgroundReads
+from .unused_pages import has_participants
+from .work_panels import (
+    COMMITS,
+    TASKS,
+    WINDOW_S,
+    WorkPanel,
+    commit_panel,
+    failing_tasks,
+    task_panel,
+)
+
+_UNREADABLE: Final = (django.db.Error, QueryTimeoutError, CoordinationError)
+_TASK_READS: Final = BackgroundReads[WorkPanel](SIDE_READ_S)
+
+
+def read_work(at_ms: int) -> dict[str, Any]:
+    """Return the panels as JSON data. All viewers share one read for `WORK_REREAD_MS`."""
+    return _read_once(at_ms // WORK_REREAD_MS)
+
+
+def read_fresh_work() -> dict[str, Any]:
+    """Read the panels again, so that a page's updates are not older than the page."""
+    _read_once.cache_clear()
+    return read_work(now_ms())
+
+
+@lru_cache(maxsize=1)
+def _read_once(_period: int) -> dict[str, Any]:
+    panels = [_read_commits()]
+    if task_backends().usable:
+        panels.append(_TASK_READS.read({"tasks": _read_tasks}).get("tasks", TASKS))
+    return {"work": [asdict(panel) for panel in panels if panel is not None]}
+
+
+def _read_commits() -> WorkPanel | None:
+    is_configured = conf.current().atomic_databases or has_participants()
+    try:
+        with query_timeout():
+            if not (is_configured or ending_queries.has_endings()):
+                return None
+            found = ending_queries.summaries(WINDOW_S)
+    except _UNREADABLE:
+        return COMMITS
+    return commit_panel(found.rows, is_capped=found.is_capped)
+
+
+def _read_tasks() -> WorkPanel:
+    try:
+        with query_timeout():
+            return _summarize_tasks(task_backends().databases)
+    except _UNREADABLE:
+        return TASKS
+
+
+def _summarize_tasks(databases: list[str]) -> WorkPanel:
+    since = datetime.now(UTC) - timedelta(seconds=WINDOW_S)
+    runs: list[TaskRun] = []
+    group_max = COUNT_MAX
+    waiting = 0
+    for using in databases:
+        with statement_deadline(using):
+            found, limit = recent_runs(since, using=using)
+            waiting += count_by_state(using)["waiting"]
+        runs += found
+        group_max = min(group_max, limit)
+    summaries = summarize(runs, group_max=group_max)
+    errors: dict[str, str] = {}
+    for using in databases:
+        with statement_deadline(using):
+            errors |= read_last_errors(list(failing_tasks(summaries)), using=using)
+    return task_panel(summaries, runs=runs, errors=errors, waiting=waiting, now_ms=now_ms())

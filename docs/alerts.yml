@@ -83,6 +83,7 @@ groups:
           description: >-
             The web process or the coordinator's database is unreachable, or the token is wrong.
       - alert: ConcordDeadLetters
+        # This includes messages that were rejected on purpose. ConcordDegraded does not.
         expr: concord_queue_messages{state="dead"} > 0
         for: 5m
         labels: {severity: ticket}
@@ -94,7 +95,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Most attempts in {{ $labels.queue }} fail"
+          summary: "A task or handler in {{ $labels.queue }} mostly fails"
           description: "The dashboard's Overview links to the failing tasks or messages, and their errors."
       - alert: ConcordScheduleOverdue
         expr: concord_schedule_overdue > 0
@@ -111,8 +112,8 @@ groups:
           summary: "The periodic task {{ $labels.task }} has failed"
           description: "The dashboard's Overview links to its runs. Fix the cause, then retry the last one."
       - alert: ConcordQueueBacksUp
-        # A dead-letter queue has no consumer.
-        expr: concord_queue_oldest_seconds{queue!~".*\\.dlq"} > 300
+        # A dead-letter queue has no consumer, and a batch that drains needs no operator.
+        expr: concord_queue_oldest_seconds{queue!~".*\\.dlq"} > 300 unless on (store, queue) delta(concord_queue_messages{state="ready"}[2m]) < 0
         labels: {severity: ticket}
         annotations:
           summary: "The oldest message in {{ $labels.queue }} has waited {{ $value | humanizeDuration }}"

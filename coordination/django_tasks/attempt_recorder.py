@@ -20,12 +20,13 @@ from coordination.django_tasks.framework import InvalidTask, TaskResult, task_fi
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import task_of
 from coordination.django_tasks.outages import outlast_outage
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import SKIPPED, TaskRow
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues.client.acknowledgements import for_nack
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.handler_failures import capture_after_success
 from coordination.queues.client.handlers import BOOKKEEPING_S
+from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.resent_ids import original_of
 from coordination.runtime.datetimes import for_orm
 from coordination.security import encryption
@@ -63,10 +64,13 @@ class AttemptRecorder:
 
         Raises UnstorableResult, or during a shutdown the error of an outage.
         """
+        write = partial(results.succeed, row, row.value, using=self._using)
+        if self._attempt.ending is AttemptEnding.SKIPPED:
+            write = partial(write, call={**row.call, SKIPPED: True})
         try:
             if remote_results.REPLY_TO in row.call:
                 self._persist(partial(remote_results.send, row, self._delivery.queue.store.alias))
-            return self._persist(partial(results.succeed, row, row.value, using=self._using))
+            return self._persist(write)
         except Exception as error:
             if is_transient(error) or not isinstance(error, (*DATABASE_ERRORS, InvalidArgument)):
                 raise

@@ -19,6 +19,8 @@ from coordination.django_tasks.core.free_runs import FREE_RUNS, FreeRun
 from coordination.queues.core.resent_ids import resent
 from coordination.runtime.datetimes import for_database
 
+SKIPPED: Final = "skipped"
+"""The key in a row's `call` behind `was_skipped`."""
 IS_OPEN: Final = models.Q(finished_at=None) | models.Q(has_obsolete_message=True)
 """The rows that the sweeper compares with the queues."""
 
@@ -115,6 +117,11 @@ class TaskRow(models.Model):
     def free_runs(self) -> list[FreeRun]:
         """The most recent runs that used no attempt, oldest first."""
         return list(self.call.get(FREE_RUNS, ()))
+
+    @property
+    def was_skipped(self) -> bool:
+        """Whether `@locked` has skipped the task. Django has only SUCCESSFUL for that."""
+        return SKIPPED in self.call
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:

@@ -55,6 +55,7 @@ from coordination.queues.client.exactly_once import (
 from coordination.queues.client.handler_call import call_eagerly, call_handler
 from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
 from coordination.queues.client.postponement import postpone_for
+from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
@@ -316,6 +317,7 @@ class TaskHandler(Handler):
 
         def run() -> Any:
             attempt.restart_timeout()
+            attempt.watch_for_skip(task.func)
             task_started.send(sender=type(task.get_backend()), task_result=result)
             call = partial(_call_task, task, result, attempt.delivery.headers.get(TENANTS_HEADER))
             returned = call_eagerly(call, what=f"task {task.module_path}")
@@ -356,7 +358,8 @@ class TaskHandler(Handler):
     def _succeed(self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]) -> None:
         state = attempt.attachment
         recorder = self._recorder(attempt)
-        if state is not None and _may_save_with_batch(row):
+        was_skipped = attempt.ending is AttemptEnding.SKIPPED
+        if state is not None and not was_skipped and _may_save_with_batch(row):
             results.mark_successful(row)
             state.success = batched_results.success_of(row)
             results.copy_outcome(row, result)
@@ -391,12 +394,12 @@ class TaskHandler(Handler):
         return outcome
 
     def _undo_start(
-        self, attempt: HandlerAttempt, row: TaskRow, run: FreeRun | None = None
+        self, attempt: HandlerAttempt, row: TaskRow, free_run: FreeRun | None = None
     ) -> None:
         if _is_started_by_batch(attempt):
-            attempt.attachment.free_run = run  # `before_settle` writes the row
+            attempt.attachment.free_run = free_run  # `before_settle` writes the row
         else:
-            self._recorder(attempt).postpone(row, run)
+            self._recorder(attempt).postpone(row, free_run)
 
     def _reject(self, attempt: HandlerAttempt, row: TaskRow, error: Exception) -> None:
         if self._fail_at_once(attempt, row, error):
@@ -407,6 +410,7 @@ class TaskHandler(Handler):
 
         Without a dead-letter queue, a rejected message would return. `retry()` needs only the row.
         """
+        attempt.ending = AttemptEnding.REFUSED if is_rejection(error) else AttemptEnding.FAILED
         is_recorded = self._recorder(attempt).fail(row, error, is_final=True)
         return attempt.delivery.queue.declared.dead_letter is not None or not is_recorded
 

@@ -45,7 +45,7 @@ def messages(health: Health) -> Iterator[CheckMessage]:
 
 def _diagnoses(problem: Problem) -> Iterator[str]:
     with suppress(CoordinationError, StatementError, *UNREACHABLE):
-        if problem.cause in ABORT_CAUSES:
+        if problem.cause in ABORT_CAUSES and problem.affected:
             for latest in read([problem.affected[0].key]):
                 yield f"{problem.title}. The latest reason: {' '.join(latest.reason.split())}"
         elif problem.cause in UNFINISHED_CAUSES:

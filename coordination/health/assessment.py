@@ -76,7 +76,13 @@ def _without_redundant(found: list[Problem], facts: HealthFacts) -> list[Problem
         redundant.add(Cause.PARTICIPANT_FAILING)
     if process_problems.is_observer_starting(facts):
         redundant.add(Cause.VERDICT_OVERDUE)
-    return [each for each in found if each.cause not in redundant]
+    # A queue can be stalled in several ways at once, but has one incident.
+    worst: dict[ProblemKey, Problem] = {}
+    for problem in found:
+        other = worst.setdefault(problem.key, problem)
+        if problem.status.severity > other.status.severity:
+            worst[problem.key] = problem
+    return [problem for problem in worst.values() if problem.cause not in redundant]
 
 
 def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[Problem]:

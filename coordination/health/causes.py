@@ -70,7 +70,7 @@ class Cause(StrEnum):
     MODULE_SKIPPED = "module_skipped"
     """A module's periodic tasks or consumers are not loaded. The subject is its dotted name."""
     QUEUE_STALLED = "queue_stalled"
-    """Messages keep being released without an attempt. The subject is `<store> <queue name>`."""
+    """Handlers hang, are skipped or cannot start. The subject is `<store> <queue name>`."""
     CONSUMER_MISSING = "consumer_missing"
     """Messages wait in a queue that has no consumer. The subject is `<store> <queue name>`."""
     DATA_ABANDONED = "data_abandoned"
@@ -101,6 +101,12 @@ class Cause(StrEnum):
     """A write-back cache's source has rejected changes. The subject is the cache's alias."""
     OUTBOX_STALLED = "outbox_stalled"
     """The problem's subject is the database's alias in `DATABASES`."""
+    SCHEDULE_OVERDUE = "schedule_overdue"
+    """A periodic task's run was not enqueued. The subject is the task's dotted path."""
+    SCHEDULE_FAILED = "schedule_failed"
+    """A periodic task's last run has failed. The subject is the task's dotted path."""
+    QUEUE_FAILING = "queue_failing"
+    """A queue, or one of its tasks, mostly fails. The subject is `<store> <queue name>`."""
     BACKLOG = "backlog"
     """Messages wait too long or pile up in a queue. The subject is `<store> <queue name>`."""
     DEAD_LETTERS = "dead_letters"
@@ -108,12 +114,6 @@ class Cause(StrEnum):
 
     The problem's subject is the queue in which the messages failed, as `<store> <queue name>`.
     """
-    QUEUE_FAILING = "queue_failing"
-    """Most attempts in a queue fail. The subject is `<store> <queue name>`."""
-    SCHEDULE_OVERDUE = "schedule_overdue"
-    """A periodic task's run was not enqueued. The subject is the task's dotted path."""
-    SCHEDULE_FAILED = "schedule_failed"
-    """A periodic task's last run has failed. The subject is the task's dotted path."""
     LONG_POSTPONED = "long_postponed"
     """A handler has postponed a message for very long. The subject is `<store> <queue name>`."""
     VACUUM_BLOCKED = "vacuum_blocked"
@@ -149,6 +149,19 @@ ABORT_CAUSES: Final = frozenset(
 )
 UNFINISHED_CAUSES: Final = frozenset({Cause.IN_DOUBT, Cause.STUCK})
 TRANSACTION_CAUSES: Final = UNFINISHED_CAUSES | ABORT_CAUSES
+DELAY_CAUSES: Final = TRANSACTION_CAUSES | {
+    Cause.SESSIONS_BLOCKED,
+    Cause.OBSERVER_LAGGING,
+    Cause.VERDICT_OVERDUE,
+    Cause.OUTBOX_STALLED,
+    Cause.QUEUE_STALLED,
+    Cause.CONSUMER_MISSING,
+    Cause.QUEUE_FAILING,
+    Cause.BACKLOG,
+    Cause.SCHEDULE_OVERDUE,
+    Cause.CACHE_UNFLUSHED,
+}
+"""The problems that a server's outage leaves behind, and that end once the work has caught up."""
 CELERY_WORKER_CAUSES: Final = frozenset(
     {
         Cause.PREPARE_WORKER_MISSING,

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from coordination.health.causes import Cause
 from coordination.health.findings import AffectedObject, ObserverProgress, ProblemKey, RawProblem
 from coordination.supervisor.roles import Role
+from coordination.transactions.core.endings import EndingCount
 from coordination.workers.types import LastHeartbeat, ProcessReports
 
 
@@ -81,7 +82,13 @@ class WaitingTasks(NamedTuple):
     """Since when their number has not fallen."""
 
 
-Finding = RawProblem | WaitingTasks
+class RecentCommits(NamedTuple):
+    """How the recent commits have ended, by name and period."""
+
+    endings: Sequence[EndingCount]
+
+
+Finding = RawProblem | WaitingTasks | RecentCommits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,25 +99,6 @@ class ObjectSample:
     since_ms: int | None = None
     """When the longest-affected of the counted objects became affected, for example got stuck."""
     objects: tuple[AffectedObject, ...] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RecentOutcomes:
-    """Statistics on the distributed transactions that recently committed or aborted."""
-
-    committed: int = 0
-    aborted: ObjectSample = ObjectSample()
-    timed_out: int = 0
-    """The number of aborted transactions that had reached their deadline."""
-    streak: ObjectSample = ObjectSample()
-    """The current run of aborted transactions, which shows whether commits have stopped.
-
-    It holds the aborts within `OUTCOME_WINDOW_MS` that followed the last commit. If the latest
-    transactions all timed out, it holds those timeouts as far back as `TIMEOUT_STREAK_MS`.
-    """
-    streak_timed_out: int = 0
-    last_commit_ms: int | None = None
-    usual_abort_share: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,11 +122,16 @@ class QueueFacts:
     """The number of ready messages every ten seconds of the last minute, oldest first."""
     delivered: int | None = None
     """The number of deliveries in the last half minute, or None if the store counts none."""
+    finished: int | None = None
+    """The same for the messages that were acked or dead-lettered."""
     published: int = 0
     """The messages that arrived in the last five minutes."""
     dead: int = 0
     new_dead: int = 0
     """The dead letters that arrived in the last five minutes."""
+    first_dead_ago_ms: int | None = None
+    last_dead_ago_ms: int | None = None
+    """When the sampling intervals with the first and the last of them began, if that is known."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -156,7 +149,6 @@ class CoordinatorFacts:
     in_doubt: ObjectSample = ObjectSample()
     stuck: ObjectSample = ObjectSample()
     heuristic: ObjectSample = ObjectSample()
-    outcomes: RecentOutcomes = RecentOutcomes()
     unclaimed: Mapping[str, ObjectSample] = field(default_factory=dict)
     """For each node (service), the transactions that wait for one of its Celery workers.
 
@@ -206,6 +198,7 @@ class HealthFacts:
     """The causes whose server or inspection has no result yet."""
     inspected: Sequence[RawProblem] = ()
     """The problems that the inspections have found."""
+    commits: Sequence[EndingCount] = ()
     waiting_tasks: Mapping[Role, WaitingTasks] = field(default_factory=dict)
     heartbeats: Sequence[LastHeartbeat] | None = None
     """Each process's last heartbeat. None if heartbeats are not configured or cannot be read."""

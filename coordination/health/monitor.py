@@ -11,6 +11,7 @@ from coordination.health.causes import KEY_CHECK_ID, Cause
 from coordination.health.facts import (
     HealthFacts,
     ProjectNeeds,
+    RecentCommits,
     ServerOutage,
     ServerUse,
     WaitingTasks,
@@ -193,6 +194,7 @@ def _to_facts(
             if not each.is_down and server not in results
         ).union(*(each.causes for each in inspections if not each.has_run)),
         inspected=inspected,
+        commits=next((each.endings for each in findings if isinstance(each, RecentCommits)), ()),
         waiting_tasks={each.role: each for each in findings if isinstance(each, WaitingTasks)},
         heartbeats=reports.heartbeats if reports and not reports.is_reconnecting else None,
         shutdowns=reports.shutdowns if reports else (),

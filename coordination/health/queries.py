@@ -16,7 +16,7 @@ from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
-from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts, RecentOutcomes
+from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts
 from coordination.health.object_names import name_in
 from coordination.health.rules.catalog import QUERY_RULES
 from coordination.health.sql import sql_ago, sql_ms
@@ -28,6 +28,7 @@ from coordination.locks.core.wait_graph import ContendedResource, Contender
 from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_import.repository import UNIMPORTED_MAX
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.transactions.endings.queries import LATE_ABORT_MS
 
 _COMMENT: Final = "/* concord health */"
 MARKER: Final = STATEMENT_MARK + _COMMENT
@@ -45,15 +46,15 @@ _OBJECT_KINDS: Final = {
 }
 
 
-def _sample(rows: str, since: str, order: str = "") -> str:
+def _sample(rows: str, since: str) -> str:
     """Return an SQL subquery that summarizes the transactions in the table or CTE named `rows`.
 
     It yields the JSON for an `ObjectSample`: the row count, the earliest value of the column
-    `since`, and the `gid` and `name` of the first few rows, sorted by `since` in direction `order`.
+    `since`, and the `gid` and `name` of the first few rows, sorted by `since`.
     """
     return f"""(SELECT json_build_object('count', count(*), 'since_ms', {sql_ms(f"min({since})")},
         'objects', (SELECT json_agg(json_build_array(gid, name)) FROM (
-            SELECT gid, name FROM {rows} ORDER BY {since} {order} LIMIT {thresholds.AFFECTED_MAX}
+            SELECT gid, name FROM {rows} ORDER BY {since} LIMIT {thresholds.AFFECTED_MAX}
         ) AS listed)) FROM {rows})"""
 
 
@@ -74,7 +75,7 @@ SELECT json_build_object('now_ms', {sql_ms("statement_timestamp()")},
 """
 
 # Only unfinished transactions have a `next_at`. A saga's steps hold no locks while they wait.
-# `decided_at` has no index, so `latest` takes the decided transactions that began last.
+# `decided_at` has no index, so `decided` takes the decided transactions that began last.
 _TRANSACTIONS: Final = f"""
 unfinished AS MATERIALIZED (
     SELECT gid, name, outcome, created_at, deadline_at, decided_at, next_at,
@@ -95,24 +96,14 @@ unfinished AS MATERIALIZED (
         AND NOT coalesce((SELECT bool_and(acknowledged_at IS NOT NULL) FROM concord_violation v
             WHERE v.gid = r.gid AND v.verdict = 'atomicity'), false)
     ORDER BY begun_at DESC LIMIT {ROWS_MAX}
-), latest AS MATERIALIZED (
+), decided AS MATERIALIZED (
     SELECT gid, name, outcome, created_at, decided_at,
         outcome = 'aborted' AND decided_at >= deadline_at AS timed_out
     FROM (
         SELECT * FROM concord_transaction WHERE decided_at IS NOT NULL
         ORDER BY created_at DESC LIMIT {ROWS_MAX}) AS t
-    WHERE decided_at > {sql_ago(thresholds.TIMEOUT_STREAK_MS)} AND (outcome = 'committed'
-        OR decided_at < deadline_at + {thresholds.LATE_ABORT_MS} * interval '1 millisecond')
-), decided AS MATERIALIZED (
-    SELECT * FROM latest WHERE decided_at > {sql_ago(thresholds.OUTCOME_WINDOW_MS)}
-), aborted AS (
-    SELECT * FROM decided WHERE outcome = 'aborted'
-), commits AS (
-    SELECT count(*) AS total, max(decided_at) AS last_at FROM decided WHERE outcome = 'committed'
-), streak AS (
-    SELECT * FROM aborted WHERE decided_at > coalesce((SELECT last_at FROM commits), '-infinity')
-    UNION SELECT * FROM latest WHERE EXISTS (SELECT FROM aborted WHERE timed_out) AND decided_at
-        > coalesce((SELECT max(decided_at) FROM latest WHERE NOT timed_out), '-infinity')
+    WHERE decided_at > {sql_ago(thresholds.OUTCOME_WINDOW_MS)} AND (outcome = 'committed'
+        OR decided_at < deadline_at + {LATE_ABORT_MS} * interval '1 millisecond')
 ), branches AS MATERIALIZED (
     SELECT t.*, b.* FROM (
         (SELECT gid, name, created_at, true AS waited FROM unfinished WHERE outcome IS NULL
@@ -130,18 +121,6 @@ unfinished AS MATERIALIZED (
         AND coalesce(last_vote_at, '-infinity')
             < greatest(created_at, {sql_ago(thresholds.UNCLAIMED_MS)})
 )"""
-
-_OUTCOMES: Final = f"""json_build_object(
-    'committed', (SELECT total FROM commits),
-    'last_commit_ms', (SELECT {sql_ms("last_at")} FROM commits),
-    'aborted', {_sample("aborted", "decided_at", "DESC")},
-    'timed_out', (SELECT count(*) FROM aborted WHERE timed_out),
-    'streak', {_sample("streak", "decided_at", "DESC")},
-    'streak_timed_out', (SELECT count(*) FROM streak WHERE timed_out),
-    'usual_abort_share', CASE WHEN EXISTS (SELECT FROM aborted) THEN (
-        SELECT sum(aborted)::float8 / nullif(sum(aborted + committed), 0) FROM concord_rollup
-        WHERE bucket BETWEEN statement_timestamp() - interval '3 hours'
-            AND statement_timestamp() - interval '10 minutes') END)"""
 
 _OPEN_VIOLATIONS: Final = (
     "concord_violation v WHERE acknowledged_at IS NULL AND verdict = g.verdict"
@@ -179,6 +158,8 @@ SELECT q.store, q.name, q.ready - q.grouped AS ready, q.in_flight, q.dead,
     coalesce(q.moved_in > 0 AND q.published + q.redriven = 0, false) AS has_only_moved_messages,
     coalesce(b.depths, '{{}}') AS depths, coalesce(b.published, 0) AS published,
     CASE WHEN q.delivered IS NOT NULL THEN coalesce(b.delivered, 0) END AS delivered,
+    b.finished, {sql_ms("statement_timestamp() - b.first_dead_at")} AS first_dead_ago_ms,
+    {sql_ms("statement_timestamp() - b.last_dead_at")} AS last_dead_ago_ms,
     coalesce(b.died, (
         SELECT q.dead - min(level) FROM (
             SELECT start, max(ready) OVER (ORDER BY start ROWS 3 PRECEDING) AS level
@@ -195,6 +176,10 @@ FROM (
 ) AS q, LATERAL (
     SELECT sum(published) AS published, sum(died) AS died,
         sum(delivered) FILTER (WHERE start > statement_timestamp() - interval '40 s') AS delivered,
+        sum(acked + coalesce(died, 0))
+            FILTER (WHERE start > statement_timestamp() - interval '40 s') AS finished,
+        min(start) FILTER (WHERE died > 0) AS first_dead_at,
+        max(start) FILTER (WHERE died > 0) AS last_dead_at,
         array_agg(ready ORDER BY start)
             FILTER (WHERE start > statement_timestamp() - interval '1 minute') AS depths
     FROM concord_queue_bucket
@@ -249,7 +234,6 @@ SELECT json_build_object(
     'in_doubt', {_sample("in_doubt", "prepared_at")},
     'stuck', {_sample("stuck", "due_at")},
     'heuristic', {_sample("heuristic", "ended_at")},
-    'outcomes', {_OUTCOMES},
     'unclaimed', (SELECT json_agg(x ORDER BY since_ms) FROM unclaimed AS x),
     'violations', (SELECT json_agg(x) FROM ({_VIOLATIONS}) AS x),
     'queues', (SELECT json_agg(x) FROM ({_QUEUES}) AS x),
@@ -274,7 +258,7 @@ def read_coordinator(
     }
     ((row, refusal),) = pool.rows(FACTS, values, deadline_ms=deadline_ms)
     check_refusal(pool, refusal)
-    now_ms, outcomes = row["observer"]["now_ms"], row["outcomes"]
+    now_ms = row["observer"]["now_ms"]
     caches = row["caches"] or ()
     queues = [QueueFacts(**each) for each in row["queues"] or ()]
     needs_incidents = row["has_incident_table"] and any(q.ready or q.new_dead for q in queues)
@@ -286,15 +270,6 @@ def read_coordinator(
         in_doubt=_parse_sample(row["in_doubt"]),
         stuck=_parse_sample(row["stuck"]),
         heuristic=_parse_sample(row["heuristic"]),
-        outcomes=RecentOutcomes(
-            committed=outcomes["committed"],
-            aborted=_parse_sample(outcomes["aborted"]),
-            timed_out=outcomes["timed_out"],
-            streak=_parse_sample(outcomes["streak"]),
-            streak_timed_out=outcomes["streak_timed_out"],
-            last_commit_ms=outcomes["last_commit_ms"],
-            usual_abort_share=outcomes["usual_abort_share"] or 0.0,
-        ),
         unclaimed=_parse_unclaimed(row["unclaimed"] or (), settings),
         violations={
             each["verdict"]: _parse_sample(each, _OBJECT_KINDS.get(each["verdict"]))

@@ -27,8 +27,8 @@ def explains(root: Problem, symptom: Problem) -> bool:
         return root.cause is Cause.SWEEPER_MISSING and not symptom.params["error"]
     if symptom.cause is Cause.SCHEDULE_OVERDUE:
         return root.cause is Cause.SWEEPER_MISSING or bool(root.params.get("is_coordinator"))
-    if symptom.cause is Cause.QUEUE_FAILING:
-        return root.key == (Cause.DEAD_LETTERS, symptom.subject)
+    if _is_same_work(root, symptom):
+        return True
     if root.cause is Cause.TASK_WORKER_MISSING:
         waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
         is_its_queue = queue_name(root.subject) in (
@@ -46,6 +46,22 @@ def explains(root: Problem, symptom: Problem) -> bool:
         root.status is not HealthStatus.DOWN
     )
     return not is_bystander and symptom.cause in DEFINITIONS[root.cause].explains
+
+
+def _is_same_work(root: Problem, symptom: Problem) -> bool:
+    """Return whether both problems are about the failures of one task or queue."""
+    if root.cause is Cause.QUEUE_FAILING:
+        piles_up = symptom.cause in (Cause.DEAD_LETTERS, Cause.BACKLOG)
+        return piles_up and symptom.subject == root.subject
+    if root.cause in (Cause.QUEUE_STALLED, Cause.SCHEDULE_FAILED) and root.cause != symptom.cause:
+        fails = symptom.cause in (Cause.SCHEDULE_FAILED, Cause.QUEUE_FAILING, Cause.DEAD_LETTERS)
+        return fails and bool(_task_of(root)) and _task_of(root) == _task_of(symptom)
+    return False
+
+
+def _task_of(problem: Problem) -> str:
+    is_schedule = problem.cause is Cause.SCHEDULE_FAILED
+    return problem.subject if is_schedule else str(problem.params.get("task", ""))
 
 
 def _server_explains(server: Problem, symptom: Problem) -> bool:

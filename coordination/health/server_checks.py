@@ -28,6 +28,7 @@ from coordination.health.probes.block_databases import BlockDatabases
 from coordination.health.probes.broker_check import BrokerConnection, WaitingTaskInspection
 from coordination.health.probes.commit_inspection import CommitInspection
 from coordination.health.probes.database_inspection import OutboxInspection, PostgreSQLInspection
+from coordination.health.probes.ending_inspection import EndingInspection
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.probes.key_inspection import KeyInspection
 from coordination.health.probes.layout_inspection import LayoutInspection
@@ -71,6 +72,9 @@ def configured_checks() -> list[ServerCheck]:
         checks.append(ServerCheck(None, inspection=StallInspection()))
         checks.append(ServerCheck(None, inspection=ModuleInspection()))
     checks.append(ServerCheck(None, inspection=AttemptInspection()))
+    if connections[settings.transactions.using].vendor == "postgresql":
+        pool = database_pool(settings.transactions.using)
+        checks.append(ServerCheck(None, inspection=EndingInspection(pool)))
     checks += [ServerCheck(None, inspection=ScheduleInspection(alias)) for alias in task_entries()]
     if review.is_enabled():
         checks.append(ServerCheck(None, inspection=LayoutInspection()))

@@ -63,37 +63,26 @@ Its open incidents can then close.
 """
 
 OUTCOME_WINDOW_MS: Final = 60_000
-TIMEOUT_STREAK_MS: Final = 3_600_000
-"""How far back to look when counting consecutive transactions that timed out.
-
-They are counted only if the latest timeout is within `OUTCOME_WINDOW_MS`.
-"""
-LATE_ABORT_MS: Final = 180_000
-"""Health checks ignore a transaction that was aborted at least this long after its deadline.
-
-Such a late abort is the cleanup after an earlier outage, not a sign of a current problem.
-"""
-NO_COMMIT_MS: Final = 10_000
-STOPPED_TIMEOUTS: Final = 3
-STOPPED_ABORTS: Final = 20
-"""The number of consecutive aborted transactions at which commits are reported as stopped.
-
-This rule is skipped if the usual share of aborts is `SPIKE_SHARE` or more. Commits are also
-reported as stopped after `STOPPED_TIMEOUTS` timeouts since the last commit. Both rules apply only
-if no transaction has committed for `NO_COMMIT_MS`.
-"""
-SPIKE_ABORTS: Final = 10
-SPIKE_SHARE, SPIKE_SHARE_TO_CLEAR = 0.5, 0.3
+COMMIT_HISTORY_MS: Final = 900_000
+"""How far back the endings of commits are read, so that rare ones are judged too."""
 
 NEW_DEAD_LETTERS, NEW_DEAD_LETTERS_TO_CLEAR = 5, 2
 """The thresholds for the new dead letters of a queue or cache in five minutes.
 
 A problem is reported at the first number, and clears below the second.
 """
+DEAD_LETTER_WINDOW_MS: Final = 300_000
+DEAD_LETTER_REPORT_MS: Final = 25_000
+"""How long the consumers have to report whether new dead letters were refused or have failed."""
+DEAD_LETTER_QUIET_MS: Final = 60_000
+DEAD_LETTER_QUIET_GAPS: Final = 3
+"""Dead letters have stopped growing after that time, and this many of their usual intervals."""
 
 RECONNECT_MS: Final = 12_000
 """How long after a problem ends the other problems that it caused still go unreported.
 
 This gives them time to clear. For example, workers need time to reconnect after a broker outage.
 """
+CATCH_UP_MS: Final = 60_000
+"""How long after a server's outage the work that it delayed opens no incident of its own."""
 AFFECTED_MAX: Final = 5

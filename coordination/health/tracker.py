@@ -13,9 +13,10 @@ from typing import Any, Final
 
 from coordination.connections.postgresql.pool import Row
 from coordination.health.api import read_health
-from coordination.health.causes import PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
+from coordination.health.causes import DELAY_CAUSES, PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
 from coordination.health.server_checks import DEADLINE_MS, database_pool
 from coordination.health.sql import sql_ago
+from coordination.health.thresholds import CATCH_UP_MS
 from coordination.health.types import Cause, Health, Problem, ProblemKey
 from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.runtime import clock
@@ -131,6 +132,7 @@ class IncidentTracker:
         """
         self._started_ms: int | None = None
         self._saving_since_ms: int | None = None
+        self._catching_up_until_ms = 0
         self._prune_at_ms = 0
 
     def step(self) -> int:
@@ -147,7 +149,14 @@ class IncidentTracker:
         health = replace(health, problems=tuple(map(self._without_stale_start, health.problems)))
         missing = {problem.cause for problem in health.problems_and_symptoms}
         self._running_ms |= dict.fromkeys(PROCESS_CAUSES - missing - health.unknown, now_ms)
+        outages = [
+            key
+            for key, tracked in self._tracked.items()
+            if tracked.problem.cause in SERVER_CAUSES and self._is_due(tracked)
+        ]
         self._tracked = _track(self._tracked, health, now_ms)
+        if any(key not in self._tracked for key in outages):
+            self._catching_up_until_ms = now_ms + CATCH_UP_MS
         self._unsaved |= {key: each for key, each in self._tracked.items() if self._is_due(each)}
         saving_since_ms, self._saving_since_ms = self._saving_since_ms or now_ms, None
         if self._on_health is not None:
@@ -183,6 +192,8 @@ class IncidentTracker:
         if tracked.root_since_ms is None:
             return False
         problem = tracked.problem
+        if problem.cause in DELAY_CAUSES and tracked.last_ms < self._catching_up_until_ms:
+            return False
         is_unseen = (problem.since_ms or 0) < (self._started_ms or 0)
         may_be_starting = problem.cause in PROCESS_CAUSES and (problem.was_shut_down or is_unseen)
         lasted_ms = tracked.last_ms - tracked.root_since_ms

@@ -30,6 +30,7 @@ from coordination.locks.client.options import (
     validate_options,
 )
 from coordination.locks.core.types import Resource, ResourceKind
+from coordination.runtime.attempt_context import on_skip
 from coordination.transactions.participants.registry import registered
 
 P = ParamSpec("P")
@@ -226,7 +227,7 @@ class _LockedFunction:
             try:
                 grant = held.__enter__()
             except LockTimeout as busy:
-                _handle_busy(self._on_busy, busy)
+                _handle_busy(self._on_busy, busy, self._function)
                 return None
             result = self._run(args, kwargs, grant)
             if (wrapper := deferred_results.wrapper_for(result)) is not None:
@@ -243,7 +244,7 @@ class _LockedFunction:
             try:
                 grant = await stack.enter_async_context(held)
             except LockTimeout as busy:
-                _handle_busy(self._on_busy, busy)
+                _handle_busy(self._on_busy, busy, self._function)
                 return None
             result = self._run(args, kwargs, grant)
             if inspect.isawaitable(result):
@@ -259,7 +260,7 @@ class _LockedFunction:
             try:
                 grant = stack.enter_context(self._lock(args, kwargs))
             except LockTimeout as busy:
-                _handle_busy(self._on_busy, busy)
+                _handle_busy(self._on_busy, busy, self._function)
                 raise
             yield self._run(args, kwargs, grant)
 
@@ -270,7 +271,7 @@ class _LockedFunction:
             try:
                 grant = await stack.enter_async_context(self._lock(args, kwargs))
             except LockTimeout as busy:
-                _handle_busy(self._on_busy, busy)
+                _handle_busy(self._on_busy, busy, self._function)
             yield None if grant is None else self._run(args, kwargs, grant)
 
     def _lock(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Lock:
@@ -346,9 +347,10 @@ def _check_lockable(function: Callable[..., Any]) -> str:
     return function_name
 
 
-def _handle_busy(choice: OnBusy, busy: LockTimeout) -> None:
+def _handle_busy(choice: OnBusy, busy: LockTimeout, function: object) -> None:
     """Handle a busy lock: return if the call should be skipped, otherwise raise."""
     if choice is OnBusy.SKIP:
+        on_skip.get()(function)
         return
     task: Any = current_task
     if choice is OnBusy.RETRY:

@@ -29,6 +29,8 @@ _CHANGED_IN_PLACE: Final = {
 _client_registries: list[Any] = [caches]
 _is_worker_job: Final = ContextVar("concord_worker_job", default=False)
 _is_in_attempt: Final = ContextVar("concord_in_attempt", default=False)
+on_skip: Final = ContextVar[Callable[[object], None]]("concord_on_skip", default=lambda _: None)
+"""Receives each function that `@locked` skips during the current attempt."""
 
 
 def keep_clients(registry: object) -> None:

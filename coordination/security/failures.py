@@ -8,6 +8,7 @@ import json
 import logging
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
+from traceback import walk_tb
 from typing import TYPE_CHECKING, Final
 
 from django.db import connections
@@ -34,6 +35,8 @@ DEAD_LETTER_DAYS: Final = 30
 PRUNE_EVERY = 500
 SHOWN_MAX: Final = 20
 DEADLINE_MS: Final = 1_000
+TRACEBACK_EVERY_S: Final = 60.0
+LOGGED_TRACEBACKS_MAX: Final = 1_000
 PAUSE_FACTOR: Final = 10
 """After a failed write, none is tried for this many times as long as that write took."""
 
@@ -87,18 +90,39 @@ def capture(
 
     A failure `is_final` if no caller receives it and no retry is expected to help. Only such a
     failure is logged as an error, which is the level that error trackers report.
+    A message's other failures take one line, if their traceback was logged in the last minute.
     """
     if not sites:
         return
     first = sites[0]
     worker = identity()
-    log.log(
-        logging.ERROR if is_final else logging.WARNING,
-        "%s failed for %s %s, attempt %d, worker %s",
-        *(first.step, first.object, first.name, first.attempt, worker),
-        exc_info=encryption.for_logging(error),
-    )
+    text = "%s failed for %s %s, attempt %d, worker %s"
+    values = (first.step, first.object, first.name, first.attempt, worker)
+    if is_final or first.object != "message" or _is_traceback_due(error, first.step):
+        level = logging.ERROR if is_final else logging.WARNING
+        log.log(level, text, *values, exc_info=encryption.for_logging(error))
+    else:
+        text += ": %s, as logged before"
+        log.warning(text, *values, type(error).__name__)
     save(sites, error=error_text(error), traceback=traceback_text(error), worker=worker)
+
+
+def _is_traceback_due(error: BaseException, step: str) -> bool:
+    lines = tuple((frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__))
+    key = hash((step, type(error), lines))
+    due_at = _tracebacks_due_at()
+    now = clock.monotonic()
+    if now < due_at.get(key, now):
+        return False
+    if len(due_at) >= LOGGED_TRACEBACKS_MAX:
+        due_at.clear()
+    due_at[key] = now + TRACEBACK_EVERY_S
+    return True
+
+
+@conf.cached
+def _tracebacks_due_at() -> dict[int, float]:
+    return {}
 
 
 def save(sites: Sequence[FailureSite], *, error: str, traceback: str, worker: str) -> None:

@@ -14,11 +14,14 @@ from coordination.queues.client.activity import activity
 from coordination.queues.core.attempt_history import AttemptHistory
 from coordination.runtime import testmode
 from coordination.runtime.process_identity import identity
+from coordination.runtime.retry import RetryBackoff
 from coordination.workers import heartbeat, report_files
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.types import ProcessKind, ProcessStatus
 
 logger = logging.getLogger(__name__)
+
+EXPIRY_PAUSE_S_MAX: Final = 60.0
 
 
 def read_histories(*, deadline_ms: int) -> list[AttemptHistory]:
@@ -28,17 +31,16 @@ def read_histories(*, deadline_ms: int) -> list[AttemptHistory]:
         return list(report_files.read_attempts())
     reports = store.read_reports(deadline_ms=deadline_ms)
     return [
-        history.shifted(-last.ago_ms)
-        for last in (*reports.heartbeats, *reports.shutdowns)
-        for history in last.report.attempts
+        history for last in (*reports.heartbeats, *reports.shutdowns) for history in last.histories
     ]
 
 
 class AttemptReporter:
-    """Reports for a process without heartbeats, in which the project's own code consumes."""
+    """Reports what no heartbeat carries: expired leases, and the project's own consumers."""
 
     def __init__(self) -> None:
         self._is_requested = False
+        self._pause = RetryBackoff(heartbeat.RETRY_AFTER_S_MAX, EXPIRY_PAUSE_S_MAX)
         self._thread = runtime.BackgroundThread(
             "concord-attempt-report", self._report, has_work=self._has_news, is_optional=True
         )
@@ -48,6 +50,17 @@ class AttemptReporter:
         if not (heartbeat.local.has_sent or testmode.active()):
             self._is_requested = True
             self._thread.start()
+
+    def save_expiries(self, histories: tuple[AttemptHistory, ...]) -> None:
+        """Report expired leases at once, because their message may crash this process too."""
+        if self._pause.is_active or (testmode.active() and not heartbeat.local.has_sent):
+            return
+        try:
+            _save(histories, "expiries")
+            self._pause.reset()
+        except Exception as error:  # noqa: BLE001 - the message must run all the same
+            self._pause.begin()
+            logger.info("Could not report an expired lease: %s", error)
 
     def _has_news(self) -> bool:
         return self._is_requested and not heartbeat.local.has_sent
@@ -61,23 +74,24 @@ class AttemptReporter:
             return
         self._is_requested = False
         try:
-            _save(activity.histories())
+            _save(activity.histories(), "attempts")
         except CoordinationError as error:
             self._is_requested = True
             logger.info("Could not report the attempts of this process: %s", error)
 
 
-def _save(histories: tuple[AttemptHistory, ...]) -> None:
+def _save(histories: tuple[AttemptHistory, ...], topic: str) -> None:
     store = get_heartbeat_store()
     if store is None:
-        report_files.save_attempts(histories)
+        report_files.save_attempts(histories, topic)
         return
     status = ProcessStatus(
         kind=ProcessKind.WORKER, host=heartbeat.host(), pid=os.getpid(), up_ms=0, attempts=histories
     )
     # Unlike a heartbeat, a last report promises no further one, so the process is never missed.
-    store.save_shutdown(f"attempts@{identity()}", status)
+    store.save_shutdown(f"{topic}@{identity()}", status)
 
 
 _reporter: Final = AttemptReporter()
 activity.on_suspicion = _reporter.request
+activity.on_expiry = _reporter.save_expiries

@@ -117,7 +117,8 @@ def send_heartbeats_until(
     load = TaskLoad(slots)
 
     def report() -> ProcessStatus:
-        status = replace(read_status(), attempts=activity.histories())
+        busy = tuple(activity.busy_consumers())
+        status = replace(read_status(), attempts=activity.histories(), busy_consumers=busy)
         return load.add_to(status) if slots else status
 
     heartbeat = ProcessHeartbeat(f"{kind}@{identity()}", report)

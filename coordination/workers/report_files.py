@@ -49,12 +49,12 @@ def read_stalls() -> Iterator[QueueStall]:
                 yield QueueStall.from_json(json.loads(path.read_text()))
 
 
-def save_attempts(histories: Sequence[AttemptHistory]) -> None:
+def save_attempts(histories: Sequence[AttemptHistory], topic: str = "attempts") -> None:
     """Replace this process's histories, and delete expired ones. Logs errors without raising."""
     folder = _folder()
     if folder is None or not histories:
         return
-    _write(folder / f"{os.getpid()}.attempts", [asdict(history) for history in histories])
+    _write(folder / f"{os.getpid()}-{topic}.attempts", [asdict(history) for history in histories])
     for path in folder.glob("*.attempts"):
         with suppress(OSError):
             if _age_ms(path) > RETENTION_S * 1000:

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Final
 
 from coordination.queues.core.attempt_history import AttemptHistory, known_fields
-from coordination.queues.core.stall_rules import QueueStall
+from coordination.queues.core.stall_rules import BusyConsumer, QueueStall
 
 SILENT_MS: Final = 10_000
 """A process without a heartbeat for this long may be dead."""
@@ -89,6 +89,7 @@ class ProcessStatus:
     """Apart from `stalls`, because earlier releases would report these as stalled queues."""
     attempts: tuple[AttemptHistory, ...] = ()
     """Their time 0 is that of this report. Earlier releases send none."""
+    busy_consumers: tuple[BusyConsumer, ...] = ()
     skipped_modules: tuple[SkippedModule, ...] = ()
     """Only the sweeper sends these."""
     current_keys: Mapping[str, str] = field(default_factory=dict)
@@ -121,6 +122,10 @@ class ProcessStatus:
                 for skipped in data.get("skipped_modules", ())
             ),
             "attempts": tuple(map(AttemptHistory.from_json, data.get("attempts", ()))),
+            "busy_consumers": tuple(
+                BusyConsumer(**known_fields(BusyConsumer, busy))
+                for busy in data.get("busy_consumers", ())
+            ),
             "stalls": tuple(map(QueueStall.from_json, data.get("stalls", ()))),
             "postponed": tuple(map(QueueStall.from_json, data.get("postponed", ()))),
         }
@@ -134,6 +139,11 @@ class LastHeartbeat:
     name: str
     ago_ms: int
     report: ProcessStatus
+
+    @property
+    def histories(self) -> list[AttemptHistory]:
+        """The report's histories, in which the present is time 0."""
+        return [history.shifted(-self.ago_ms) for history in self.report.attempts]
 
     @property
     def is_silent(self) -> bool:

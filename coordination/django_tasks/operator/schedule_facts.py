@@ -8,14 +8,16 @@ from django.db import connections
 
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
+from coordination.django_tasks.errors import path_of
 from coordination.django_tasks.message_body import ENCODED
 from coordination.django_tasks.operator.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStage
 from coordination.django_tasks.schedule import repository
 from coordination.django_tasks.schedule.declarations import periodic_tasks
 from coordination.django_tasks.schedule.status import OVERDUE_US
 from coordination.django_tasks.schedule.tables import ScheduleRow
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import SKIPPED, TaskRow
 from coordination.health.rules.schedule_problems import FAILING_RUNS, RunFacts, ScheduleFacts
+from coordination.kernel.handler_signals import Reject
 from coordination.kernel.timestamps import to_us
 from coordination.queues.app_modules import load_declarations
 from coordination.runtime import clock, deadlines
@@ -74,14 +76,29 @@ def _read_runs(
     for row in rows:
         ids += [row.last_result_id, *(row.unfinished_ids or ())[:FAILING_RUNS]]
     tasks = TaskRow.objects.using(using).filter(pk__in=ids, is_cancelled=False)
-    columns = tasks.values_list("call__task", "status", "enqueued_at", "finished_at", "errors")
+    columns = tasks.values_list(
+        "call__task", "status", "enqueued_at", "finished_at", "errors", f"call__{SKIPPED}"
+    )
+    rejections = set(_paths_of_subclasses(Reject))
     runs: dict[str, list[RunFacts]] = defaultdict(list)
-    for name, status, enqueued_at, finished_at, errors in columns.order_by("-enqueued_at"):
+    for name, status, enqueued_at, finished_at, errors, skipped in columns.order_by("-enqueued_at"):
         at = instants(finished_at or enqueued_at)[0]
-        exception = errors[-1]["exception_class_path"].rpartition(".")[2] if errors else ""
-        run = RunFacts(status=status, age_ms=(now_us - to_us(at)) // 1000, exception=exception)
+        path = errors[-1]["exception_class_path"] if errors else ""
+        run = RunFacts(
+            status=status,
+            age_ms=(now_us - to_us(at)) // 1000,
+            exception=path.rpartition(".")[2],
+            was_refused=path in rejections,
+            was_skipped=bool(skipped),
+        )
         runs[name.removesuffix(ENCODED)].append(run)
     return runs
+
+
+def _paths_of_subclasses(base: type[Exception]) -> Iterator[str]:
+    yield path_of(base)
+    for subclass in base.__subclasses__():
+        yield from _paths_of_subclasses(subclass)
 
 
 def _latest_ids(names: list[str], using: str) -> list[str]:

@@ -1,21 +1,61 @@
-"""Describes queues whose attempts mostly fail."""
+"""Finds and describes the tasks and handlers whose attempts mostly fail, or are skipped."""
 
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination.health.causes import Cause, HealthStatus
+from coordination.health.core.failure_rules import WorkFailure, find_failure
+from coordination.health.core.progress_rules import find_skipped_runs
 from coordination.health.findings import AffectedObject, PageLink, ProblemDescription, RawProblem
-from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
+from coordination.health.rules.definitions import CauseDefinition, Ongoing, Params, RuleSet
+from coordination.health.rules.stall_problems import stalled_queue
 from coordination.health.rules.task_links import link_to_tasks_of
-from coordination.health.rules.text_parts import is_task_queue, queue_label, queue_name, with_error
-from coordination.queues.core.failure_rules import QueueFailure
-from coordination.translatable import Text, join_sentences
+from coordination.health.rules.text_parts import (
+    is_task_queue,
+    name_list,
+    queue_label,
+    queue_name,
+    with_detail,
+    with_error,
+)
+from coordination.queues.core.attempt_history import AttemptHistory
 
 
-def failing_queue(key: str, failure: QueueFailure) -> RawProblem:
-    """Return the problem of the queue with this key."""
+def problems_of(
+    histories: Iterable[AttemptHistory],
+    ongoing: Ongoing,
+    *,
+    now_ms: int,
+    are_messages_gone: Callable[[str, WorkFailure], bool],
+) -> Iterator[RawProblem]:
+    """Yield the problems in the consumers' histories, in which the present is time 0."""
+    by_queue = defaultdict(list)
+    for history in histories:
+        by_queue[history.queue].append(history.shifted(now_ms))
+    for key, of_queue in by_queue.items():
+        if skipped := list(_skipped_tasks(key, of_queue, now_ms)):
+            yield max(skipped, key=lambda problem: problem.status.severity)
+        is_ongoing = (Cause.QUEUE_FAILING, key) in ongoing
+        failure = find_failure(of_queue, now_ms=now_ms, is_ongoing=is_ongoing)
+        if failure is None or not failure.is_confirmed:
+            continue
+        if failure.is_dead_lettering or not are_messages_gone(key, failure):
+            yield _failing_queue(key, failure)
+
+
+def _skipped_tasks(key: str, histories: list[AttemptHistory], now_ms: int) -> Iterator[RawProblem]:
+    for task in sorted({history.task for history in histories if history.skipped_ms}):
+        of_task = [history for history in histories if history.task == task]
+        if runs := find_skipped_runs(of_task, now_ms=now_ms):
+            status = HealthStatus.DEGRADED if runs.is_overdue else HealthStatus.OK
+            yield stalled_queue(key, status, since_ms=runs.since_ms, task=task, is_skipped=True)
+
+
+def _failing_queue(key: str, failure: WorkFailure) -> RawProblem:
     return RawProblem(
         cause=Cause.QUEUE_FAILING,
         subject=key,
@@ -23,8 +63,8 @@ def failing_queue(key: str, failure: QueueFailure) -> RawProblem:
         params={
             "failed": failure.failed,
             "attempts": failure.attempts,
-            "task": failure.task,
-            "error": failure.exception,
+            "task": name_list(failure.names),
+            "error": failure.error,
             "affected": [AffectedObject("queue", key, queue_name(key))],
         },
         since_ms=failure.since_ms,
@@ -32,27 +72,25 @@ def failing_queue(key: str, failure: QueueFailure) -> RawProblem:
 
 
 def _describe(key: str, params: Params) -> ProblemDescription:
-    effect: Text = format_lazy(
+    error = params.get("error", "")
+    effect = format_lazy(
         _("{failed:,} of the last {attempts:,} attempts have failed."),
         failed=params.get("failed", 0),
         attempts=params.get("attempts", 0),
     )
-    if task := params.get("task"):
-        culprit = format_lazy(_("The latest failures include {task}."), task=task)
-        effect = join_sentences(effect, culprit)
     if is_task_queue(key):
-        title = _("The tasks of the queue {name} are failing")
+        title = _("Tasks of the queue {name} are failing")
         fix = _(
             "Read their errors and fix the cause. Then retry the tasks that have no attempt left."
         )
         link = link_to_tasks_of(key, _("View failing tasks"), status="retrying,failed")
     else:
-        title = _("The messages of the queue {name} are failing")
+        title = _("Messages of the queue {name} are failing")
         fix = _("Read their errors and fix the cause. Then redrive any dead letters.")
         link = PageLink(_("View queue"), "queue", key=key)
     return ProblemDescription(
-        format_lazy(title, name=queue_label(key)),
-        with_error(effect, params.get("error", "")),
+        with_detail(format_lazy(title, name=queue_label(key)), params.get("task", ""), error),
+        with_error(effect, error),
         fix,
         link=link,
     )

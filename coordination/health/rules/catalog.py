@@ -71,14 +71,20 @@ def find_problems(facts: HealthFacts, ongoing: Ongoing) -> Iterator[RawProblem]:
     coordinator = facts.coordinator
     if coordinator is None:
         return
-    for problem in _find_in_coordinator(coordinator, {*ongoing, *coordinator.open_incidents}):
+    for problem in _find_in_coordinator(
+        facts, coordinator, {*ongoing, *coordinator.open_incidents}
+    ):
         if not (coordinator.observer.is_stale and problem.cause in OBSERVED_CAUSES):
             yield problem
 
 
-def _find_in_coordinator(facts: CoordinatorFacts, ongoing: Ongoing) -> Iterator[RawProblem]:
-    for cause, rows in facts.rule_rows.items():
-        yield from QUERY_RULES[cause].find(rows, facts, ongoing)
+def _find_in_coordinator(
+    facts: HealthFacts, coordinator: CoordinatorFacts, ongoing: Ongoing
+) -> Iterator[RawProblem]:
+    for cause, rows in coordinator.rule_rows.items():
+        yield from QUERY_RULES[cause].find(rows, coordinator, ongoing)
     for rules in RULE_SETS:
         if rules.find_in_coordinator:
-            yield from rules.find_in_coordinator(facts, ongoing)
+            yield from rules.find_in_coordinator(coordinator, ongoing)
+        if rules.find_in_work:
+            yield from rules.find_in_work(facts, coordinator, ongoing)

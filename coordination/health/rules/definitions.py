@@ -55,6 +55,10 @@ class RuleSet:
     find: Callable[[HealthFacts], Iterable[RawProblem]] | None = None
     find_in_coordinator: Callable[[CoordinatorFacts, Ongoing], Iterable[RawProblem]] | None = None
     """Called only if the coordinator's database could be read."""
+    find_in_work: (
+        Callable[[HealthFacts, CoordinatorFacts, Ongoing], Iterable[RawProblem]] | None
+    ) = None
+    """The same, for a rule that also needs to know how commits or attempts have ended."""
 
 
 def problem_if_any(

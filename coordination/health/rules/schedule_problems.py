@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import takewhile
 from typing import Final
 
 from django.utils.text import format_lazy
@@ -30,6 +29,8 @@ class RunFacts:
     """How long ago the run ended, or else was enqueued."""
     exception: str
     """The class of the run's last error, if it has had any."""
+    was_refused: bool = False
+    was_skipped: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,17 +57,28 @@ def problems_of(schedule: ScheduleFacts, now_ms: int) -> Iterator[RawProblem]:
             params={"error": schedule.error},
             since_ms=now_ms - schedule.overdue_ms,
         )
-    since_success = takewhile(lambda run: run.status != "SUCCESSFUL", schedule.runs)
+    since_success = _since_success(schedule.runs)
     failing = [run for run in since_success if run.exception or run.status == "FAILED"]
     has_failed = any(run.status == "FAILED" and run.age_ms >= FAILED_MS for run in failing)
     if has_failed or len(failing) >= FAILING_RUNS:
+        is_refused = all(run.was_refused for run in failing)
         yield RawProblem(
             cause=Cause.SCHEDULE_FAILED,
             subject=schedule.name,
-            status=HealthStatus.DEGRADED,
+            status=HealthStatus.OK if is_refused else HealthStatus.DEGRADED,
             params={"error": failing[0].exception, "backend": schedule.backend},
             since_ms=now_ms - failing[-1].age_ms,
         )
+
+
+def _since_success(newest_first: Sequence[RunFacts]) -> Iterator[RunFacts]:
+    skipped = 0
+    for run in newest_first:
+        skipped += run.was_skipped
+        is_done = run.status == "SUCCESSFUL" and not run.was_skipped
+        if is_done or skipped >= FAILING_RUNS:  # older successes have not been read
+            return
+        yield run
 
 
 def _describe_overdue(name: str, params: Params) -> ProblemDescription:

@@ -1,4 +1,4 @@
-"""Finds and describes queues whose consumers keep releasing messages without an attempt."""
+"""Finds and describes queues whose handlers hang, are skipped or cannot start."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -9,9 +9,10 @@ from django.utils.translation import gettext_lazy as _
 
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.facts import HealthFacts
-from coordination.health.findings import AffectedObject, ProblemDescription, RawProblem
+from coordination.health.findings import AffectedObject, PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
-from coordination.health.rules.text_parts import is_task_queue, queue_name, with_error
+from coordination.health.rules.task_links import link_to_tasks_of
+from coordination.health.rules.text_parts import is_task_queue, queue_name, with_detail, with_error
 from coordination.queues.core.stall_rules import QueueStall
 
 
@@ -31,22 +32,56 @@ def stalled_queues(stalls: Iterable[QueueStall], now_ms: int) -> Iterator[RawPro
     ordered = sorted(stalls, key=lambda stall: (not stall.is_notice, stall.ms))
     worst = {(stall.queue, bool(stall.postponed)): stall for stall in ordered}
     for (key, is_postponed), stall in worst.items():
-        affected = [AffectedObject("queue", key, queue_name(key))]
-        yield RawProblem(
-            cause=Cause.LONG_POSTPONED if is_postponed else Cause.QUEUE_STALLED,
-            subject=key,
-            status=HealthStatus.OK if stall.is_notice else HealthStatus.DEGRADED,
-            params={"error": stall.error, "message": stall.postponed, "affected": affected},
+        problem = stalled_queue(
+            key,
+            HealthStatus.OK if stall.is_notice else HealthStatus.DEGRADED,
             since_ms=now_ms - stall.ms,
+            error=stall.error,
+            message=stall.postponed,
+            task=stall.task,
+            overrunning=stall.overrunning,
         )
+        yield replace(problem, cause=Cause.LONG_POSTPONED) if is_postponed else problem
+
+
+def stalled_queue(key: str, status: HealthStatus, *, since_ms: int, **params: object) -> RawProblem:
+    """Return the problem of the queue with this key, whose work does not advance."""
+    params["affected"] = [AffectedObject("queue", key, queue_name(key))]
+    return RawProblem(
+        cause=Cause.QUEUE_STALLED, subject=key, status=status, params=params, since_ms=since_ms
+    )
 
 
 def _describe_stall(queue: str, params: Params) -> ProblemDescription:
-    effect = _("Its consumer cannot start messages, and keeps putting them back.")
+    task = params.get("task", "")
+    terms = {"task": task} if task else {}
+    fix = _(
+        "Restart the worker. Give the code's calls a time limit, or set a timeout with the pool "
+        '"processes", which can stop it.'
+    )
+    if params.get("is_hung"):
+        title = _("Every thread of the queue {name} hangs")
+        effect = _("No run has ended for a long time, so the waiting work cannot start.")
+        terms["status"] = "running"
+    elif params.get("overrunning"):
+        title = _("A thread of the queue {name} has outlived its timeout")
+        effect = _("It still runs and keeps its locks, so later runs may wait or be skipped.")
+    elif params.get("is_skipped"):
+        title = _("Runs in the queue {name} keep being skipped")
+        effect = _("The lock of their @locked decorator stays busy, so their work is not done.")
+        fix = _("Find the lock's holder. If it hangs, restart its process.")
+    else:
+        title = _("The queue {name} is stalled")
+        effect = _("Its consumer cannot start messages, and keeps putting them back.")
+        fix = _("Fix the cause of the error. The messages have used no attempt, and then run.")
+    link = PageLink(_("View queue"), "queue", key=queue)
+    if is_task_queue(queue):
+        link = link_to_tasks_of(queue, _("View runs"), **terms)
     return ProblemDescription(
-        format_lazy(_("The queue {name} is stalled"), name=queue_name(queue)),
+        with_detail(format_lazy(title, name=queue_name(queue)), task),
         with_error(effect, params.get("error", "")),
-        _("Fix the cause of the error. The messages have used no attempt, and then run."),
+        fix,
+        link=link,
     )
 
 

@@ -17,8 +17,8 @@ def link_to_tasks(label: Text, *, backend: str, **terms: str) -> PageLink:
     return PageLink(label, "task-results", f"?{urlencode({'q': query})}")
 
 
-def link_to_tasks_of(key: str, label: Text, *, status: str) -> PageLink:
-    """Return a link to the tasks with this status in the queue with this key."""
+def link_to_tasks_of(key: str, label: Text, **terms: str) -> PageLink:
+    """Return a link to the tasks that match `terms` in the queue with this key."""
     store = key.partition(" ")[0]
     name = queue_name(key).partition(".")[2]
     routed = registry.route("queue", "tasks.default", using=None)
@@ -27,4 +27,4 @@ def link_to_tasks_of(key: str, label: Text, *, status: str) -> PageLink:
         for alias, entry in task_entries().items()
         if (entry.get("OPTIONS", {}).get("USING") or routed) == store
     ]
-    return link_to_tasks(label, backend=",".join(backends), status=status, queue_name=name)
+    return link_to_tasks(label, backend=",".join(backends), **terms, queue_name=name)

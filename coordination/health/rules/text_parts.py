@@ -1,6 +1,7 @@
 """The parts from which the descriptions of health problems are built."""
 
 import shlex
+from collections.abc import Sequence
 from typing import Final
 
 from django.utils.text import format_lazy
@@ -11,6 +12,7 @@ from coordination.translatable import Text, join_sentences
 
 DOCTOR_COMMAND: Final = "python manage.py concord doctor"
 _TASK_QUEUE_PREFIX: Final = "tasks."
+_NAMES_MAX: Final = 3
 
 
 def is_task_queue(key: str) -> bool:
@@ -39,3 +41,15 @@ def queue_label(key: str) -> str:
     """Return the queue's name, with its store unless that is the default store."""
     store, _space, name = key.partition(" ")
     return name if store == conf.current().default else f"{name} ({store})"
+
+
+def name_list(names: Sequence[str]) -> str:
+    """Return the first few names, for a title."""
+    return ", ".join(names[:_NAMES_MAX]) + (", …" if len(names) > _NAMES_MAX else "")
+
+
+def with_detail(title: Text, *details: str) -> Text:
+    """Return the title with the task or error, because a chat or a subject line shows no more."""
+    if detail := ", ".join(filter(None, details)):
+        return format_lazy(_("{title}: {detail}"), title=title, detail=detail)
+    return title

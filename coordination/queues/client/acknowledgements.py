@@ -9,6 +9,7 @@ from random import Random
 from typing import Any
 
 from coordination.exceptions import DecryptionFailed, InvalidArgument, StaleReceipt
+from coordination.kernel.handler_signals import is_rejection
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client import op_ids
 from coordination.queues.client.message import to_delay_ms
@@ -82,6 +83,8 @@ def for_reject(
         retry_rules.after_rejection(declared, receipt, error=error_text(error), cap_ms=cap_ms)
         for receipt in receipts
     ]
+    if not isinstance(error, BaseException) or is_rejection(error):
+        rejections = [rejection._replace(is_refusal=True) for rejection in rejections]
     return _with_encrypted_errors(declared, rejections, error)
 
 

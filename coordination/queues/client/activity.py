@@ -2,24 +2,48 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from coordination import runtime
-from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
+from coordination.exceptions import HandlerCrashed
+from coordination.queues.core.attempt_history import (
+    AttemptEnding,
+    AttemptHistory,
+    FailedAttempt,
+    exception_in,
+)
 from coordination.queues.core.events import queue_key
-from coordination.queues.core.failure_rules import MESSAGES_MIN
 from coordination.queues.core.retry_rules import attempts_of
+from coordination.queues.core.stall_rules import BusyConsumer
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.runtime import clock
 
 if TYPE_CHECKING:  # `django.setup()` imports this module, and must not load the queue client.
+    from coordination.queues.client.attempt import HandlerAttempt
     from coordination.queues.client.delivery import Delivery
     from coordination.queues.client.handlers import Handler
     from coordination.queues.client.queue_handle import QueueHandle
 
-QUEUES_MAX: Final = 100
-"""Beyond this many queues, the history of the least recently used one is dropped."""
+HISTORIES_MAX: Final = 100
+"""Beyond this many tasks and handlers, the history of the least recently used one is dropped."""
+SUSPICIOUS_FAILURES: Final = 3
+EXPIRIES_MAX: Final = 1_000
+BUSY_S = 10.0
+USUAL_DECAY: Final = 0.8
+"""How much of the longest duration remains after each further success."""
+
+_Histories = dict[tuple[str, str], AttemptHistory]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
+class WorkerPool:
+    """The threads of one consumer."""
+
+    threads: int
+    has_timeout: bool
 
 
 class RunningAttempt(NamedTuple):
@@ -27,20 +51,25 @@ class RunningAttempt(NamedTuple):
 
     handler: Handler
     started_at: float
+    pool: WorkerPool
 
 
 class ConsumerActivity:
-    """The data that heartbeats take from the consumers. Recording it does no I/O."""
+    """The data that heartbeats take from the consumers."""
 
     def __init__(self) -> None:
         self.on_suspicion: Callable[[], None] = lambda: None
-        """Called after each attempt in a queue in which several messages have failed."""
+        """Called after each attempt at work that was refused or skipped, or has often failed."""
+        self.on_expiry: Callable[[tuple[AttemptHistory, ...]], None] = lambda _: None
+        """Saves the histories of the expired leases, before the next crash can lose them."""
         self._reset()
         runtime.register(reset=self._reset)
 
     def _reset(self) -> None:
         self._mutex = runtime.reentrant_mutex()  # a signal handler may ack
-        self._histories: dict[str, AttemptHistory] = {}
+        self._histories: _Histories = {}
+        self._expiries: _Histories = {}
+        self._expired_attempts = deque[tuple[str, int]](maxlen=EXPIRIES_MAX)
         self.running: dict[Delivery, RunningAttempt] = {}
         self.finished = 0
         """How many attempts have ended."""
@@ -48,51 +77,142 @@ class ConsumerActivity:
     def record(
         self, queue: QueueHandle, items: Sequence[Delivery | str], outcomes: Sequence[Settlement]
     ) -> None:
-        """Count the outcomes of deliveries or receipts. A release, as by `Postpone`, is none."""
-        successes = 0
-        failures = []
-        for item, outcome in zip(items, outcomes, strict=True):
-            if outcome.action is SettleAction.ACK:
-                successes += 1
-            elif outcome.action is not SettleAction.RELEASE:
-                failures.append((self._failure(item, outcome), outcome))
-        if not (successes or failures):
-            return
+        """Count the outcomes that the project's code has given to deliveries or receipts."""
+        key = _key(queue)
         with self._mutex:
-            self.finished += successes + len(failures)
-            history = self._history(queue_key(queue.store.alias, queue.name))
-            for failure, outcome in failures:
-                is_retry = attempts_of(outcome.receipt) > 1
-                history.add_failure(failure, is_retry=is_retry, delay_ms=outcome.delay_ms)
-            if successes:
-                history.add_successes(successes, at_ms=_now_ms())
-        if len(history.failures) >= MESSAGES_MIN:
-            self.on_suspicion()
+            counted = [
+                self._count(key, self._task_of(item), item, outcome, AttemptEnding.DONE)
+                for item, outcome in zip(items, outcomes, strict=True)
+                if outcome.action is not SettleAction.RELEASE
+            ]
+        self._notify(counted)
+
+    def record_attempts(
+        self, handler: Handler, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]
+    ) -> None:
+        """Count the outcomes of one consumer's attempts. A release, as by `Postpone`, is none."""
+        key = _key(attempts[0].delivery.queue)
+        counted = []
+        with self._mutex:
+            for attempt, outcome in zip(attempts, outcomes, strict=True):
+                if outcome.action is SettleAction.RELEASE:
+                    continue
+                task = handler.label(attempt.delivery)
+                history = self._count(key, task, attempt.delivery, outcome, attempt.ending)
+                if outcome.action is SettleAction.ACK and attempt.ending is AttemptEnding.DONE:
+                    usual_ms = max(attempt.run_s * 1000, history.usual_ms * USUAL_DECAY)
+                    history.usual_ms = int(usual_ms)
+                counted.append(history)
+        self._notify(counted)
+
+    def record_expired_lease(self, handler: Handler, suspect: Delivery) -> None:
+        """Count the attempt before this delivery as failed. Its own process could not."""
+        number = suspect.attempts - 1
+        failure = FailedAttempt(
+            message=suspect.id,
+            at_ms=_now_ms(),
+            task=handler.label(suspect),
+            exception=HandlerCrashed.__name__,
+            crashes=[number],
+        )
+        with self._mutex:
+            if (suspect.id, number) in self._expired_attempts:  # a postponed suspect stays one
+                return
+            self._expired_attempts.append((suspect.id, number))
+            history = _history(self._expiries, _key(suspect.queue), failure.task)
+            history.add_failure(failure, is_retry=number > 1, delay_ms=0)
+            expiries = _copies(self._expiries)
+        self.on_expiry(expiries)
 
     def histories(self) -> tuple[AttemptHistory, ...]:
-        """Return a copy of each queue's history, in which the present is time 0."""
+        """Return a copy of each task's history, in which the present is time 0."""
         with self._mutex:
-            now_ms = _now_ms()
-            return tuple(history.shifted(-now_ms) for history in list(self._histories.values()))
+            return _copies(self._histories)
 
-    def _history(self, key: str) -> AttemptHistory:
-        history = self._histories.pop(key, None) or AttemptHistory(queue=key, due_ms=_now_ms())
-        self._histories[key] = history
-        if len(self._histories) > QUEUES_MAX:
-            del self._histories[next(iter(self._histories))]
+    def busy_consumers(self) -> Iterator[BusyConsumer]:
+        """Yield a report for each consumer whose threads have all been running for a while."""
+        now = clock.monotonic()
+        by_pool = defaultdict(list)
+        for delivery, running in self.running.copy().items():
+            if now - running.started_at >= BUSY_S:
+                by_pool[running.pool, _key(delivery.queue)].append((delivery, running))
+        for (pool, key), attempts in by_pool.items():
+            if len(attempts) < pool.threads:
+                continue
+            tasks = Counter(running.handler.label(delivery) for delivery, running in attempts)
+            histories = [self._histories.get((key, task)) for task in tasks]
+            yield BusyConsumer(
+                queue=key,
+                task=tasks.most_common(1)[0][0],
+                threads=pool.threads,
+                ms=round((now - max(running.started_at for _, running in attempts)) * 1000),
+                usual_ms=max((history.usual_ms for history in histories if history), default=0),
+                has_timeout=pool.has_timeout,
+            )
+
+    def _task_of(self, item: Delivery | str) -> str:
+        if not isinstance(item, str) and (attempt := self.running.get(item)):
+            return attempt.handler.label(item)
+        return ""
+
+    def _count(
+        self, key: str, task: str, item: Delivery | str, outcome: Settlement, ending: AttemptEnding
+    ) -> AttemptHistory:
+        if outcome.action is not SettleAction.ACK:
+            ending = AttemptEnding.REFUSED if outcome.is_refusal else AttemptEnding.FAILED
+        self.finished += 1
+        history = _history(self._histories, key, task)
+        match ending:
+            case AttemptEnding.DONE:
+                history.add_successes(1, at_ms=_now_ms())
+            case AttemptEnding.REFUSED:
+                history.refused_ms = _now_ms()
+            case AttemptEnding.SKIPPED:
+                history.add_skip(at_ms=_now_ms())
+            case AttemptEnding.FAILED:
+                is_retry = attempts_of(outcome.receipt) > 1
+                failure = _failure(task, item, outcome)
+                history.add_failure(failure, is_retry=is_retry, delay_ms=outcome.delay_ms)
         return history
 
-    def _failure(self, item: Delivery | str, outcome: Settlement) -> FailedAttempt:
-        task = ""
-        if not isinstance(item, str) and (attempt := self.running.get(item)):
-            task = attempt.handler.label(item)
-        return FailedAttempt(
-            message=_unknown_message(item) if isinstance(item, str) else item.id,
-            at_ms=_now_ms(),
-            task=task,
-            exception=exception_in(outcome.error),
-            is_final=outcome.action is SettleAction.DEAD,
-        )
+    def _notify(self, changed: Sequence[AttemptHistory]) -> None:
+        if self._expiries or any(map(_is_suspicious, changed)):
+            self.on_suspicion()
+
+
+def _is_suspicious(history: AttemptHistory) -> bool:
+    has_failures = len(history.failures) >= SUSPICIOUS_FAILURES
+    return has_failures or history.refused_ms is not None or bool(history.skipped_ms)
+
+
+def _key(queue: QueueHandle) -> str:
+    return queue_key(queue.store.alias, queue.name)
+
+
+def _history(histories: _Histories, key: str, task: str) -> AttemptHistory:
+    history = histories.pop((key, task), None)
+    history = history or AttemptHistory(queue=key, task=task, due_ms=_now_ms())
+    histories[key, task] = history
+    if len(histories) > HISTORIES_MAX:
+        del histories[next(iter(histories))]
+    return history
+
+
+def _copies(histories: _Histories) -> tuple[AttemptHistory, ...]:
+    now_ms = _now_ms()
+    return tuple(history.compacted().shifted(-now_ms) for history in list(histories.values()))
+
+
+def _failure(task: str, item: Delivery | str, outcome: Settlement) -> FailedAttempt:
+    exception = exception_in(outcome.error)
+    return FailedAttempt(
+        message=_unknown_message(item) if isinstance(item, str) else item.id,
+        at_ms=_now_ms(),
+        task=task,
+        exception=exception,
+        is_final=outcome.action is not SettleAction.RETRY,
+        crashes=[attempts_of(outcome.receipt)] if exception == HandlerCrashed.__name__ else (),
+    )
 
 
 def _unknown_message(receipt: str) -> str:

@@ -4,10 +4,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from coordination.kernel.callables import layers
 from coordination.queues.client.delivery import Delivery, progress_of
+from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.types import POSTPONE_MS, SettleAction, Settlement
 from coordination.runtime import clock
+from coordination.runtime.attempt_context import on_skip
 from coordination.security.redaction import redact_text
 
 
@@ -18,6 +21,9 @@ class HandlerAttempt:
     """Data of the consumer's `Handler`. It is copied to a child process and back."""
     outage: OutageRecord | None = None
     """The consumer keeps this between deliveries. It is copied to a child process and back."""
+    ending = AttemptEnding.DONE
+    """What an ack of this attempt means for health. It is copied back from a child process."""
+    run_s = 0.0
     is_error_examined = False
     """Whether it is decided if the handler's exception uses the attempt."""
     _stoppers: tuple[Callable[[], object], ...] = ()
@@ -37,6 +43,15 @@ class HandlerAttempt:
         shown = redact_text(reason.partition("\n")[0])
         release = Settlement(self.delivery.receipt, SettleAction.RELEASE, delay_ms, shown)
         self.progress.withdraw(release)
+
+    def watch_for_skip(self, function: Callable[..., object]) -> None:
+        """Count this attempt as skipped if `@locked` skips `function`, rather than a helper."""
+
+        def note(skipped: object) -> None:
+            if any(layer is skipped for layer in layers(function, decorators=True)):
+                self.ending = AttemptEnding.SKIPPED
+
+        on_skip.set(note)
 
     def use_timer(self, restart: Callable[[float], object] | None) -> None:
         """Set or remove the function behind `restart_timeout`."""

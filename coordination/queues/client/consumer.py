@@ -162,6 +162,7 @@ class QueueConsumer:
         buffer = self._buffer
         failures = 0
         while not (buffer.is_closed() or self._workers.failure):
+            self._workers.report_overruns()
             idle_workers = self._wait_for_idle_workers()
             if idle_workers == 0 or buffer.is_closed():
                 continue

@@ -77,7 +77,8 @@ class FunctionHandler(Handler):
         """Raises InvalidArgument unless calling `function` runs its code."""
         self.atomic = atomic
         self._function: Callable[[HandlerAttempt], object] = partial(_call_sync, function)
-        self._name = named_layer(function).__qualname__
+        self._name: str = named_layer(function).__qualname__
+        self._declared_function = function
         if any(map(iscoroutinefunction, layers(function, decorators=False))):
             # Django's async ORM and `apublish` then run in this thread, and so in its transaction.
             self._function = partial(_call_async, function)
@@ -88,9 +89,13 @@ class FunctionHandler(Handler):
         else:
             require_sync_function(function, what="handler")
 
+    def label(self, delivery: Delivery) -> str:
+        return self._name
+
     def __call__(self, attempt: HandlerAttempt) -> None:
         def work() -> None:
             attempt.restart_timeout()
+            attempt.watch_for_skip(self._declared_function)
             call_eagerly(partial(self._function, attempt), what="handler")
 
         if self.atomic is None:

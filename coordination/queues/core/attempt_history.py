@@ -1,4 +1,4 @@
-"""A short history of the attempts that one process has made in one queue.
+"""A short history of the attempts that one process has made at one task or handler.
 
 Times are milliseconds on any one clock. Field names are stored JSON keys.
 """
@@ -6,8 +6,9 @@ Times are milliseconds on any one clock. Field names are stored JSON keys.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import Any, Final
 
 from coordination.queues.core.encrypted_formats import parse_error
@@ -15,7 +16,20 @@ from coordination.queues.core.encrypted_formats import parse_error
 PERIOD_MS: Final = 10_000
 PERIODS_MAX: Final = 8
 FAILURES_MAX: Final = 5
+SKIPS_MAX: Final = 7
+SKIP_SPACING_MS: Final = 50_000
 _EXCEPTION: Final = re.compile(r"([A-Za-z_]\w{0,99}): ")
+
+
+class AttemptEnding(Enum):
+    """How an attempt has ended. Only `DONE` and `FAILED` count towards the share of failures."""
+
+    DONE = auto()
+    REFUSED = auto()
+    """The handler has rejected the message on purpose."""
+    SKIPPED = auto()
+    """`@locked` has not called the handler, because the lock was busy."""
+    FAILED = auto()
 
 
 @dataclass(slots=True, kw_only=True)
@@ -49,6 +63,10 @@ class FailedAttempt:
     exception: str = ""
     """Only the class, because the text may quote the message, and alerts leave the project."""
     is_final: bool = False
+    crashes: Sequence[int] = ()
+    """The numbers of the message's attempts whose process died, or whose lease expired."""
+    has_missed_deadline: bool = False
+    """Whether this is a transaction for which a participant has not answered."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -61,6 +79,16 @@ class AttemptHistory:
     """When the last retry that this process has scheduled is due."""
     periods: list[AttemptPeriod] = field(default_factory=list)
     failures: list[FailedAttempt] = field(default_factory=list)
+    task: str = ""
+    """The task or handler. Earlier releases send neither this nor the following fields."""
+    usual_ms: int = 0
+    """About the longest that a recent successful attempt has taken."""
+    refused_ms: int | None = None
+    """When the handler last rejected a message on purpose."""
+    dead_ms: list[int] = field(default_factory=list)
+    """When the latest failures left dead letters."""
+    skipped_ms: list[int] = field(default_factory=list)
+    """When some of the runs since the last success were skipped."""
 
     def add_successes(self, count: int, *, at_ms: int) -> None:
         """Count acked messages."""
@@ -68,6 +96,12 @@ class AttemptHistory:
         period.succeeded += count
         period.success_streak += count
         period.failure_streak = 0
+        self.skipped_ms.clear()
+
+    def add_skip(self, *, at_ms: int) -> None:
+        """Note a run that `@locked` has skipped."""
+        if not self.skipped_ms or at_ms - self.skipped_ms[-1] >= SKIP_SPACING_MS:
+            self.skipped_ms = [*self.skipped_ms, at_ms][-SKIPS_MAX:]
 
     def add_failure(self, failure: FailedAttempt, *, is_retry: bool, delay_ms: int) -> None:
         """Count a failed attempt. Unless it is final, a retry follows after `delay_ms`."""
@@ -80,13 +114,22 @@ class AttemptHistory:
         # RabbitMQ may lengthen a delay by half.
         wait_ms = 0 if failure.is_final else delay_ms * 3 // 2
         self.due_ms = max(self.due_ms, failure.at_ms + wait_ms)
+        if failure.is_final:
+            self.dead_ms = [*self.dead_ms, failure.at_ms][-FAILURES_MAX:]
+        for earlier in self.failures:
+            if earlier.message == failure.message and failure.crashes:
+                crashes = [*earlier.crashes, *failure.crashes][-FAILURES_MAX:]
+                failure = replace(failure, crashes=crashes)
         others = [other for other in self.failures if other.message != failure.message]
         self.failures = [*others, failure][-FAILURES_MAX:]
 
     def shifted(self, ms: int) -> AttemptHistory:
         """Return a copy for a clock that is `ms` ahead."""
-        return AttemptHistory(
-            queue=self.queue,
+        return replace(
+            self,
+            refused_ms=None if self.refused_ms is None else self.refused_ms + ms,
+            dead_ms=[at_ms + ms for at_ms in self.dead_ms],
+            skipped_ms=[at_ms + ms for at_ms in self.skipped_ms],
             due_ms=self.due_ms + ms,
             periods=[
                 replace(period, first_ms=period.first_ms + ms, last_ms=period.last_ms + ms)
@@ -95,12 +138,26 @@ class AttemptHistory:
             failures=[replace(failure, at_ms=failure.at_ms + ms) for failure in self.failures],
         )
 
+    def compacted(self) -> AttemptHistory:
+        """Return the history with at most two periods if none has failed, for a small heartbeat."""
+        if not self.periods or any(period.failed for period in self.periods):
+            return self
+        *earlier, latest = self.periods
+        start_ms = latest.last_ms - PERIODS_MAX * PERIOD_MS
+        earlier = [period for period in earlier if period.first_ms > start_ms]
+        if len(earlier) <= 1:
+            return self
+        count = sum(period.succeeded for period in earlier)
+        merged = replace(
+            earlier[0], last_ms=earlier[-1].last_ms, succeeded=count, success_streak=count
+        )
+        return replace(self, periods=[merged, latest])
+
     @classmethod
     def from_json(cls, data: Mapping[str, Any]) -> AttemptHistory:
         """Build a history from its JSON object, ignoring fields that newer versions added."""
-        return cls(
-            queue=data["queue"],
-            due_ms=data["due_ms"],
+        return replace(
+            cls(**known_fields(cls, data)),
             periods=[AttemptPeriod(**known_fields(AttemptPeriod, row)) for row in data["periods"]],
             failures=[
                 FailedAttempt(**known_fields(FailedAttempt, row)) for row in data["failures"]

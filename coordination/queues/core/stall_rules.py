@@ -13,6 +13,23 @@ QUIET_S: Final = 10.0
 """A streak ends once the next release is this late."""
 HELD_S_MAX: Final = 60.0
 """The longest that a consumer tries to start a message. Any further time, it was frozen."""
+OVERRUN_S = 10.0
+"""How long a thread may outlive its timeout before it is reported."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BusyConsumer:
+    """A consumer's report that none of its threads has been free for a while."""
+
+    queue: str
+    task: str
+    """The task or handler that occupies most of the threads."""
+    threads: int
+    ms: int
+    """How long the newest of the attempts has been running."""
+    usual_ms: int = 0
+    """About the longest that one of the running tasks has recently taken to succeed."""
+    has_timeout: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,6 +45,9 @@ class QueueStall:
     postponed: str = ""
     """Instead of an error: the message that its handler has postponed for longest."""
     is_notice: bool = False
+    task: str = ""
+    overrunning: int = 0
+    """How many threads still run although their attempts have timed out."""
 
     @classmethod
     def from_json(cls, data: Mapping[str, Any]) -> Self:

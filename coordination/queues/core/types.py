@@ -204,6 +204,8 @@ class Settlement(NamedTuple):
     """
     error: str = ""
     """The error text to save with the message, at most `ERROR_LENGTH_MAX` characters."""
+    is_refusal: bool = False
+    """Whether the handler has rejected the message on purpose. Stores ignore this."""
 
 
 class MessageState(StrEnum):

@@ -20,6 +20,8 @@ from coordination.transactions.endings.statements import HOUR_S, MINUTE_S, PERIO
 
 SUMMARY_ROWS: Final = 50_000
 RECENT_ROWS: Final = 10_000
+LATE_ABORT_MS: Final = 180_000
+"""An abort this long after the deadline cleans up after an outage, and is no current failure."""
 _WINDOWS_TO_DECIDE: Final = 3
 """Only the start of a transaction is indexed, so one that took longer than this is left out."""
 
@@ -44,6 +46,7 @@ WITH recent AS MATERIALIZED (
             WHERE b.transaction_id = gid AND b.vote = 'no' ORDER BY b.seq) END AS no_votes,
         count(*), floor(extract(epoch FROM max(decided_at)) * 1000) AS last_ms, max(gid) AS last_gid
     FROM recent WHERE decided_at > now() - %(window_ms)s::int * interval '1 ms'
+        AND (outcome = 'committed' OR decided_at < deadline_at + {LATE_ABORT_MS} * interval '1 ms')
     GROUP BY 1, 2, 3, 4, 5, floor(extract(epoch FROM decided_at) / {PERIOD_S})
 )
 SELECT json_build_object('groups', (SELECT json_agg(grouped) FROM grouped), 'covered_ms', (

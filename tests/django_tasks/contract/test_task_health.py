@@ -4,22 +4,26 @@ from types import SimpleNamespace
 
 import pytest
 
+from coordination import lock
 from coordination.django_tasks import pause_schedule, periodic
 from coordination.django_tasks.schedule import declarations, repository, status
 from coordination.django_tasks.schedule.scheduler import TaskScheduler
 from coordination.django_tasks.schedule.tables import ScheduleRow
+from coordination.django_tasks.tables import TaskRow
 from coordination.health.api import read_health
+from coordination.health.core import failure_rules
 from coordination.health.rules import schedule_problems
 from coordination.health.types import Cause
 from coordination.queues.app_modules import TASK_MODULES
+from coordination.queues.client import activity as activity_module
 from coordination.queues.client.activity import activity
-from coordination.queues.core import failure_rules
+from coordination.queues.core import stall_rules
 from coordination.workers import attempt_reports, heartbeat
 from dashboard.workers.queries import read_workers
 from tests.support.dashboard.workers import forget_workers, known
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import attempt_next
+from tests.support.django_tasks.task_queues import attempt_next, finished
 from tests.support.queues.consumption import one
 from tests.support.waiting import until
 
@@ -38,11 +42,16 @@ def _without_delays(monkeypatch):
 
 
 @pytest.fixture
-def nightly(anywhere, name, monkeypatch):
+def one_attempt(settings):
+    settings.COORDINATION = settings.COORDINATION | {"QUEUES": {"MAX_ATTEMPTS": 1}}
+
+
+@pytest.fixture
+def nightly(anywhere, name, one_attempt, monkeypatch):
     """Register a periodic task that is not due for decades."""
     TASK_MODULES.load()
     monkeypatch.setattr(declarations, "_declared", {})
-    task = task_bodies.rejecting.using(queue_name=name)
+    task = task_bodies.broken.using(queue_name=name)
     periodic(cron="0 0 * 2 1#5", timezone="UTC")(task)
     TaskScheduler(anywhere).step()
     return task
@@ -55,8 +64,10 @@ def problems(cause):
 
 @pytest.mark.slow
 @pytest.mark.core(1)
-def test_a_failing_queue_outlasts_its_worker_and_ends_with_successes(every_store, name, worker):
-    task = task_bodies.rejecting.using(queue_name=name)
+def test_a_failing_queue_outlasts_its_worker_and_ends_with_successes(
+    every_store, name, worker, one_attempt
+):
+    task = task_bodies.broken.using(queue_name=name)
     for _ in range(10):
         task.enqueue()
     first = worker(every_store)
@@ -64,11 +75,11 @@ def test_a_failing_queue_outlasts_its_worker_and_ends_with_successes(every_store
     first.kill()
 
     (problem,) = problems(Cause.QUEUE_FAILING)
-    assert (problem.params["task"], problem.params["error"]) == (task.module_path, "Reject")
+    assert (problem.params["task"], problem.params["error"]) == (task.module_path, "KeyError")
     assert problem.link.page == "task-results"
 
     for _ in range(3):
-        task.enqueue(rejects=False)
+        task.enqueue(fails=False)
     worker(every_store)
     until(lambda: not problems(Cause.QUEUE_FAILING))
 
@@ -94,6 +105,56 @@ def test_postponing_is_no_attempt(database, name, tmp_path):
     task_bodies.scripted.using(queue_name=name).enqueue(str(tmp_path / "calls"), [60])
     attempt_next(database, name)
     assert activity.histories() == ()
+
+
+def test_a_reject_is_neither_done_nor_failed(database, name):
+    task_bodies.rejecting.using(queue_name=name).enqueue()
+    attempt_next(database, name)
+
+    (history,) = activity.histories()
+    assert history.refused_ms is not None
+    assert history.periods == []
+
+
+@pytest.mark.slow
+@pytest.mark.core(1)
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_only_a_skip_of_the_task_itself_is_not_done(database, name, worker, pool):
+    worker(database, pool=pool)
+    with lock(name):
+        tasks = (task_bodies.exclusive, task_bodies.calls_exclusive)
+        results = [finished(task.using(queue_name=name).enqueue(name)) for task in tasks]
+
+    def reported():
+        histories = attempt_reports.read_histories(deadline_ms=5_000)
+        return {found.task: (len(found.skipped_ms), len(found.periods)) for found in histories}
+
+    rows = TaskRow.objects.using(database.database)
+    assert [rows.get(pk=result.id).was_skipped for result in results] == [True, False]
+    until(lambda: reported() == {tasks[0].module_path: (1, 0), tasks[1].module_path: (0, 1)})
+
+
+@pytest.mark.slow
+@pytest.mark.core
+def test_a_thread_that_outlives_its_timeout_is_named(database, name, worker, monkeypatch):
+    monkeypatch.setattr(stall_rules, "OVERRUN_S", 0)
+    task_bodies.endless.using(queue_name=name).enqueue()
+    worker(database, timeout=0.2)
+
+    (problem,) = until(lambda: problems(Cause.QUEUE_STALLED))
+
+    assert str(problem.title).endswith(f"its timeout: {task_bodies.endless.module_path}")
+
+
+@pytest.mark.slow
+def test_a_worker_without_a_free_thread_reports_its_task(database, name, worker, monkeypatch):
+    monkeypatch.setattr(activity_module, "BUSY_S", 0)
+    task_bodies.endless.using(queue_name=name).enqueue()
+    worker(database, concurrency=1)
+
+    (busy,) = until(lambda: [b for last in known().read() for b in last.report.busy_consumers])
+
+    assert (busy.task, busy.threads) == (task_bodies.endless.module_path, 1)
 
 
 @pytest.mark.slow
@@ -123,9 +184,9 @@ def test_a_schedule_is_overdue_unless_it_is_retired(anywhere, nightly):
 def test_a_schedule_has_failed_until_a_success_or_a_pause(anywhere, name, nightly):
     status.run_now(nightly.module_path)
     attempt_next(anywhere, name)
-    nightly.enqueue(rejects=False)
+    nightly.enqueue(fails=False)
     (problem,) = problems(Cause.SCHEDULE_FAILED)
-    assert (problem.subject, problem.params["error"]) == (nightly.module_path, "Reject")
+    assert (problem.subject, problem.params["error"]) == (nightly.module_path, "KeyError")
     attempt_next(anywhere, name)
     assert not problems(Cause.SCHEDULE_FAILED)
 

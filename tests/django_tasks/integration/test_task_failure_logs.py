@@ -85,3 +85,13 @@ def test_timeout_is_logged_once(last_attempt, handler, caplog):
         raise HandlerTimeout("too slow")
     attempt_runner.abort(handler, attempt, raised.value)
     assert logged_errors(caplog) == ["HandlerTimeout"]
+
+
+def test_failures_that_are_retried_share_one_traceback(database, name, handler, caplog):
+    for _ in range(3):
+        task_bodies.broken.using(queue_name=name).enqueue()
+        run(handler, one(database.queue(name)))
+
+    warnings = [record for record in caplog.records if record.levelname == "WARNING"]
+    assert [bool(record.exc_info) for record in warnings] == [True, False, False]
+    assert "KeyError" in warnings[-1].getMessage()

@@ -98,10 +98,11 @@ def test_timeouts_mean_that_commits_have_stopped_until_one_commits():
     for gid in (submit(), submit(), submit()):
         Transaction.objects.filter(gid=gid).update(deadline_at=ago(1))
         action_runner.decide(gid, Outcome.ABORTED, reason="the deadline passed")
+    move()  # under another name
     stopped = problems()
-    move()
+    decided(0, took_s=1, outcome="committed")
 
-    assert len(stopped[Cause.COMMITS_STOPPED].affected) == 3
+    assert stopped[Cause.COMMITS_STOPPED].affected[0].name == "transfer"
     assert Cause.COMMITS_STOPPED not in problems()
 
 
@@ -138,7 +139,7 @@ def test_the_observers_records_show_queues_caches_deadlocks_and_violations():
     queues.record("images.dlq", ready=7, oldest_s=600, seen_at=fresh)
     queues.record("old", dead=7, seen_at=fresh)
     queues.record("unsampled", ready=5, oldest_s=600, seen_at=ago(60))
-    QueueBucket.objects.create(key="redis images", start=Now(), died=7)
+    QueueBucket.objects.create(key="redis images", start=ago(25), died=7)
     journal = {"journal": 3, "oldest_s": 90.0}
     CacheRecord.objects.create(key="rates", max_staleness_ms=1, seen_at=fresh, journal=journal)
     Violation.objects.create(verdict="mutual_exclusion", gid="redis lock a b", kind="overlap")
@@ -243,14 +244,14 @@ def test_a_missing_table_asks_for_the_migrations():
             cursor.execute(f"ALTER TABLE {old} RENAME TO {new}")
 
     statuses = {}
-    for table in ("concord_incident", "concord_rollup"):
+    for table in ("concord_incident", "concord_queue_bucket"):
         rename(table, "renamed")
         try:
             statuses[table] = problems()[Cause.NOT_MIGRATED].status
         finally:
             rename("renamed", table)
 
-    assert statuses == {"concord_incident": "degraded", "concord_rollup": "down"}
+    assert statuses == {"concord_incident": "degraded", "concord_queue_bucket": "down"}
 
 
 def test_the_broker_is_pinged_on_one_connection_until_it_dies(own_redis: OwnRedis):
@@ -297,13 +298,14 @@ def test_many_violations_of_one_guarantee_do_not_hide_another():
     assert counts == {"atomicity": ROWS_MAX, "mutual_exclusion": 1}
 
 
-def decided(ago_s, *, deadline_s=10, took_s=None, outcome="aborted"):
+def decided(ago_s, *, deadline_s=10, took_s=None, outcome="aborted", reason=""):
     """Store a finished transaction. By default it timed out."""
     began_s = ago_s + (deadline_s + 1 if took_s is None else took_s)
     Transaction.objects.create(
         gid=f"bank-{ago_s}",
         name="transfer",
         outcome=outcome,
+        reason=reason,
         pending=0,
         unfinished=0,
         created_at=ago(began_s),
@@ -327,7 +329,7 @@ def test_consecutive_timeouts_mean_that_commits_have_stopped(ages_s, deadline_s)
     "later",
     [
         pytest.param({}, id="nothing"),
-        pytest.param({0: {"took_s": 1}}, id="a no vote"),
+        pytest.param({0: {"took_s": 1, "reason": "card voted no: declined"}}, id="a no vote"),
         pytest.param({99: {"took_s": 1, "outcome": "committed"}, 0: {}}, id="commit and timeout"),
         pytest.param({each: {"took_s": 900} for each in range(3)}, id="a late sweep"),
     ],

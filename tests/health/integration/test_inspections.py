@@ -313,7 +313,7 @@ def test_a_verdict_is_overdue_only_if_it_has_a_store_to_compare():
     }
 
 
-def decide(count, participant, vote, *, age_s):
+def decide(count, participant, vote, *, age_s, reason=""):
     rows = Transaction.objects.bulk_create(
         Transaction(
             gid=f"bank-{age_s}-{each}",
@@ -322,22 +322,23 @@ def decide(count, participant, vote, *, age_s):
             pending=0,
             unfinished=0,
             created_at=ago(age_s),
-            deadline_at=ago(-600 if vote else 1),
-            decided_at=Now(),
+            deadline_at=ago(-600 if vote else age_s),
+            decided_at=ago(age_s),
         )
         for each in range(count)
     )
     Branch.objects.bulk_create(
-        Branch(transaction=row, seq=1, participant=participant, vote=vote) for row in rows
+        Branch(transaction=row, seq=1, participant=participant, vote=vote, reason=reason)
+        for row in rows
     )
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "vote"), [(3, None), (10, "no")])
 def test_worker_transactions_that_abort_beside_many_inline_commits(count, vote):
-    decide(1, "bank.a.deposit", "yes", age_s=30)
-    decide(20, "inline.sold_out", "no", age_s=25)
-    decide(count, "bank.a.deposit", vote, age_s=20)
+    decide(1, "bank.a.deposit", "yes", age_s=40)
+    decide(20, "inline.sold_out", "no", age_s=35, reason="sold out")
+    decide(count, "bank.a.deposit", vote, age_s=30, reason="KeyError: 1" if vote else "")
     decide(queries.ROWS_MAX, "inline.add", "yes", age_s=2)
 
     (problem,) = problems().values()

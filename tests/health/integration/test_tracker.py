@@ -10,6 +10,7 @@ from django.db.models.functions import Now
 from coordination.health.api import read_health
 from coordination.health.records import Incident
 from coordination.health.server_checks import database_pool
+from coordination.health.thresholds import CATCH_UP_MS
 from coordination.health.tracker import (
     CLOSE_AFTER_MS,
     IDLE_SAVE_MS,
@@ -244,3 +245,13 @@ def test_only_a_clean_shutdown_gets_time_to_restart(role, heartbeat_ago_s, opens
 
     tracker.record(health, missing_ms + opens_after_ms)
     assert len(open_causes()) == 1
+
+
+def test_work_that_an_outage_has_delayed_gets_time_to_catch_up():
+    tracker = see(having(Cause.DATABASE_UNREACHABLE, subject="billing"), 0, 10_000)
+
+    see(having(Cause.STUCK), 11_000, 10_000 + CATCH_UP_MS, tracker=tracker)
+    assert "stuck" not in open_causes()
+
+    see(having(Cause.STUCK), 11_000 + CATCH_UP_MS, tracker=tracker)
+    assert "stuck" in open_causes()

@@ -12,7 +12,6 @@ from coordination.health.facts import (
     ObjectSample,
     ProjectNeeds,
     QueueFacts,
-    RecentOutcomes,
     ServerOutage,
     ServerUse,
 )
@@ -20,6 +19,7 @@ from coordination.health.reachability import ProbeHistory
 from coordination.health.rules.catalog import RULE_SETS
 from coordination.health.types import AffectedObject, Cause, HealthStatus, ObserverProgress, Problem
 from coordination.supervisor.roles import Role
+from coordination.transactions.core.endings import Ending, EndingCount
 from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
 
 NOW = 1_800_000_000_000
@@ -53,13 +53,14 @@ def observer(age_ms, *, lagging=False):
     )
 
 
-def facts(*, silent=(), gone=(), outages=(), needs=NEEDS, **coordinator):
+def facts(*, silent=(), gone=(), outages=(), needs=NEEDS, outcomes=(), **coordinator):
     """Return the facts of a healthy system, but for the arguments."""
     names = [name for name in dict.fromkeys([*Role, *silent]) if name not in gone]
     coordinator.setdefault("observer", observer(500))
     return HealthFacts(
         now_ms=NOW,
         needs=needs,
+        commits=outcomes,
         outages=outages,
         heartbeats=[heartbeat(name, 11_000 if name in silent else 9_000) for name in names],
         coordinator=CoordinatorFacts(now_ms=NOW, **coordinator),
@@ -79,16 +80,23 @@ def some(count=1):
     return ObjectSample(count=count, since_ms=NOW - 20_000, objects=(TRANSFER,))
 
 
-def outcomes(committed, aborted, **rest):
-    last_commit_ms = NOW - 100 if committed else None
-    streak = ObjectSample() if committed else some(aborted)
-    return RecentOutcomes(
-        committed=committed,
-        aborted=some(aborted),
-        streak=streak,
-        last_commit_ms=last_commit_ms,
-        **rest,
+def ended(ending, count, ago_ms, **fields):
+    return EndingCount(
+        name="transfer",
+        ending=ending,
+        count=count,
+        last_ms=NOW - ago_ms,
+        last_gid="shop-1",
+        **fields,
     )
+
+
+def outcomes(done, failed):
+    return [
+        ended(ending, count, ago_ms)
+        for ago_ms in (40_000, 100)
+        for ending, count in ((Ending.FAILED, failed), (Ending.DONE, done))
+    ]
 
 
 def queue(name="emails", **fields):
@@ -110,7 +118,7 @@ def summary(health):
     ]
 
 
-TIMEOUTS = outcomes(0, 3, timed_out=3, streak_timed_out=3)
+TIMEOUTS = [ended(Ending.FAILED, 3, 20_000, timed_out=3)]
 OLD = {"ready": 40, "oldest_ms": 31_000}
 BROKER = outage("broker", address="a:6379")
 REDIS = outage("store", "redis", address="a:6379", holds_heartbeats=True)
@@ -217,15 +225,8 @@ CASES = {
         ["degraded verdict_violated atomicity < heuristic"],
     ),
     "timeouts only": (facts(outcomes=TIMEOUTS), ["down commits_stopped"]),
-    "a few no votes": (facts(outcomes=outcomes(0, 9)), []),
-    "no votes only": (facts(outcomes=outcomes(0, 20)), ["down commits_stopped"]),
-    "no votes as usual": (facts(outcomes=outcomes(0, 20, usual_abort_share=0.9)), []),
-    "some aborts": (facts(outcomes=outcomes(60, 40)), []),
-    "many aborts": (facts(outcomes=outcomes(40, 60)), ["degraded aborts_spiking"]),
-    "timeouts are never usual": (
-        facts(outcomes=outcomes(40, 60, timed_out=60, usual_abort_share=0.9)),
-        ["degraded aborts_spiking"],
-    ),
+    "some aborts": (facts(outcomes=outcomes(45, 55)), []),
+    "many aborts": (facts(outcomes=outcomes(30, 70)), ["degraded aborts_spiking"]),
     "deadlock": (facts(deadlocked=some(2)), ["degraded deadlock"]),
     "no consumer": (
         facts(queues=queue(**OLD, delivered=0, published=5)),
@@ -293,7 +294,9 @@ def test_a_problem_names_its_cause_effect_fix_and_transactions():
     (problem,) = assess(CASES["prepare"][0], {}).problems
 
     assert str(problem.title) == "The prepare worker is not running"
-    assert str(problem.effect).endswith("Commits have stopped. 1 transaction is in doubt.")
+    assert str(problem.effect).endswith(
+        "Commits have stopped: transfer. 1 transaction is in doubt."
+    )
     assert problem.command == "python manage.py concord run --only prepare"
     assert (problem.affected, problem.since_ms) == ((TRANSFER,), NOW - 11_000)
 
@@ -317,6 +320,18 @@ def test_symptoms_get_time_to_end_after_their_cause():
     assert after(outage, aftermath, ms=80_000)[0] == "down commits_stopped"
 
 
+def test_commits_recover_within_their_incident():
+    recovering = CASES["many aborts"][0]
+
+    assert after(facts(outcomes=TIMEOUTS), recovering, ms=1_000) == ["degraded commits_stopped"]
+
+
+def test_a_backlog_ends_once_it_drains():
+    draining, notice = CASES["shrinking backlog"]
+
+    assert after(CASES["slow consumer"][0], draining, ms=1_000) == notice
+
+
 def test_processes_that_stay_missing_are_reported_when_another_returns():
     nothing_runs = facts(gone=Role, observer=observer(60_000))
 
@@ -328,7 +343,6 @@ def test_processes_that_stay_missing_are_reported_when_another_returns():
     [
         ("many aborts", "some aborts"),
         ("new dead letters", "old dead letters"),
-        ("slow consumer", "shrinking backlog"),
     ],
 )
 def test_a_problem_does_not_end_just_below_its_limit(start, lower):
@@ -379,7 +393,7 @@ def test_a_server_is_down_only_after_a_confirmed_failure(succeeded_at, attempts,
     ("depths", "lasts"),
     [
         pytest.param([50, 50, 50, 50, 50], True, id="level"),
-        pytest.param([50, 49, 48, 47, 46], True, id="draining slowly"),
+        pytest.param([50, 49, 52, 51, 50], True, id="wavering"),
         pytest.param([50], True, id="after a break in sampling"),
         pytest.param([50, 40, 9, 2, 3], False, id="drained"),
     ],

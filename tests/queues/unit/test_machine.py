@@ -36,7 +36,7 @@ def test_requested_delay_overrides_backoff() -> None:
     settled = retry_rules.after_failure(
         QUEUE, "1.op.id", error="x" * 1_000, delay_ms=7, base_ms=1_000, cap_ms=1_000, uniform=0
     )
-    assert settled == ("1.op.id", SettleAction.RETRY, 7, "x" * retry_rules.ERROR_LENGTH_MAX)
+    assert settled[:4] == ("1.op.id", SettleAction.RETRY, 7, "x" * retry_rules.ERROR_LENGTH_MAX)
     assert retry_rules.after_rejection(QUEUE, "1.op.id", cap_ms=1).action is SettleAction.DEAD
 
 

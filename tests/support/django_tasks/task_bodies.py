@@ -9,7 +9,7 @@ from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.db import transaction
 
-from coordination import Postpone, Reject
+from coordination import Postpone, Reject, locked
 from coordination.django_tasks.framework import TaskContext, task
 from coordination.testing.child_processes import die
 from tests.support.queues.handlers import write
@@ -71,6 +71,23 @@ def once(context: TaskContext[Any, Any], name: str) -> str:
 def rejecting(*, rejects: bool = True) -> None:
     if rejects:
         raise Reject("no such customer")
+
+
+@task
+def broken(*, fails: bool = True) -> None:
+    if fails:
+        raise KeyError("vat_rate")
+
+
+@task
+@locked("{name}", on_busy="skip")
+def exclusive(name: str) -> None:
+    pass
+
+
+@task
+def calls_exclusive(name: str) -> None:
+    exclusive.call(name)
 
 
 @task

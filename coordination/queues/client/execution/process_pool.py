@@ -183,7 +183,8 @@ class _Child:
                     _warn_once(warning)
                 case "settle", outcome:
                     self._channel.send(_settle_for_child(delivery, outcome))
-                case "done", outcome, attachment, outage:
+                case "done", outcome, attachment, outage, ending:
+                    attempt.ending = ending
                     attempt.attachment = attachment
                     attempt.outage = outage
                     return outcome  # type: ignore[no-any-return]
@@ -305,5 +306,5 @@ def _serve(queue: QueueHandle, handler: Handler, channel: Connection[Any, Any]) 
             runner.check_connections()
             outcome = runner.run(attempt)
             flush_output()
-            channel.send(("done", outcome, attempt.attachment, attempt.outage))
+            channel.send(("done", outcome, attempt.attachment, attempt.outage, attempt.ending))
     runner.close()

@@ -47,7 +47,7 @@ class MessageSettler:
     ) -> None:
         self._queue, self._handler, self._stop = queue, handler, stop
         self._renewer, self._inbox = renewer, inbox
-        self._stalls = StallTracker(queue, handler, stop)
+        self.stalls = StallTracker(queue, handler, stop)
 
     def ack(self, attempts: Sequence[HandlerAttempt]) -> None:
         """Ack messages whose handlers returned."""
@@ -62,8 +62,8 @@ class MessageSettler:
         # Read the leases now, as renewals will move them.
         lease_ends = max(each.trusted_until for each in deliveries)
         try:
-            self._stalls.record(attempts, outcomes)
-            activity.record(self._queue, deliveries, outcomes)
+            self.stalls.record(attempts, outcomes)
+            activity.record_attempts(self._handler, attempts, outcomes)
             stale = self._send(attempts, outcomes, retry_until=lease_ends)
             if self._inbox is not None:
                 self._inbox.add(

@@ -6,9 +6,10 @@ import threading
 from collections import OrderedDict
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from coordination import runtime
+from coordination.exceptions import HandlerTimeout
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handlers import Handler
@@ -26,6 +27,14 @@ WARN_EVERY_S: Final = 60.0
 POSTPONED_MAX: Final = 10_000
 
 
+class OverrunningThread(NamedTuple):
+    """A thread whose attempt has timed out."""
+
+    thread: threading.Thread
+    task: str
+    timed_out_at: float
+
+
 class StallTracker:
     """A release with an error counts towards a stall. One with only a delay is a `Postpone`."""
 
@@ -35,6 +44,8 @@ class StallTracker:
         self._stop = stop
         self._mutex = runtime.mutex()
         self._streak: ReleaseStreak | None = None
+        self._stalled_task = ""
+        self._overrunning: Sequence[OverrunningThread] = ()
         self._logged_streak = -math.inf
         """The start of the last streak that was logged as a stall."""
         self._postponed = OrderedDict[str, PostponedMessage]()
@@ -65,6 +76,17 @@ class StallTracker:
                 now = clock.monotonic()
                 self._streak = stall_rules.after_attempts(self._streak, attempted, now=now)
 
+    def record_overruns(self, oldest_first: Sequence[OverrunningThread]) -> None:
+        """Report those of the threads that still run well after their timeout, and no others."""
+        before = clock.monotonic() - stall_rules.OVERRUN_S
+        self._overrunning = [
+            stuck
+            for stuck in oldest_first
+            if stuck.timed_out_at <= before and stuck.thread.is_alive()
+        ]
+        if self._overrunning:
+            self._reporter.start()
+
     def _record_release(self, attempt: HandlerAttempt, error: str, delay_ms: int) -> None:
         now = clock.monotonic()
         self._streak = stall_rules.after_release(
@@ -75,6 +97,8 @@ class StallTracker:
             now=now,
             delay_s=delay_ms / 1000,
         )
+        if self._streak.last_at == now:
+            self._stalled_task = self._handler.label(attempt.delivery)
         if now >= self._warned_at + WARN_EVERY_S:
             self._warned_at = now
             logger.warning("%r cannot start, and will be retried. %s", attempt.delivery, error)
@@ -116,7 +140,19 @@ class StallTracker:
         stalls = []
         if streak is not None and streak.is_stall(now):
             lasted_ms = round((now - streak.started_at) * 1000)
-            stalls.append(QueueStall(queue=key, error=streak.error, ms=lasted_ms))
+            stalls.append(
+                QueueStall(queue=key, error=streak.error, ms=lasted_ms, task=self._stalled_task)
+            )
+        if overrunning := self._overrunning:
+            stalls.append(
+                QueueStall(
+                    queue=key,
+                    error=HandlerTimeout.__name__,
+                    ms=round((now - overrunning[0].timed_out_at) * 1000),
+                    task=overrunning[0].task,
+                    overrunning=len(overrunning),
+                )
+            )
         if long := [record for record in postponed if record.is_long(now)]:
             worst = max(long, key=lambda record: (record.is_stuck(now), -record.first_at))
             stalls.append(

@@ -13,13 +13,14 @@ from typing import Final
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.connections.thread_pools import bind_worker
 from coordination.exceptions import CoordinationError, HandlerTimeout
-from coordination.queues.client.activity import RunningAttempt, activity
+from coordination.queues.client.activity import RunningAttempt, WorkerPool, activity
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
 from coordination.queues.client.execution.outage_memory import OutageMemory
 from coordination.queues.client.execution.process_pool import ChildRunner, ChildStarter, PoolBroken
 from coordination.queues.client.execution.settler import MessageSettler
+from coordination.queues.client.execution.stall_tracker import OverrunningThread
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
@@ -60,7 +61,8 @@ class Workers:
         self._handler, self._options, self._server = handler, options, server
         self._buffer, self._settler = buffer, settler
         self._threads: set[threading.Thread] = set()
-        self._stuck: list[threading.Thread] = []
+        self._stuck: list[OverrunningThread] = []
+        self._pool = WorkerPool(threads=options.workers, has_timeout=options.timeout is not None)
         self._outages = OutageMemory()
         self._numbers = count()
         self._watchdog = None
@@ -78,11 +80,16 @@ class Workers:
                 stack.enter_context(
                     background_thread(run, name="concord-timeouts", stop=watchdog.stop)
                 )
+            stack.callback(self._settler.stalls.record_overruns, ())
             stack.callback(self._join)
             stack.callback(self._buffer.close)  # in case a thread cannot be started
             for _ in range(self._options.workers):
                 self._start()
             yield
+
+    def report_overruns(self) -> None:
+        """Update what health knows about the threads that have outlived their timeout."""
+        self._settler.stalls.record_overruns(self._stuck)
 
     def send_acks(self) -> None:
         """Ack the messages whose handlers have finished."""
@@ -110,7 +117,8 @@ class Workers:
         self._start((attempt, partial(abort, self._handler, attempt, error)))
         self._threads.discard(thread)
         queue = attempt.delivery.queue
-        self._stuck = [each for each in (*self._stuck, thread) if each.is_alive()]
+        newest = OverrunningThread(thread, self._handler.label(attempt.delivery), clock.monotonic())
+        self._stuck = [stuck for stuck in (*self._stuck, newest) if stuck.thread.is_alive()]
         if len(self._stuck) > self._options.workers + STUCK_THREADS_MAX:
             self.failure = HandlerTimeout(
                 f"{queue}: {len(self._stuck)} handlers have timed out and still run, and "
@@ -160,9 +168,11 @@ class Workers:
         delivery = attempt.delivery
         is_last = is_last_attempt(self.declared, delivery.attempts)
         started = clock.monotonic()
-        activity.running[delivery] = RunningAttempt(self._handler, started)
+        activity.running[delivery] = RunningAttempt(self._handler, started, self._pool)
         if is_timed:
             attempt.outage = self._outages.pop(delivery.id)
+            if delivery.suspect:
+                activity.record_expired_lease(self._handler, delivery)
         try:
             outcome = run()
         except _Replaced:
@@ -174,6 +184,7 @@ class Workers:
                 "%r could not be acked or nacked and will be delivered again", delivery
             )
             outcome = None
+        attempt.run_s = clock.monotonic() - started
         if attempt.outage is not None and outcome is not None and outcome.action in _RETURNING:
             self._outages.add(delivery.id, attempt.outage)
         waits = outcome is not None and outcome.action is SettleAction.ACK and not is_last

@@ -2,9 +2,9 @@
 
 import pytest
 
+from coordination.health.core.failure_rules import find_failure
 from coordination.health.probes import attempt_inspection
 from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
-from coordination.queues.core.failure_rules import find_failure
 
 
 def history(*steps):
@@ -25,7 +25,7 @@ def history(*steps):
 
 def judge(at_s, *histories):
     failure = find_failure(histories, now_ms=at_s * 1000, is_ongoing=False)
-    if failure is None:
+    if failure is None or not failure.is_confirmed:
         return "ok"
     return "stopped" if failure.is_stopped else "failing"
 
@@ -82,7 +82,7 @@ def test_dead_letters_that_are_taken_away_hide_no_ongoing_failure(monkeypatch, n
         rejected.add_failure(failure, is_retry=False, delay_ms=0)
     reports = [rejected.shifted(-now_s * 1000)]
     monkeypatch.setattr(attempt_inspection, "read_histories", lambda **_: reports)
-    monkeypatch.setattr(attempt_inspection, "_are_messages_gone", lambda *_: True)
+    monkeypatch.setattr(attempt_inspection, "_are_messages_gone", lambda *_, **__: True)
 
     inspection = attempt_inspection.AttemptInspection()
     inspection.run_if_due()

@@ -1,0 +1,1 @@
+"""The pure rule that judges commits, tasks and messages."""

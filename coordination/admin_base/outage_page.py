@@ -82,9 +82,9 @@ def with_outage_page(
 def _with_atomic_requests(view: Callable[..., Any]) -> Callable[..., Any]:
     """Apply ATOMIC_REQUESTS, except to the databases without which the pages must still open."""
     others = set(connections) - {DEFAULT_DB_ALIAS, conf.current().transactions.using}
-    marked: Any = partial(view)
-    marked._non_atomic_requests = others.union(getattr(view, "_non_atomic_requests", ()))
-    return BaseHandler().make_view_atomic(marked)
+    copy: Any = partial(view)
+    copy._non_atomic_requests = others.union(getattr(view, "_non_atomic_requests", ()))
+    return BaseHandler().make_view_atomic(copy)
 
 
 def _diagnose(error: Exception) -> Text | None:

@@ -29,7 +29,8 @@ def test_a_page_is_stale_while_its_list_cannot_be_read(web, open_tab, label):
 
 
 def test_heartbeats_alone_do_not_make_a_page_live(web, open_tab):
-    heartbeat = json.dumps({"t": "hb", "seq": 777, "blind": False, "cause": "", "rail": None})
+    rail = {"total_counters": 777}
+    heartbeat = json.dumps({"t": "hb", "seq": 1, "blind": False, "cause": "", "rail": rail})
     with open_tab(web, viewer()) as page:
         live(page, "/incidents/losses/")
         expect(page.locator("#live b")).to_have_text("Snapshot")
@@ -39,5 +40,5 @@ def test_heartbeats_alone_do_not_make_a_page_live(web, open_tab):
             lambda socket: socket.on_message(lambda _: socket.send(heartbeat)),
         )
         page.goto("/counters/")
-        expect(page.locator("#live")).to_contain_text("777")
+        expect(page.locator("[data-total=total_counters]").first).to_contain_text("777")
         assert page.locator("#live").get_attribute("data-s") in {"connecting", "stale"}

@@ -201,7 +201,7 @@ def test_five_minute_start_shows_a_lock_and_its_tasks(installed, chromium, tmp_p
             reader.follow(*blocks_of(5, QUICKSTART))
 
             expect(page.locator("#rows")).to_contain_text("report:ada", timeout=WAIT_S * 1000)
-            page.get_by_role("link", name="Task results").click()
+            page.get_by_role("link", name="Tasks").first.click()
             rows = page.locator("tr", has_text="build_report").filter(has_text="Successful")
             expect(rows).to_have_count(3, timeout=WAIT_S * 1000)
 

@@ -11,6 +11,7 @@ from contextlib import closing
 from django.db import Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination import runtime
 from coordination.migrations._lock_attempts import REPORT_EVERY_S, describe_sessions
 from coordination.runtime import clock
 
@@ -55,7 +56,7 @@ class BuildMonitor:
         self._index = index
         self._after_s = after_s
         self._finished = threading.Event()
-        self._cancelling = threading.Lock()
+        self._cancelling = runtime.mutex()
         self.blockers = advisory_blockers(connection, self._pid, after_s=after_s)
         """The sessions because of which the build must not start, or was cancelled."""
 

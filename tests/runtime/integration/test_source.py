@@ -92,7 +92,7 @@ def test_threads_that_start_on_demand_use_the_shared_class():
         "connections/zookeeper/store.py",
         "doctor/runner.py",
         "membership/client/heartbeat_thread.py",
-        "migrations/_index_builds.py",
+        "migrations/_build_monitor.py",
         "migrations/_open_commits.py",
         "observing/pipeline.py",
         "overview/background_reads.py",

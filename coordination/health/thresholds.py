@@ -64,7 +64,7 @@ Its open incidents can then close.
 
 OUTCOME_WINDOW_MS: Final = 60_000
 COMMIT_HISTORY_MS: Final = 900_000
-"""How far back the endings of commits are read, so that rare ones are judged too."""
+"""How far back the endings of commits are read, so that rare ones are checked too."""
 
 NEW_DEAD_LETTERS, NEW_DEAD_LETTERS_TO_CLEAR = 5, 2
 """The thresholds for the new dead letters of a queue or cache in five minutes.

@@ -1,4 +1,4 @@
-"""Keeps the dashboard's files and polls out of `runserver`'s log, where they bury the project's."""
+"""Keeps the dashboard's files and polls out of `runserver`'s log, where they hide the project's."""
 
 import logging
 from collections.abc import Collection

@@ -1,1 +1,1 @@
-"""The pure rule that judges commits, tasks and messages."""
+"""The pure rule that checks commits, tasks and messages."""

@@ -1,4 +1,4 @@
-"""Presents the endings of commits as histories, so that one rule judges them and the queues."""
+"""Presents the endings of commits as histories, so that one rule checks them and the queues."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -35,7 +35,7 @@ class SkippedRuns(NamedTuple):
     is_overdue: bool
 
 
-def judge_progress(
+def assess_progress(
     depths: Sequence[int],
     busy: Sequence[BusyConsumer],
     *,
@@ -44,7 +44,7 @@ def judge_progress(
     waited_ms: int,
     is_ongoing: bool,
 ) -> QueueProgress:
-    """Judge a queue in which messages wait.
+    """Assess a queue in which messages wait.
 
     Args:
         depths: The waiting messages every ten seconds of the last minute, oldest first.

@@ -105,7 +105,7 @@ def _find(
 def _find_participants(
     rows: list[dict[str, Any]], facts: CoordinatorFacts, _ongoing: Ongoing
 ) -> Iterator[RawProblem]:
-    """Judge the aborts since each participant's last commit, whatever their transactions' names."""
+    """Check the aborts since each participant's last commit, whatever their transactions' names."""
     endings = [_participant_ending(row) for row in rows]
     failure = find_failure(histories_of(endings), now_ms=facts.now_ms, is_ongoing=False)
     # The capped rows may not reach back far enough for a confirmation.

@@ -13,7 +13,7 @@ from django.utils.translation import ngettext_lazy
 from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.core.failure_rules import usual_failure
-from coordination.health.core.progress_rules import RECENT_DEPTHS, QueueProgress, judge_progress
+from coordination.health.core.progress_rules import RECENT_DEPTHS, QueueProgress, assess_progress
 from coordination.health.facts import CoordinatorFacts, HealthFacts, ObjectSample, QueueFacts
 from coordination.health.findings import (
     AffectedObject,
@@ -83,7 +83,7 @@ def _backlog(
     key, sample = _queue_sample(queue, queue.ready, since_ms)
     is_ongoing = (Cause.BACKLOG, key) in ongoing
     periods = [period for history in histories for period in history.periods]
-    progress = judge_progress(
+    progress = assess_progress(
         queue.depths,
         busy,
         finished=queue.finished,

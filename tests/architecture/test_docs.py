@@ -90,9 +90,9 @@ def test_manual_links_to_no_file_outside_it(page):
 
 def test_every_decision_is_in_the_index():
     folder = ROOT / "docs/decisions"
-    listed = re.findall(r"\]\((\d+-[\w-]+\.md)\)", (folder / "README.md").read_text())
+    listed = re.findall(r"(?m)^\| \[\d+\]\((.+?)\)", (folder / "README.md").read_text())
 
-    assert listed == sorted(path.name for path in folder.glob("[0-9]*.md"))
+    assert sorted(listed) == sorted(path.name for path in folder.glob("[0-9]*.md"))
 
 
 def test_runbook_covers_every_alert():

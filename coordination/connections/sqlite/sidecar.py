@@ -17,7 +17,6 @@ from pathlib import Path
 
 from coordination import runtime
 from coordination.connections.database_errors import ErrorKind, classify
-from coordination.connections.sqlite.network_mounts import network_filesystem
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 from coordination.runtime import clock, deadlines
 from coordination.runtime.finalizers import quiet_at_exit
@@ -33,6 +32,10 @@ A write takes about 0.1 ms.
 
 VERSION_MIN = (3, 35)
 """The oldest supported SQLite version: the first that has the RETURNING clause."""
+
+MOUNTS = Path("/proc/self/mountinfo")
+_REMOTE = ("nfs", "cifs", "smb", "afs", "ceph", "gluster", "lustre", "gpfs", "fuse.sshfs", "ocfs")
+"""The types of network filesystems, where SQLite's locks do not work."""
 
 
 def require_supported_version(store: str) -> None:
@@ -51,6 +54,23 @@ def is_in_memory(name: str) -> bool:
     if not name.startswith("file:"):
         return name == ":memory:"
     return name.startswith("file::memory:") or "mode=memory" in name or "vfs=memdb" in name
+
+
+def network_filesystem(path: Path) -> str | None:
+    """Return the type of the network filesystem of `path`, or None if local or unknown."""
+    try:
+        lines = MOUNTS.read_text().splitlines()
+    except OSError:
+        return None
+    folder = path.resolve().parent
+    best, kind = -1, ""
+    for line in lines:
+        # proc(5): ID, parent, device, root, mount point, options…, "-", type, source, …
+        before, _, after = line.partition(" - ")
+        point = Path(before.split(" ")[4].replace("\\040", " "))
+        if (folder == point or point in folder.parents) and len(point.parts) >= best:
+            best, kind = len(point.parts), after.split(" ")[0]
+    return kind if kind.startswith(_REMOTE) else None
 
 
 class Sidecar:

@@ -15,8 +15,7 @@ from django.db import connections, transaction
 from pytest_django import DjangoDbBlocker, Settings
 
 from coordination import checks, lock, multilock
-from coordination.connections.sqlite import network_mounts
-from coordination.connections.sqlite.sidecar import Sidecar
+from coordination.connections.sqlite.sidecar import Sidecar, network_filesystem
 from coordination.exceptions import NotOwner, NotSupportedByStore, StoreUnavailable
 from coordination.locks.stores.sqlite.store import SqliteLocks
 from tests.support.deadlines import SHORT_S, within
@@ -92,12 +91,12 @@ def test_network_filesystem_is_detected(
         "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n"
         f"40 22 0:35 / {tmp_path}/far rw shared:2 - {kind} server:/x rw\n"
     )
-    monkeypatch.setattr(network_mounts, "MOUNTS", listed)
+    monkeypatch.setattr("coordination.connections.sqlite.sidecar.MOUNTS", listed)
 
-    assert network_mounts.network_filesystem(tmp_path / "far" / "db") == expected
-    assert network_mounts.network_filesystem(tmp_path / "near") is None
+    assert network_filesystem(tmp_path / "far" / "db") == expected
+    assert network_filesystem(tmp_path / "near") is None
     listed.unlink()
-    assert network_mounts.network_filesystem(tmp_path / "far" / "db") is None
+    assert network_filesystem(tmp_path / "far" / "db") is None
 
 
 # Processes that fail

@@ -153,7 +153,8 @@ class Pipeline:
             self._in_block = self._in_block or begins
             if begins:
                 batch.expected.append(False)
-                self._pgconn.send_query_params(_begin(self.raw), None)
+                begin = psycopg_patches.begin_command(self.raw)
+                self._pgconn.send_query_params(begin.encode(), None)
             elif not self._in_block and statements and not statements[0].sql.startswith(STANDALONE):
                 self._set_up_transaction(batch, connection.alias)
             for (text, types), values in queries:
@@ -377,10 +378,3 @@ def _expire(waiting: dict[int, StatementBatch], ready: Container[int], poll: "se
             pipeline.abort(
                 psycopg.OperationalError("the database sent no answer within the deadline")
             )
-
-
-def _begin(raw: psycopg.Connection[Any]) -> bytes:
-    level = raw.isolation_level
-    if level is None:
-        return b"BEGIN"
-    return b"BEGIN ISOLATION LEVEL " + level.name.replace("_", " ").encode()

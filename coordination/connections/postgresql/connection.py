@@ -19,7 +19,7 @@ from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatu
 
 from coordination.connections import sqlstates
 from coordination.connections.database_errors import ends_session
-from coordination.connections.django_db import lost_sessions
+from coordination.connections.django_db import isolation, lost_sessions
 from coordination.connections.django_db.connecting import Host, one_line
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.errors import StatementError
@@ -29,11 +29,6 @@ from coordination.connections.statements import Row
 from coordination.runtime import clock
 
 PREPARED_MAX = 100
-READ_COMMITTED = b"SET transaction_isolation = 'read committed'"
-"""The SQL that selects READ COMMITTED for the current transaction.
-
-SET TRANSACTION would log a warning when there was no BEGIN.
-"""
 _FAILED = (ExecStatus.FATAL_ERROR, ExecStatus.BAD_RESPONSE, ExecStatus.NONFATAL_ERROR)
 
 
@@ -192,7 +187,7 @@ class PostgreSQLConnection:
             # Until the sync, all statements are one transaction, also behind a pooler.
             pgconn.enter_pipeline_mode()
             if self.behind_pooler:
-                pgconn.send_query_params(READ_COMMITTED, None)
+                pgconn.send_query_params(isolation.SET_READ_COMMITTED.encode(), None)
             for each in setup:
                 pgconn.send_query_params(lost_sessions.marked(each.encode()), None)
         if name is None:

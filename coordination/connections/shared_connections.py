@@ -9,7 +9,6 @@ A process that visits many databases releases their sessions sooner; see `visits
 
 import atexit
 import math
-import select
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -31,17 +30,20 @@ from coordination.connections.bounded_pool import BoundedPool, Loan, PoolExhaust
 from coordination.connections.database_errors import is_refusal
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.connection_state import Proceed
-from coordination.connections.django_db.errors import discard, is_read_only
-from coordination.connections.django_db.lifecycle import expire_if_read_only, is_pooled
+from coordination.connections.django_db.errors import discard
+from coordination.connections.django_db.lifecycle import (
+    expire_if_read_only,
+    is_pooled,
+    may_have_ended,
+)
 from coordination.connections.postgresql import process_pool
+from coordination.connections.read_only_sessions import is_read_only, must_replace
 from coordination.runtime import clock
 
 IDLE_S = 120.0
 """How long the last session may be unused. A firewall may silently drop an older one."""
 WAIT_MAX_S = 10.0
 """How long a thread without a deadline waits for a session while the server refuses new ones."""
-READ_ONLY_S = 30.0
-"""How long a session with a standby is reused. Its address may lead to the primary by then."""
 URGENT_VISITS_MAX = 4
 """How many visited databases an urgent block uses at once. Any other block uses one."""
 SLOT_PAUSES_S = (0.002, 0.01, 0.05, 0.2)
@@ -59,13 +61,10 @@ class _SharedSession:
     pipeline: Any = None
 
     def usable(self) -> bool:
-        if self.raw.closed:
+        if may_have_ended(self.raw):
             return False
-        if is_read_only(self.raw) and clock.monotonic() - self.opened_at > READ_ONLY_S:
-            return False
-        poll = select.poll()
-        poll.register(self.raw.fileno(), select.POLLIN)
-        return not poll.poll(0)  # the server writes to an idle session only to end it
+        kept_s = clock.monotonic() - self.opened_at
+        return not (is_read_only(self.raw) and must_replace(kept_s=kept_s, is_shared=True))
 
     def close(self) -> None:
         self.raw.close()

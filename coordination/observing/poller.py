@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from coordination import runtime
-from coordination.connections.django_db import replicas
 from coordination.connections.postgresql.pool import DEADLINE_MS, PostgreSQLPool
+from coordination.connections.read_only_sessions import must_replace
 from coordination.connections.shared_connections import close_idle
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock
@@ -174,8 +174,7 @@ class Poller:
         self._due_at = now + min(self.interval_s, due_s)
         if not is_read_only:
             self._writable_at = now
-        elif now - self._writable_at >= replicas.RECHECK_S:
-            # A read never fails on a standby, but the address may lead to a new primary by now.
+        elif must_replace(kept_s=now - self._writable_at):
             self._pool.leave_standby()
             self._writable_at = now
         return bool(was_written)

@@ -8,6 +8,7 @@ from coordination.connections import sqlstates
 from coordination.connections.database_errors import StatementError as StatementError  # noqa: PLC0414
 from coordination.connections.database_errors import ends_session, sqlstate_of
 from coordination.connections.django_db import patches
+from coordination.connections.read_only_sessions import is_read_only
 from coordination.exceptions import (
     CoordinationError,
     NotSupportedByStore,
@@ -70,12 +71,6 @@ def is_connection_error(error: BaseException | None) -> bool:
     cause = error.__cause__
     has_no_reply = isinstance(cause, psycopg.OperationalError) and not cause.sqlstate
     return has_no_reply or ends_session(cause)
-
-
-def is_read_only(raw: psycopg.Connection[object]) -> bool:
-    """Return whether the server has reported that it is read-only. Sends no query."""
-    reported = (b"in_hot_standby", b"default_transaction_read_only")
-    return any(raw.pgconn.parameter_status(each) == b"on" for each in reported)
 
 
 def close_if_standby(connection: BaseDatabaseWrapper) -> bool:

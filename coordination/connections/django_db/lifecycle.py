@@ -18,7 +18,8 @@ from django.db.backends.signals import connection_created
 from coordination.connections import psycopg_patches
 from coordination.connections.database_errors import is_outage
 from coordination.connections.django_db import patches
-from coordination.connections.django_db.errors import discard, is_read_only
+from coordination.connections.django_db.errors import discard
+from coordination.connections.read_only_sessions import is_read_only, must_replace
 from coordination.runtime import clock, testmode
 
 POOLING_PACKAGES = ("dj_db_conn_pool.", "django_db_geventpool.")
@@ -29,8 +30,6 @@ The packages are django-db-connection-pool and django-db-geventpool.
 POOL_OPTIONS = ("pool", "MAX_CONNS", "REUSE_CONNS")
 POOL_ATTRIBUTES = ("pool", "get_new_connection", "_set_autocommit", "_close", "close")
 KEEP_S = 10.0
-READ_ONLY_S = 5.0
-"""How long a thread keeps a read-only session. A read replica should not cost one for each call."""
 
 _persistent: WeakSet[BaseDatabaseWrapper] = WeakSet()
 """During tests: the connections that CONN_MAX_AGE keeps open in Concord's threads."""
@@ -63,12 +62,13 @@ def reuse_connections() -> None:
         if is_default and close_at not in (None, state.extended_close_at):
             state.extended_close_at = connection.close_at = (close_at or 0) + KEEP_S
             vars(connection)["health_check_enabled"] |= connection.vendor != "postgresql"
-        if connection.vendor == "postgresql" and _has_unexpected_input(connection.connection):
+        if connection.vendor == "postgresql" and may_have_ended(connection.connection):
             connection.errors_occurred = True  # Django then tests it
     close_old_connections()
 
 
-def _has_unexpected_input(raw: Any) -> bool:
+def may_have_ended(raw: Any) -> bool:
+    """Return whether an idle session is closed or has input, which the server sends to end it."""
     if raw.closed:
         return True
     poller = select.poll()
@@ -183,7 +183,7 @@ def _has_own_pool(backend: type[BaseDatabaseWrapper]) -> bool:
 
 
 def expire_if_read_only(connection: BaseDatabaseWrapper, *, has_failed: bool = False) -> None:
-    """Close a read-only PostgreSQL session that has had an error, or was kept for `READ_ONLY_S`."""
+    """Close a read-only PostgreSQL session if it must be replaced, except inside `atomic()`."""
     if connection.vendor != "postgresql" or connection.in_atomic_block:
         return
     raw = connection.connection
@@ -192,7 +192,7 @@ def expire_if_read_only(connection: BaseDatabaseWrapper, *, has_failed: bool = F
     # The error alone is not enough, because Django forgets it when `atomic()` rolls back.
     now = clock.monotonic()
     since = vars(raw).setdefault("concord_read_only_since", now)
-    if has_failed or connection.errors_occurred or now - since >= READ_ONLY_S:
+    if must_replace(kept_s=now - since, has_failed=has_failed or connection.errors_occurred):
         discard(connection)
 
 

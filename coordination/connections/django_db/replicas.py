@@ -2,17 +2,13 @@
 
 from django.db import connections
 
+from coordination.connections import read_only_sessions
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import close_if_standby
 from coordination.runtime import clock
 
-RECHECK_S = 5.0
-"""The seconds for which a database that was found to be a read replica is assumed to stay one.
-
-It is then checked again, because it may have been promoted to primary.
-"""
-
 _replica_until: dict[str, float] = {}
+"""When each replica is checked again on a new session, because it may have been promoted."""
 
 
 def is_replica(using: str) -> bool:
@@ -33,5 +29,5 @@ def is_replica(using: str) -> bool:
         connection.ensure_connection()
     if connection.connection.closed or not close_if_standby(connection):
         return False
-    _replica_until[using] = clock.monotonic() + RECHECK_S
+    _replica_until[using] = clock.monotonic() + read_only_sessions.KEEP_S
     return True

@@ -13,6 +13,7 @@ from django.core.signals import request_finished
 from django.db import connections, transaction
 
 from coordination import OutcomeUnknown, StoreUnavailable
+from coordination.connections import read_only_sessions
 from coordination.connections.database_errors import (
     DATABASE_ERRORS,
     ErrorKind,
@@ -151,7 +152,7 @@ def test_task_result_is_saved_despite_a_read_only_session(stale_session):
 
 
 def test_handler_that_rolled_back_does_not_keep_a_read_only_session(stale_session, monkeypatch):
-    monkeypatch.setattr(lifecycle, "READ_ONLY_S", 0)
+    monkeypatch.setattr(read_only_sessions, "KEEP_S", 0)
     with pytest.raises(django.db.InternalError), transaction.atomic(USING):
         execute(WRITE)
     lifecycle.reuse_connections()

@@ -7,7 +7,7 @@ import pytest
 from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination.connections import bounded_pool
+from coordination.connections import bounded_pool, read_only_sessions
 from coordination.connections import shared_connections as sharing
 from coordination.connections.django_db import database
 from coordination.connections.django_db.deadlines import statement_deadlines
@@ -91,6 +91,21 @@ def test_failover_of_one_session_closes_the_idle_ones(failure):
     at_once(lambda: borrow(fail))
 
     until(lambda: not still_open(pids))
+
+
+def test_read_only_session_is_reused_until_it_is_old(monkeypatch):
+    def make_read_only():
+        select("set_config('default_transaction_read_only', 'on', false)")
+
+    monkeypatch.setattr(read_only_sessions, "KEEP_S", 0)
+    sharing.close_idle()
+    read_only = at_once(lambda: borrow(make_read_only))
+    assert at_once(borrow) == read_only
+
+    monkeypatch.setattr(read_only_sessions, "SHARED_KEEP_S", 0)
+    writable = at_once(borrow)
+    assert writable != read_only
+    assert at_once(borrow) == writable
 
 
 def test_open_transaction_is_not_passed_on():

@@ -13,6 +13,7 @@ from django.db.models.functions import Now
 
 from coordination import queue
 from coordination.caches.stores.tables import CacheRemoval
+from coordination.connections import read_only_sessions
 from coordination.locks.continuations import scheduler
 from coordination.locks.continuations.tables import Continuation
 from coordination.observing import poller as polling
@@ -165,7 +166,7 @@ def test_poller_reconnects_only_from_a_read_only_server(monkeypatch, read_only):
     sessions = set()
     poller.watch("pg_backend_pid()", sessions.add)
     with monkeypatch.context() as patch:
-        patch.setattr(polling.replicas, "RECHECK_S", 0)
+        patch.setattr(read_only_sessions, "KEEP_S", 0)
         patch.setitem(options, "options", f"-c default_transaction_read_only={read_only}")
         poller.step()
         poller.step()

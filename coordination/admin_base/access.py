@@ -13,7 +13,6 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.admin_base.actors import username
 from coordination.admin_base.reasons import REASON_LENGTH_MAX
 from coordination.audit.actions import Action
 from coordination.audit.permissions import ACTION_PERMISSIONS, NamedPermission, has_permission
@@ -67,7 +66,7 @@ class RequestedAction:
     @property
     def actor(self) -> str:
         """The user name to record with the action."""
-        return username(self.request.user)
+        return _username(self.request.user)
 
     @property
     def reason(self) -> str:
@@ -93,3 +92,12 @@ class RequestedAction:
             cause=text[:REASON_LENGTH_MAX],
             before={key: value[:REASON_LENGTH_MAX] for key, value in self.details.items()},
         )
+
+
+def _username(user: Any) -> str:
+    """Return the user's USERNAME_FIELD as text, or the primary key if that field is empty."""
+    return _text(user.get_username()) or str(user.pk)
+
+
+def _text(value: object) -> str:
+    return "" if value is None else str(value)

@@ -7,21 +7,21 @@ from importlib import import_module
 from typing import Any
 
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
-from django.db import Error as DatabaseError
-from django.db import connections
+from django.db import DatabaseError, connections
+from django.db import Error as DjangoError
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 from coordination import conf
 from coordination.connections.database_errors import is_refusal
+from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.postgresql.pooler_detection import (
     is_transaction_pooler,
     mixes_prepared_statements,
 )
 from coordination.doctor import Probe, connection_budget, failure_hint, failure_phrase, sequences
 from coordination.doctor.connection_budget import Needs
-from coordination.doctor.durability import check_durability, restore_detection_note
 from coordination.kernel.server_advice import ENABLE_PREPARE, PREPARED_MIN
 from coordination.routers import has_locks, migrate_advice, vendor_supports
 
@@ -129,7 +129,7 @@ def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Prob
             messages += [_missing_schema_warning(alias, missing)] if missing else []
             if not missing and connection.vendor == "postgresql":
                 messages += sequences.check(cursor, alias)
-    except DatabaseError as error:
+    except DjangoError as error:
         # psycopg's message spans several lines.
         reason = " ".join(str(error).split())
         message = _connection_warning(alias, reason, is_full=is_refusal(error))
@@ -166,7 +166,7 @@ def _check_postgresql(
     detail = _describe(status, connection_budget.describe(limits))
     messages = list(check_server(alias, roles, status))
     if "locks" in roles and not status.read_only:
-        detail += restore_detection_note(alias)
+        detail += _restore_detection_note(alias)
     if roles:
         messages += connection_budget.check(alias, limits)
     if is_pooled:
@@ -229,9 +229,45 @@ def check_server(
     if roles and status.encoding != "UTF8":
         yield _encoding_warning(alias, status.encoding)
     if roles:
-        yield from check_durability(
+        yield from _check_durability(
             alias, fsync=status.fsync, synchronous_commit=status.synchronous_commit
         )
+
+
+def _check_durability(alias: str, *, fsync: str, synchronous_commit: str) -> Iterator[CheckMessage]:
+    """Warn if a crash of a server with these settings can lose committed transactions."""
+    fixes = []
+    if synchronous_commit == "off":
+        fixes.append(
+            "Turn synchronous_commit on. Concord overrides it for its own commits, but a crash can "
+            "lose your last transactions, with their messages, tasks and counter changes."
+        )
+    if fsync == "off" and alias not in conf.current().durable_databases:
+        fixes.append(
+            "Turn fsync on or, if the provider's storage makes commits durable without it, add "
+            f"{alias!r} to COORDINATION['DURABLE_DATABASES']. Losing a vote or an outcome breaks "
+            "atomicity."
+        )
+    if fixes:
+        yield Warning(
+            f"The database {alias!r} can lose committed transactions in a crash (fsync {fsync}, "
+            f"synchronous_commit {synchronous_commit}).",
+            hint=" ".join(fixes),
+            id="concord.W128",
+        )
+
+
+def _restore_detection_note(alias: str) -> str:
+    """Return a clause for the description of a primary that withholds the WAL functions, or "".
+
+    Such a server manages its storage in its own way, so a restore may keep the timeline.
+    """
+    try:
+        with OwnAtomic(alias), connections[alias].cursor() as cursor:
+            cursor.execute("SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+    except DatabaseError:
+        return ", no WAL functions (a snapshot restored while no observer runs may go unnoticed)"
+    return ""
 
 
 def xa_limit_message(alias: str, prepared_max: int) -> CheckMessage:

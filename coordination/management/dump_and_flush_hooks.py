@@ -5,7 +5,7 @@ without migrations.
 """
 
 import pkgutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from importlib import import_module
 from typing import Any
@@ -13,19 +13,45 @@ from typing import Any
 from django.apps import AppConfig, apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, migrations
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
 from django.db.models.signals import post_migrate, pre_migrate
 
 from coordination import conf
 from coordination.connections.django_db import patches
-from coordination.management.flush_statement import truncate_used_tables
 from coordination.routers import LABEL
+from coordination.runtime import testmode
+
+# TRUNCATE replaces the files of a table and of all its indexes, even if the table is empty. Concord
+# has several times as many of those as a new project, and a test uses few or none.
+# This is one statement, because the audit log's trigger recognizes a flush by the tables it names.
+_TRUNCATE_USED = """
+DO $flush$
+DECLARE
+    concord_tables regclass[] := {concord_array};
+    tables regclass[];
+BEGIN
+    -- Wait for open transactions, as TRUNCATE does. They may still write to an unused table.
+    LOCK TABLE {concord_list};
+    -- VACUUM can shrink a used table to nothing, but it leaves a row count.
+    tables := ARRAY(SELECT oid FROM pg_class
+        WHERE oid = ANY (concord_tables) AND (pg_relation_size(oid) > 0 OR reltuples >= 0));
+    IF cardinality(tables) > 0 THEN
+        -- Tables with foreign keys must be truncated together, and TRUNCATE triggers must fire.
+        tables := tables || ARRAY(SELECT oid::regclass FROM pg_class
+            WHERE oid = ANY (concord_tables) AND relhastriggers);
+    END IF;
+    tables := {project_array} || tables;
+    IF cardinality(tables) > 0 THEN
+        EXECUTE 'TRUNCATE ' || array_to_string(tables, ', ');
+    END IF;
+END $flush$;"""
 
 
 def install(app_config: AppConfig) -> None:
     """Register the hooks of this module. Call it when the app is ready."""
-    patches.replace_plain_truncate(truncate_used_tables)
+    patches.replace_plain_truncate(_truncate_used_tables)
     pre_migrate.connect(_restore_event_table, sender=app_config)
     post_migrate.connect(_create_functions, sender=app_config)
     post_migrate.connect(_fill_audit_log, sender=app_config)
@@ -81,3 +107,29 @@ def _sql_operations() -> Iterator[migrations.RunPython | migrations.RunSQL]:
             for operation in import_module(f"{package.__name__}.{name}").Migration.operations:
                 if isinstance(operation, migrations.RunPython | migrations.RunSQL):
                     yield operation
+
+
+def _truncate_used_tables(connection: BaseDatabaseWrapper, tables: Sequence[str]) -> str | None:
+    """Return a statement that truncates `tables`, except for Concord's unused ones.
+
+    Return None if Django's own statement must run, as it always does outside tests.
+    """
+    if connection.vendor != "postgresql" or not testmode.active():
+        return None
+    models = apps.all_models["coordination"].values()
+    known = {model._meta.db_table for model in models}
+    quote = connection.ops.quote_name
+    concord_tables = [quote(table) for table in tables if table in known]
+    project_tables = [quote(table) for table in tables if table not in known]
+    if not concord_tables:
+        return None
+    return _TRUNCATE_USED.format(
+        concord_list=", ".join(concord_tables),
+        concord_array=_table_array(concord_tables),
+        project_array=_table_array(project_tables),
+    )
+
+
+def _table_array(quoted_names: Iterable[str]) -> str:
+    literals = ", ".join(f"$name${name}$name$" for name in quoted_names)
+    return f"ARRAY[{literals}]::regclass[]"

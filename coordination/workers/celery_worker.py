@@ -4,21 +4,29 @@ import gc
 import logging
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
 from celery import current_app
-from celery.signals import celeryd_after_setup, setup_logging, worker_ready
+from celery.signals import (
+    celeryd_after_setup,
+    setup_logging,
+    worker_process_init,
+    worker_process_shutdown,
+    worker_ready,
+)
 
 from coordination import conf, registry
 from coordination.celery_support import application
 from coordination.celery_support.default_routes import TASK_PREFIX
-from coordination.connections import celery_compat
-from coordination.runtime.children import start_method
-from coordination.workers import broker_liveness, connection_reuse, pool_processes
+from coordination.celery_support.worker_jobs import confine_signal_actions
+from coordination.connections import celery_compat, celery_patches
+from coordination.runtime.attempt_context import run_attempt
+from coordination.runtime.children import log_handlers, start_method, telemetry
+from coordination.workers import broker_liveness, connection_reuse
 
 _DEFAULTS: Final = {
     "broker_connection_retry_on_startup": True,
@@ -116,7 +124,7 @@ def _consume(
     broker_liveness.shorten_timeouts(worker)  # also if it serves only the project's queues
     if worker.pool_cls.__module__ == "celery.concurrency.prefork":
         if start_method.may_fork():
-            pool_processes.install(app)
+            _hook_pool_processes(app)
         else:
             spawned_pool.install(worker.app, partial(_load_app_in_pool_process, task_module))
     gc.freeze()  # keeps the pages shared with the processes of the pool
@@ -134,8 +142,36 @@ def _load_app_in_pool_process(task_module: str) -> Any:
     proxy: Any = current_app
     app = proxy._get_current_object()
     connection_reuse.install(app)
-    pool_processes.install(app)
+    _hook_pool_processes(app)
     return app
+
+
+def _hook_pool_processes(app: Any) -> None:
+    """Give the pool's processes their logging, and each task a clean context.
+
+    Call this before the worker starts.
+    """
+    listeners = log_handlers.running_listeners()
+
+    def set_up(**_: Any) -> None:
+        for task in app.tasks.values():
+            # The tracer includes Celery's signals, whose receivers must share the task's context.
+            celery_patches.wrap_tracer(task, _trace_in_clean_context)
+        telemetry.restart()
+        log_handlers.restart(listeners)
+
+    worker_process_init.connect(set_up, weak=False)
+    worker_process_shutdown.connect(_flush_logs_and_telemetry)
+
+
+def _trace_in_clean_context(tracer: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    confine_signal_actions()
+    return run_attempt(partial(tracer, *args, **kwargs))
+
+
+def _flush_logs_and_telemetry(**_: Any) -> None:
+    log_handlers.drain_listeners()
+    telemetry.flush()
 
 
 def _choose_logging() -> None:

@@ -21,8 +21,13 @@ from coordination.runtime.shutdown import wait_for_stop
 from coordination.workers import report_files
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.key_fingerprints import current_keys, known_keys
-from coordination.workers.task_load import TaskLoad
-from coordination.workers.types import ProcessKind, ProcessStatus, SkippedModule
+from coordination.workers.types import (
+    JOBS_MAX,
+    ProcessKind,
+    ProcessStatus,
+    RunningTask,
+    SkippedModule,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -104,6 +109,29 @@ class ProcessHeartbeat:
             logger.info("Could not remove the heartbeat of %s: %s", self._name, error)
 
 
+class _TaskLoad:
+    """Counts the running tasks of this process, and their rate between two heartbeats."""
+
+    def __init__(self, slots: int) -> None:
+        self._slots = slots
+        self._finished = activity.finished
+        self._read_at = clock.monotonic()
+
+    def add_to(self, status: ProcessStatus) -> ProcessStatus:
+        """Return `status` with the current load."""
+        running = activity.running.copy()
+        finished = activity.finished
+        now = clock.monotonic()
+        rate = (finished - self._finished) / max(0.1, now - self._read_at)
+        self._finished = finished
+        self._read_at = now
+        jobs = tuple(
+            RunningTask(task=handler.label(delivery), ms=round((now - started_at) * 1000))
+            for delivery, (handler, started_at, _pool) in list(running.items())[:JOBS_MAX]
+        )
+        return replace(status, slots=self._slots, busy=len(running), rate=round(rate, 1), jobs=jobs)
+
+
 def send_heartbeats_until(
     stop: Event,
     kind: ProcessKind,
@@ -114,7 +142,7 @@ def send_heartbeats_until(
 ) -> None:
     """Send heartbeats for this process, which runs up to `slots` tasks, until `stop` is set."""
     read_status = status_reader(kind, consumes=consumes, task_queues=task_queues)
-    load = TaskLoad(slots)
+    load = _TaskLoad(slots)
 
     def report() -> ProcessStatus:
         busy = tuple(activity.busy_consumers())

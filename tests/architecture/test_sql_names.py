@@ -17,7 +17,7 @@ BUILT_NAME = re.compile(
 BUILDS_OTHER_NAMES = {
     "coordination/connections/postgresql/connection.py": "prepared statements",
     "coordination/connections/postgresql/listener.py": "channels",
-    "coordination/health/probes/vacuum_queries.py": "tables",
+    "coordination/health/probes/database_inspection.py": "tables",
     "coordination/metrics/definitions.py": "metrics",
     "concord_queue_lock": "advisory locks",
     "concord_queue_try_lock": "advisory locks",

@@ -9,12 +9,12 @@ from collections.abc import Sequence
 
 from coordination.counters.core.events import counter_key, parse_counter_key
 from coordination.counters.core.types import CounterReading
-from coordination.counters.observe.audit_state import AUDIT_STATES
 from coordination.counters.observe.checker import CounterAuditState, compare_with_store
 from coordination.counters.stores.event_source import CounterShardKey, CounterStateReader
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
 from coordination.observing.guarantee_checks.audit_pass import AuditPass
+from coordination.observing.guarantee_checks.checker_state import CheckerStateTable
 from coordination.observing.guarantee_checks.store_comparer import StoreComparer
 
 _UNWRITTEN = CounterReading(0, 0)
@@ -28,12 +28,13 @@ SELECT shards.key FROM (
 ) recent, LATERAL (
     SELECT key FROM concord_counter_record WHERE counter = recent.counter OFFSET 0) shards
 """
+_AUDIT_STATES = CheckerStateTable("concord_counter_watch", CounterAuditState)
 
 
 class CounterComparer(StoreComparer[CounterAuditState, CounterReading]):
     """Compares counters. A difference is the reading that did not match."""
 
-    state_table = AUDIT_STATES
+    state_table = _AUDIT_STATES
     recent_keys_sql = _RECENT_KEYS
 
     def __init__(
@@ -49,7 +50,8 @@ class CounterComparer(StoreComparer[CounterAuditState, CounterReading]):
         stored, era = self._stores[alias].states(list(cells)), audit_pass.era_of(alias)
         # A counter's other shards may be in another batch, or have been added outside Concord.
         others = {counter_key(alias, *cell): cell for cell in stored.keys() - cells.keys()}
-        cells |= {others[key]: each for key, each in AUDIT_STATES.load(self._using, others).items()}
+        other_states = _AUDIT_STATES.load(self._using, others)
+        cells |= {others[key]: state for key, state in other_states.items()}
         readings = ((state, stored.get(cell, _UNWRITTEN)) for cell, state in cells.items())
         return {
             state.key: reading

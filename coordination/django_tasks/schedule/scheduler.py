@@ -2,6 +2,7 @@
 
 import logging
 import math
+import sys
 import threading
 from typing import Final
 
@@ -12,10 +13,10 @@ from coordination.connections.database_errors import is_transient
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.schedule import planning, repository
 from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
-from coordination.django_tasks.schedule.retirement import ScheduleRetirer
 from coordination.django_tasks.schedule.tables import NEVER_US, ScheduleRow
 from coordination.kernel.text_sanitizer import storable
 from coordination.observing.polling_loop import SAFETY_POLL_S, PollIntervals, run_loop
+from coordination.queues.app_modules import TASK_MODULES
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -39,7 +40,7 @@ class TaskScheduler:
         """The schedules whose rows have not yet had this process's timetable."""
         self._skipping: set[str] = set()
         """The schedules whose skipped runs have been logged."""
-        self._retirer = ScheduleRetirer(self._using)
+        self._retirer = _ScheduleRetirer(self._using)
         self._wake_at = -math.inf
         # On SQLite any write can fail a transaction of the project, so confirmations begin only
         # when there is another timetable to keep out.
@@ -136,6 +137,41 @@ class TaskScheduler:
             return RECHECK_S
         logger.info("Enqueued periodic task %s as %s.", row.pk, result_id)
         return _seconds_to_next_run(periodic, now_us)
+
+
+class _ScheduleRetirer:
+    """Retires this project's rows that this process does not declare.
+
+    A retired schedule does not make up a run when it is restored. The mark stops no other run: a
+    running sweeper that still declares the schedule clears it.
+    """
+
+    def __init__(self, using: str) -> None:
+        self._using = using
+        self._declared = set(periodic_tasks())
+        self._has_import_errors = any(TASK_MODULES.load_errors())
+        self._broken_modules = tuple(f"{module}." for module in TASK_MODULES.failures())
+        self._is_starting = True
+        self.has_found_rows = False
+
+    def step(self, now_us: int) -> None:
+        """Retire the rows at the start, and later those whose sweepers have stopped."""
+        if self._has_import_errors:  # a broken deploy is downtime, and removes nothing
+            return
+        rows = repository.read_unretired(excluding=self._declared, using=self._using)
+        for row in rows:
+            if not _is_own(row) or row.name.startswith(self._broken_modules):
+                continue
+            self.has_found_rows = True
+            if self._is_starting or planning.is_unattended(row, now_us):
+                repository.retire(row, at_us=now_us, using=self._using)
+        self._is_starting = False
+
+
+def _is_own(row: ScheduleRow) -> bool:
+    if row.project is None:  # written by Concord 0.4
+        return row.name.partition(".")[0] in sys.modules
+    return row.project == repository.own_project()
 
 
 def _seconds_to_next_run(periodic: PeriodicTask, now_us: int) -> float:

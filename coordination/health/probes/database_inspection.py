@@ -20,7 +20,6 @@ from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
 from coordination.health.causes import GRANT_CHECK_ID, Cause
 from coordination.health.findings import RawProblem
-from coordination.health.probes import vacuum_queries
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.rules import database_problems, server_problems
 from coordination.health.rules.database_problems import BlockerWatch, OutboxRows
@@ -57,6 +56,41 @@ UNION SELECT 'USAGE', 'SCHEMA', relnamespace::regnamespace::name FROM pg_class
 WHERE relname = 'concord_outbox' AND to_regclass('concord_outbox') IS NULL
     AND NOT has_schema_privilege(relnamespace, 'USAGE')"""
 
+# Only tables that the project's calls change count, because the observer and the heartbeats also
+# write while the project is idle. By default, autovacuum itself leaves a fifth of a table dead.
+_DEAD_ROWS: Final = """
+SELECT json_build_object('total', sum(greatest(0, dead)),
+    'at_last_analyze', sum(greatest(0, dead - pg_stat_get_mod_since_analyze(relation))))
+FROM unnest(ARRAY['queue_message', 'queue_tally', 'task', 'outbox', 'lock', 'lock_claim', 'counter',
+        'optimistic', 'transaction', 'branch']) AS name,
+    to_regclass('concord_' || name) AS relation,
+    LATERAL (SELECT pg_stat_get_dead_tuples(relation) - pg_stat_get_live_tuples(relation) / 5)
+        AS excess(dead)"""
+
+# A snapshot holds back only its own database, but a transaction id holds back the whole server.
+# Every later snapshot, also a standby's, starts at that id, so `rank` puts the id's owner first.
+# A standby's session has no database. An ordinary role cannot see other roles' `xact_start`.
+_OLDEST_HOLDER: Final = f"""
+WITH sessions AS (
+    SELECT *, {sql_ms("clock_timestamp() - xact_start")} AS age_ms FROM pg_stat_activity
+    WHERE pid <> pg_backend_pid() AND usesysid IS NOT NULL AND leader_pid IS NULL
+        AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
+), holders(rank, kind, name, xid, "user", application, database, age_ms) AS (
+    SELECT 0, 'session', pid::text, backend_xid, usename, application_name, datname, age_ms
+    FROM sessions
+    UNION ALL SELECT 0, 'prepared', gid, transaction, owner, NULL, database,
+        {sql_ms("clock_timestamp() - prepared")}
+    FROM pg_prepared_xacts
+    UNION ALL SELECT 1, CASE WHEN datid IS NULL THEN 'standby' ELSE 'session' END, pid::text,
+        backend_xmin, usename, application_name, datname, age_ms
+    FROM sessions WHERE datid IS NULL OR datname = current_database()
+    UNION ALL SELECT 1, 'slot', slot_name::text, xmin, NULL, NULL, database, NULL
+    FROM pg_replication_slots
+)
+SELECT to_json(oldest) FROM (
+    SELECT *, age(xid) AS transactions FROM holders WHERE xid IS NOT NULL
+    ORDER BY transactions DESC, rank, age_ms DESC NULLS LAST, name LIMIT 1) AS oldest"""
+
 # Reads only catalogs, so no locked table blocks it. An ordinary role sees the locks of other roles'
 # sessions, but not their queries or times. A concurrent index build waits for `virtualxid` locks.
 _CATALOGS: Final = f"""
@@ -83,7 +117,7 @@ SELECT json_build_object(
             {sql_ms("clock_timestamp() - xact_start")} AS age_ms
         FROM locks JOIN sessions USING (pid)
         WHERE virtualxid = virtualtransaction AND (%s::int > 0 OR EXISTS (TABLE waiters))) AS x),
-    'dead_rows', ({vacuum_queries.DEAD_ROWS}),
+    'dead_rows', ({_DEAD_ROWS}),
     'has_old_branches', EXISTS (SELECT FROM pg_prepared_xacts
         WHERE database = current_database() AND starts_with(gid, '{branch_names.PREFIX}')
             AND prepared < {sql_ago(OLD_BRANCH_MS)}),
@@ -186,7 +220,7 @@ class PostgreSQLInspection(Inspection):
     def _read_oldest_holder(self) -> dict[str, Any] | None:
         holder: dict[str, Any] | None = None
         with suppress(StoreUnavailable):  # a view that is closed to this role is no outage
-            holder = self._pool.value(vacuum_queries.OLDEST_HOLDER, deadline_ms=DEADLINE_MS)
+            holder = self._pool.value(_OLDEST_HOLDER, deadline_ms=DEADLINE_MS)
         return holder
 
     def _pause_s(self) -> float:

@@ -4,21 +4,27 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from django.core.management.base import CommandError
 
 from coordination import conf
+from coordination.caches.core.staleness_check import MISSING
 from coordination.caches.observe import audited_caches
 from coordination.caches.observe.checker import check_cache_reports as replay_caches
+from coordination.counters.core.events import counter_key, parse_counter_key
 from coordination.counters.observe.replay import replay as replay_counters
 from coordination.locks.observe.replay import replay_lock_history as replay_locks
-from coordination.management.acknowledged_findings import unacknowledged
 from coordination.management.observer_standby import require_readable_format
 from coordination.observing.dropped_events import recently_dropped
 from coordination.observing.guarantee_checks.replay import ReplayResult
+from coordination.observing.losses.reports import VERDICTS
+from coordination.observing.records import Violation
+from coordination.queues.observe.checker import QueueViolationKind
 from coordination.queues.observe.replay import replay as replay_queues
 from coordination.queues.stores import backends
 from coordination.transactions.deciding import importing, lookup
@@ -35,6 +41,10 @@ SUMMARIES = {
     "findings, {gaps} gaps",
     "caches": "{hits} local cache hits checked, {above} above their bound, {gaps} gaps",
 }
+
+_SHARD_PREFIX = re.compile(r"^Row \d+: ")
+_BALANCE_KINDS = (QueueViolationKind.UNBALANCED, MISSING)
+"""The kinds whose text goes on, after a colon, with details that change over time."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -111,6 +121,37 @@ def _histories() -> Iterator[tuple[str, ReplayResult]]:
     yield "counters", replay_counters(using)
     yield "queues", replay_queues(using, backends.counters())
     yield "caches", replay_caches(audited_caches.audited_caches())
+
+
+def unacknowledged(
+    using: str, object_type: str, findings: Sequence[Mapping[str, Any]]
+) -> list[Mapping[str, Any]]:
+    """Return the findings about one type of object, such as "lock", that are not acknowledged.
+
+    A replay renumbers its findings, so they are matched by object, kind and text. Each acknowledged
+    violation excuses one finding.
+    """
+    if not findings:
+        return []
+    rows = Violation.objects.using(using).filter(
+        verdict=VERDICTS[object_type], acknowledged_at__isnull=False
+    )
+    excused = Counter(_finding_identity(*row) for row in rows.values_list("gid", "kind", "sentence"))
+    remaining = []
+    for finding in findings:
+        key = finding["key"]
+        if object_type == "counter":  # a shard's violation is filed under its counter
+            key = counter_key(*parse_counter_key(key)[:2])
+        identity = _finding_identity(key, finding["kind"], finding["sentence"])
+        excused[identity] -= 1
+        if excused[identity] < 0:
+            remaining.append(finding)
+    return remaining
+
+
+def _finding_identity(key: str, kind: str, sentence: str) -> tuple[str, str, str]:
+    text = _SHARD_PREFIX.sub("", sentence)
+    return key, kind, text.partition(": ")[0] if kind in _BALANCE_KINDS else text
 
 
 def _pages(gids: list[str] | None) -> Iterator[list[CompletedTransaction]]:

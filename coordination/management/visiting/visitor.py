@@ -7,20 +7,27 @@ separate lane the next time, so a silent database does not keep delaying those o
 import logging
 import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
 from django.db import connections
 
 from coordination import runtime
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement, StatementError
 from coordination.connections.django_db.deadlines import statement_deadlines
-from coordination.connections.shared_connections import close_idle, shared_connections
+from coordination.connections.django_db.replicas import is_replica
+from coordination.connections.postgresql.pool import DEADLINE_MS
+from coordination.connections.shared_connections import (
+    borrowed_sessions,
+    close_idle,
+    shared_connections,
+)
 from coordination.connections.visits import VisitPlan
-from coordination.management.visiting.poll import poll
-from coordination.management.visiting.schedule import VisitedDatabase
+from coordination.management.visiting.schedule import PollResult, VisitedDatabase
 from coordination.observing import poller
 from coordination.observing.database_jobs import DatabaseJob
 from coordination.observing.polling_loop import OUTAGE_ERRORS
@@ -37,6 +44,18 @@ SLOW_S: Final = 1.0
 BACKLOG_S: Final = 3.0
 """How long a job may go on with full batches before other databases get its thread."""
 LOG_EVERY_S: Final = 10.0
+
+# A locked table must not cost the session that recovery needs.
+_LIMIT_LOCK_WAIT: Final = Statement("SELECT set_config('lock_timeout', '100ms', true)")
+_POLL: Final = """
+SELECT json_build_object(
+    'server_id', extract(epoch FROM pg_postmaster_start_time())::text,
+    'name', current_database(),
+    'inserts', (
+        SELECT json_object_agg(datname, pg_stat_get_db_tuples_inserted(oid)) FROM pg_database),
+    'due_databases', json_build_object({due_databases}),
+    'tables', ARRAY(SELECT t FROM unnest(%s::text[]) AS t WHERE to_regclass(t) IS NOT NULL),
+    'due_in_s', json_strip_nulls(json_build_object({due_in_s})))"""
 
 
 @dataclass(slots=True)
@@ -91,7 +110,7 @@ class DatabaseVisitor:
                 return
             visited.begin_poll(clock.monotonic())
         try:
-            result = poll(visited.alias, list(self._jobs.values()), visited.tables)
+            result = _poll_database(visited.alias, list(self._jobs.values()), visited.tables)
         except Exception:
             visited.server_id = None
             raise
@@ -142,3 +161,33 @@ class DatabaseVisitor:
             with self._mutex:
                 state.was_slow = clock.monotonic() - started_at >= SLOW_S
                 state.is_pending = False
+
+
+def _poll_database(using: str, jobs: Sequence[DatabaseJob], tables: Collection[str]) -> PollResult:
+    """Poll a database that last had these `tables`. Raises the errors of its connection."""
+    with borrowed_sessions(connections[using], urgent=False):
+        try:
+            result = _run_poll_query(using, jobs, tables)
+            if result.tables != tables:
+                result = _run_poll_query(using, jobs, result.tables)
+        except StatementError:  # One table is locked or unusable, so each job tries its own.
+            result = _run_poll_query(using, jobs, ())
+            due_now = {job.name: 0.0 for job in jobs if job.work.table in result.tables}
+            result = replace(result, due_in_s=due_now)
+        # This also leaves a standby from time to time. Its address may lead to a new primary.
+        return replace(result, due_in_s={}) if is_replica(using) else result
+
+
+def _run_poll_query(using: str, jobs: Sequence[DatabaseJob], tables: Collection[str]) -> PollResult:
+    due_databases = (
+        f"'{job.name}', ARRAY({job.due_databases_sql})" for job in jobs if job.due_databases_sql
+    )
+    due_in_s = (
+        f"'{job.name}', date_part('epoch', ({job.work.sql}) - clock_timestamp())"
+        for job in jobs
+        if job.work.table in tables
+    )
+    sql = _POLL.format(due_databases=", ".join(due_databases), due_in_s=", ".join(due_in_s))
+    statement = Statement(sql, ([job.work.table for job in jobs if job.work.table],))
+    _, reply = database.run(using, _LIMIT_LOCK_WAIT, statement, deadline_ms=DEADLINE_MS)
+    return PollResult(**database.load_json(reply.rows[0][0]))

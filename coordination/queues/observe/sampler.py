@@ -25,11 +25,10 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.kernel.settings.values import ZOOKEEPER
-from coordination.observing.idle.rest import Rest
+from coordination.observing.idle.rest import ANY_EVENT, Rest
 from coordination.queues.core import declarations
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.types import Declaration, QueueStats
-from coordination.queues.observe.dormant_queues import DormantQueues
 from coordination.queues.observe.poll_schedule import BUSY_S, IDLE_S, PollSchedule
 from coordination.queues.observe.records import QueueRecord
 from coordination.queues.stores.backends import queue_store
@@ -76,6 +75,52 @@ _TYPES: Final = {
 _UNSEEN_DEAD_LETTERS: Final = """nullif(greatest(0, least(x.dead,
     coalesce(x.died, (x.extra->>'died')::bigint, 0)
     - coalesce(was.died, (was.extra->>'died')::bigint, 0))), 0)"""
+
+# A queue's record also shows the depth of its dead-letter queue.
+_CHANGED_QUEUES: Final = f"""
+WITH given (alias, after) AS (VALUES (%s, %s::bigint)), changed AS (
+    SELECT name FROM concord_queue_record, given WHERE store = alias AND feed_seq > after
+)
+SELECT coalesce({ANY_EVENT}, 0), CASE WHEN {ANY_EVENT} <> after THEN (
+    SELECT json_agg(name)::text FROM concord_queue_record
+    WHERE store = alias AND (feed_seq > after OR dead_letter IN (SELECT name FROM changed))) END
+FROM given
+"""  # noqa: S608
+_DORMANT_NAMES: Final = "SELECT name FROM concord_queue_record WHERE store = %s AND is_dormant"
+# Every writer locks these rows in key order.
+_SET_DORMANT: Final = """
+UPDATE concord_queue_record SET is_dormant = %s WHERE key = ANY(ARRAY(
+    SELECT key FROM concord_queue_record WHERE store = %s AND name = ANY(%s::text[])
+    ORDER BY key FOR UPDATE))
+"""
+
+
+class _DormantQueues:
+    """The dormant queues of the store `alias`. Methods raise the errors of `database.run`."""
+
+    def __init__(self, using: str, alias: str) -> None:
+        self._using = using
+        self._alias = alias
+        self._feed_seq = 0
+        self._flagged: set[str] | None = None
+
+    def changed(self) -> list[str]:
+        """Return the queues with events since the previous call."""
+        params = (self._alias, self._feed_seq)
+        self._feed_seq, names = database.rows(self._using, _CHANGED_QUEUES, params)[0]
+        return database.load_json(names) or []
+
+    def flag_only(self, names: set[str]) -> None:
+        """Set `QueueRecord.is_dormant` for these queues, and clear it for the store's others."""
+        if self._flagged is None:
+            rows = database.rows(self._using, _DORMANT_NAMES, (self._alias,))
+            self._flagged = {name for (name,) in rows}
+        for is_dormant, wrong in ((True, names - self._flagged), (False, self._flagged - names)):
+            if wrong:
+                database.run(
+                    self._using, Statement(_SET_DORMANT, (is_dormant, self._alias, list(wrong)))
+                )
+        self._flagged = names
 
 
 def _increase_sql(column: str) -> str:
@@ -143,7 +188,7 @@ class _SampledStore:
 
     alias: str
     has_events: bool
-    dormant: DormantQueues
+    dormant: _DormantQueues
     schedule: PollSchedule = field(default_factory=PollSchedule)
     declared: dict[str, Declaration] = field(default_factory=dict)
     """The last known options of each queue, by queue name. Used to find its dead-letter queue."""
@@ -161,7 +206,7 @@ class QueueSampler:
         """In the stores `without_events`, only a sample finds a new or changed queue."""
         self._using = using
         self._stores = [
-            _SampledStore(alias, alias not in without_events, DormantQueues(using, alias))
+            _SampledStore(alias, alias not in without_events, _DormantQueues(using, alias))
             for alias in aliases
         ]
 

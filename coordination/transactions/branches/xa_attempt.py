@@ -21,7 +21,8 @@ import django.db
 from django.db import DatabaseError, NotSupportedError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination.connections import tracing
+from coordination.connections import sqlstates, tracing
+from coordination.connections.database_errors import driver_error, sqlstate_of
 from coordination.connections.django_db import (
     atomic_blocks,
     database,
@@ -39,6 +40,7 @@ from coordination.connections.django_db.database import (
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
 from coordination.connections.django_db.own_atomic import OwnAtomic
+from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel.server_advice import with_prepare_advice
 from coordination.runtime import clock, deadlines
 from coordination.runtime.attempt_context import attempt_in_worker
@@ -52,13 +54,18 @@ from coordination.transactions.branches import (
     session_state,
     step_failures,
 )
-from coordination.transactions.branches.hidden_errors import describe_without_values
 from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.branches.retries import BodyRetries
 from coordination.transactions.branches.step_failures import Sequel
 from coordination.transactions.core.endings import as_failed_vote, is_failed_vote
 from coordination.transactions.core.types import BranchWork, Form, Vote
-from coordination.transactions.errors import AttemptPostponed, BranchBusy, InDoubt, NoVoteReason
+from coordination.transactions.errors import (
+    AttemptPostponed,
+    BranchBusy,
+    InDoubt,
+    NoVoteReason,
+    violated_constraint,
+)
 from coordination.transactions.participants import commit_hooks
 from coordination.transactions.participants.context import Context, VotedNo
 from coordination.transactions.participants.registry import Participant
@@ -612,9 +619,31 @@ def describe_error(error: Exception) -> str:
         return str(error)
     try:
         if encryption.current_key_id() is not None:
-            return as_failed_vote(describe_without_values(error))
+            return as_failed_vote(_describe_without_values(error))
         if isinstance(error, StatementError) and is_failed_vote(str(error)):
             return str(error)
         return as_failed_vote(f"{type(error).__name__}: {error}")
     except Exception:  # noqa: BLE001 - __str__ itself may raise
         return as_failed_vote(type(error).__name__)
+
+
+def _describe_without_values(error: Exception) -> str:
+    """Describe a participant's exception without revealing the participant's arguments.
+
+    Return the class name and the details that cannot quote an argument, such as a constraint's
+    name. The description is stored in clear as a vote's reason or a branch's error.
+    """
+    name = type(error).__name__
+    if isinstance(error, CoordinationError) and not isinstance(error, InvalidArgument):
+        return f"{name}: {error}"
+    sqlstate = sqlstate_of(error) or sqlstate_of(error.__cause__)
+    # Prefer the driver's own message, because an exception that wraps it may add values.
+    summary = str(driver_error(error.__cause__) or error).partition("\n")[0] if sqlstate else ""
+    if sqlstate.startswith(sqlstates.CLASSES_WITHOUT_VALUES):
+        return f"{name}: {summary}"
+    hidden = encryption.for_logging(error)
+    if kind := sqlstates.CONSTRAINT_KINDS.get(sqlstate):
+        violation = f"{name}: violates {kind} constraint"
+        constraint = violated_constraint(error)
+        return f'{violation} "{constraint}"' if constraint else violation
+    return f"{hidden}, SQLSTATE {sqlstate}" if sqlstate else str(hidden)

@@ -12,10 +12,13 @@ any other node, the rows stay for one retention period after this module first s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from django.db import connections
+from django.db.models import Q
 from django.db.models.functions import Now
 from django.utils import timezone
 
@@ -28,7 +31,6 @@ from coordination.runtime import clock
 from coordination.transactions.branches import result_rows
 from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, STARTED, TRY
 from coordination.transactions.branches.precommit import OP as PRECOMMIT
-from coordination.transactions.recovery.branch_scan import BranchScan
 from coordination.transactions.recovery.pruner import RETAIN_REASON
 from coordination.transactions.stores.tables import Barrier, Witness
 
@@ -47,6 +49,30 @@ STILL_RETAINED = f"""
 SELECT t.gid FROM concord_transaction t
 WHERE t.gid = ANY(%s::text[]) AND (t.key IS NULL OR {RETAIN_REASON} <> '')
 """  # noqa: S608
+_TIMED_GID = re.compile(r"(?P<prefix>cc:.+-)(?P<seconds>[0-9a-f]{8})-[0-9a-f]{16}:")
+
+
+@dataclass(slots=True)
+class _BranchScan:
+    """Pages once through a table in branch gid order. `remaining` selects the unread rows."""
+
+    remaining: Q = field(default_factory=Q)
+    is_done: bool = False
+
+    def advance(self, last_gid: str | None, horizon: datetime) -> None:
+        """Move past a page. If it ends after `horizon`, skip the node's later transactions.
+
+        A node's gids sort by time, except those of transactions with an idempotency key.
+        `last_gid` is None for the last page.
+        """
+        if last_gid is None:
+            self.is_done = True
+            return
+        self.remaining = Q(branch_gid__gt=last_gid)
+        timed = _TIMED_GID.match(last_gid)
+        if timed and int(timed["seconds"], 16) > horizon.timestamp():
+            now_s = clock.time_ms() // 1000
+            self.remaining &= Q(branch_gid__gt=f"{timed['prefix']}{now_s:08x}")
 
 
 class StaleWitnessPruner:
@@ -58,8 +84,8 @@ class StaleWitnessPruner:
 
     def __init__(self, using: str) -> None:
         self.using = using
-        self._witness = BranchScan()
-        self._barrier = BranchScan()
+        self._witness = _BranchScan()
+        self._barrier = _BranchScan()
         self._kept = 0
         self._paused_until = clock.monotonic()
 
@@ -86,8 +112,8 @@ class StaleWitnessPruner:
 
     def _end_pass(self) -> None:
         self._paused_until = clock.monotonic() + self._kept // KEPT_ROWS_PER_S
-        self._witness = BranchScan()
-        self._barrier = BranchScan()
+        self._witness = _BranchScan()
+        self._barrier = _BranchScan()
         self._kept = 0
 
     def _now(self) -> datetime:

@@ -10,7 +10,7 @@ from django.core.management import CommandError, call_command
 from django.db import connections
 
 from coordination import conf
-from coordination.management.acknowledged_findings import unacknowledged
+from coordination.management.subcommands.verify import unacknowledged
 from coordination.observing.operations import acknowledge
 from coordination.observing.records import Verdict, Violation
 from coordination.transactions.observe.auditor import AtomicityAuditor

@@ -6,17 +6,19 @@ takes longer than an acceptor needs to reply. Work that may need several steps, 
 runs in a worker thread.
 """
 
+import contextlib
 import queue
 import select
+import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
+from coordination import runtime
 from coordination.connections.thread_pools import StoreThreadPools
 from coordination.consensus.core.types import AcceptorReply
-from coordination.consensus.stores.paxos.wakeup_socket import WakeupSocket
 from coordination.consensus.stores.protocol import Acceptor, PendingAcceptorRequest
 from coordination.exceptions import CoordinationError, StoreUnavailable
 from coordination.runtime import clock
@@ -54,7 +56,7 @@ class Broadcast(Generic[T]):
         """The monotonic time, in seconds, at which to stop waiting. The caller may lower it."""
         self._call = call
         self._responses: queue.SimpleQueue[AcceptorResponse[T]] = queue.SimpleQueue()
-        self._wakeup = WakeupSocket()
+        self._wakeup = _WakeupSocket()
         self._in_threads = 0
         self._send_all(acceptors)
 
@@ -200,6 +202,56 @@ class InlineBroadcast(Broadcast[list[AcceptorReply]]):
         for _, pending in self._pending.values():
             pending.abandon()
         self._pending.clear()
+
+
+class _WakeupSocket:
+    """A socket pair through which any thread can wake a thread that is polling sockets.
+
+    `notify` makes `fileno()` readable. The sockets are created lazily.
+    """
+
+    def __init__(self) -> None:
+        self._mutex = runtime.mutex()
+        self._pair: tuple[socket.socket, socket.socket] | None = None
+        self._notified = False
+        self._closed = False
+
+    def notify(self) -> None:
+        """Wake the polling thread, now or at its next poll. Does nothing after `close`."""
+        with self._mutex:
+            if self._notified or self._closed:
+                return
+            self._notified = True
+            if self._pair is not None:
+                self._pair[1].send(b"!")
+
+    def fileno(self) -> int:
+        """Return the file descriptor to poll for reading."""
+        with self._mutex:
+            if self._pair is None:
+                self._pair = socket.socketpair()
+                if self._notified:
+                    self._pair[1].send(b"!")
+            return self._pair[0].fileno()
+
+    def clear(self) -> None:
+        """Discard any pending wakeup, so that the next poll blocks until `notify` is called again.
+
+        Call this before checking for the acceptors' responses. In the other order, the wakeup for a
+        response that arrives in between would be lost.
+        """
+        with self._mutex:
+            if self._notified and self._pair is not None:
+                self._pair[0].recv(1)
+            self._notified = False
+
+    def close(self) -> None:
+        """Close the sockets."""
+        with self._mutex:
+            self._closed = True
+            for each in self._pair or ():
+                with contextlib.suppress(OSError):
+                    each.close()
 
 
 def _call_and_report(

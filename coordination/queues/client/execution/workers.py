@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from typing import Final
 
+from coordination import runtime
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.connections.thread_pools import bind_worker
 from coordination.exceptions import CoordinationError, HandlerTimeout
@@ -17,13 +20,13 @@ from coordination.queues.client.activity import RunningAttempt, WorkerPool, acti
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
-from coordination.queues.client.execution.outage_memory import OutageMemory
 from coordination.queues.client.execution.process_pool import ChildRunner, ChildStarter, PoolBroken
 from coordination.queues.client.execution.settler import MessageSettler
 from coordination.queues.client.execution.stall_tracker import OverrunningThread
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
+from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.runtime import clock
@@ -37,6 +40,10 @@ JOIN_S: Final = 0.1
 _RETURNING: Final = (SettleAction.RELEASE, SettleAction.RETRY)
 
 RunAttempt = Callable[[], Settlement | None]
+
+OUTAGE_RECORDS_MAX: Final = 100_000
+OUTAGE_RETENTION_S: Final = 3_600.0
+"""After this time, another consumer has probably finished the message."""
 
 
 class _Replaced(Exception):
@@ -63,7 +70,7 @@ class Workers:
         self._threads: set[threading.Thread] = set()
         self._stuck: list[OverrunningThread] = []
         self._pool = WorkerPool(threads=options.workers, has_timeout=options.timeout is not None)
-        self._outages = OutageMemory()
+        self._outages = _OutageMemory()
         self._numbers = count()
         self._watchdog = None
         if options.timeout is not None and server is None:
@@ -198,3 +205,33 @@ class Workers:
             # Last attempts are never prefetched, so a run of them must not raise the prefetch.
             handler_s=clock.monotonic() - started if is_timed and not is_last else None,
         )
+
+
+class _OutageMemory:
+    """Keeps the `OutageRecord` of each waiting message until the message returns."""
+
+    def __init__(self) -> None:
+        self._mutex = runtime.mutex()
+        self._records = OrderedDict[str, tuple[float, OutageRecord]]()
+
+    def pop(self, message_id: str) -> OutageRecord | None:
+        """Remove and return the message's record, if it has one."""
+        if not self._records:
+            return None
+        with self._mutex:
+            _, record = self._records.pop(message_id, (0.0, None))
+            self._prune()
+        return None if record is None else replace(record, backlog=len(self._records))
+
+    def add(self, message_id: str, record: OutageRecord) -> None:
+        """Keep a record if there is room. Evicting the oldest would lose each before its use."""
+        with self._mutex:
+            if len(self._records) < OUTAGE_RECORDS_MAX:
+                self._records[message_id] = (clock.monotonic() + OUTAGE_RETENTION_S, record)
+
+    def _prune(self) -> None:
+        while self._records:
+            expires_at, _ = next(iter(self._records.values()))
+            if expires_at > clock.monotonic():
+                return
+            self._records.popitem(last=False)

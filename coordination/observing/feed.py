@@ -171,18 +171,6 @@ class Feed:
         with _as_feed_unavailable():
             self._restart([self.stream, self.epoch], [epoch], deadline_ms=DEADLINE_MS)
 
-    def read_since(self, seq: int, *, count: int = 500, block_ms: int = 0) -> list[dict[str, Any]]:
-        """Return up to `count` decoded feed messages whose sequence number is above `seq`.
-
-        If there are none yet, wait up to `block_ms` for one. Raises FeedUnavailable.
-        """
-        block: tuple[str | int, ...] = ("BLOCK", block_ms) if block_ms > 0 else ()
-        command = ("XREAD", "COUNT", count, *block, "STREAMS", self.stream, f"{seq}-0")
-        with _as_feed_unavailable():
-            reply = self._store.blocking(*command, block_ms=block_ms, deadline_ms=DEADLINE_MS)
-        entries = reply[0][1] if reply else []
-        return [json.loads(fields[1]) for _id, fields in entries]
-
     def newest(self) -> tuple[str | None, dict[str, Any] | None]:
         """Return the feed's epoch and its last message, decoded. Each is None if it does not exist.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from datetime import datetime
 from typing import Any
 
 from django import template
@@ -18,7 +17,7 @@ from coordination.translatable import Text
 from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness
 from ..format import humanize, labels, links
-from ..format.timestamps import epoch_ms, now_ms
+from ..format.timestamps import now_ms
 from ..limits import COUNT_MAX
 from ..locks.rows import LockDisplayRow, lock_state_label, summarize_owners
 from ..overview import navigation
@@ -214,12 +213,6 @@ def span(ms: int | None) -> str:
 def tiny(us: int) -> str:
     """Format microseconds as `0.4 ms`, `126 ms` or `2.1 s`."""
     return humanize.micros(us)
-
-
-@register.filter
-def since_time(at: datetime | None) -> str:
-    """Format the time that has passed since a datetime."""
-    return since(epoch_ms(at))
 
 
 @register.filter

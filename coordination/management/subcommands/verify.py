@@ -136,7 +136,9 @@ def unacknowledged(
     rows = Violation.objects.using(using).filter(
         verdict=VERDICTS[object_type], acknowledged_at__isnull=False
     )
-    excused = Counter(_finding_identity(*row) for row in rows.values_list("gid", "kind", "sentence"))
+    excused = Counter(
+        _finding_identity(*row) for row in rows.values_list("gid", "kind", "sentence")
+    )
     remaining = []
     for finding in findings:
         key = finding["key"]

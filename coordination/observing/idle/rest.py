@@ -20,7 +20,7 @@ ANY_EVENT: Final = f"(SELECT seq FROM concord_cursor WHERE name = '{FEED_CURSOR}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rest:
-    """How long a loop needs no step, and which timestamps `ChangePoller` renews in the meantime.
+    """How long a loop needs no step, and which timestamps `Poller` renews in the meantime.
 
     Renewal stops when the rest ends or a recheck is late, so a loop that hangs or fails still
     lets its timestamps expire.

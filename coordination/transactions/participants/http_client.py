@@ -5,7 +5,6 @@ specifies the protocol for their authors.
 """
 
 import json
-import logging
 import secrets
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -23,8 +22,6 @@ from coordination.runtime import clock, deadlines
 from coordination.transactions.core import results
 from coordination.transactions.core.results import Returned
 from coordination.transactions.errors import RetryLater, ServiceNotReady
-
-logger = logging.getLogger(__name__)
 
 NONCE_BYTES = 12
 DONE, REFUSED, NOT_YET = 200, 409, 425

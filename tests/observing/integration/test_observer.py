@@ -24,7 +24,7 @@ from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.connections.own_redis import OwnRedis, own_redis  # noqa: F401 - a fixture
 from tests.support.databases import WITH_LEDGERS
 from tests.support.observing.observer_steps import committer_of, observe_once
-from tests.support.observing.observing import a_feed, an_observer, move, seqs
+from tests.support.observing.observing import a_feed, an_observer, move, read_feed, seqs
 from tests.support.transactions import ledger
 from tests.support.transactions.crashes.outages import DieAt, die_at
 from tests.support.waiting import until
@@ -53,7 +53,7 @@ def test_transaction_produces_a_record_and_ordered_feed_entries() -> None:
     feed = a_feed()
     committed, aborted = move(), move(500)
     drain(an_observer(feed).step)
-    messages = feed.read_since(0)
+    messages = read_feed(feed)
     record = TransactionRecord.objects.get(gid=committed)
 
     assert sequence() == seqs(messages) == list(range(1, Event.objects.count() + 1))
@@ -121,7 +121,7 @@ def test_concurrent_observers_never_assign_a_position_twice() -> None:
     assert not failures
     assert sum(totals) <= count
     assert sequence() == list(range(1, count + 1))
-    assert seqs(feed.read_since(0)) == list(range(1, count + 1))
+    assert seqs(read_feed(feed)) == list(range(1, count + 1))
     assert {row["state"] for row in rows()} == {"committed"}
     assert {row["gid"] for row in rows()} == gids
     assert sum(r.ended for r in RollUp.objects.all()) == 15
@@ -165,7 +165,7 @@ def test_an_observer_killed_between_commit_and_append_loses_nothing(
     assert last_seq(feed) == whole < committed == Event.objects.count()
 
     an_observer(feed).maintain()
-    messages = feed.read_since(0)
+    messages = read_feed(feed)
     assert seqs(messages) == list(range(1, committed + 1))
     assert len({message["epoch"] for message in messages}) == 1
     # Events that other tests left in ZooKeeper may have been imported too.
@@ -185,10 +185,10 @@ def test_a_flushed_feed_begins_a_new_epoch() -> None:
 
     assert last == last_seq(feed)
     assert epoch not in (None, old_epoch)
-    assert {message["epoch"] for message in feed.read_since(0)} == {epoch}
+    assert {message["epoch"] for message in read_feed(feed)} == {epoch}
     move()
     drain(observer.step)
-    assert seqs(feed.read_since(last))[0] == last + 1
+    assert seqs(read_feed(feed, after=last))[0] == last + 1
 
 
 def test_a_database_behind_its_feed_begins_a_new_epoch() -> None:
@@ -228,13 +228,13 @@ def test_records_update_during_a_redis_outage_and_the_feed_is_repaired(
     loop.start()
     try:
         move()
-        first = feed.read_since(0, block_ms=10_000)
+        first = read_feed(feed, block_ms=10_000)
         own_redis.kill()
         during = move()
         recorded = await_record(during)
         own_redis.start()
         reader = Feed(RedisStore("again", own_redis.url), "test")
-        messages = reader.read_since(0, block_ms=20_000)
+        messages = read_feed(reader, block_ms=20_000)
     finally:
         stop.set()
         loop.join()
@@ -339,7 +339,7 @@ def test_a_large_payload_is_left_out_of_the_feed() -> None:
     begun.data["branches"][0]["args"] = {"text": secrets.token_hex(8_000)}
     begun.save()
     drain(an_observer(feed).step)
-    first = feed.read_since(0)[0]
+    first = read_feed(feed)[0]
 
     assert first["data"].keys() == {"omitted_bytes"}
     assert first["row"]["gid"] == gid

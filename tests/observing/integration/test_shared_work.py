@@ -27,6 +27,7 @@ from tests.support.observing.observer_steps import (
     run_sql,
     whole_share,
 )
+from tests.support.observing.observing import read_feed
 from tests.support.transactions.crashes.outages import DieAt, die_at
 
 __all__ = ["die_at", "own_redis"]
@@ -155,7 +156,7 @@ def test_a_batch_is_moved_behind_one_that_committed_first(own: OwnRedis) -> None
     seqs = dict(Event.objects.values_list("name", "seq"))
     assert sorted(seqs.values()) == [1, 2]
     assert {row["key"]: row["feed_seq"] for row in records()} == seqs
-    assert {each["name"]: each["row"]["feed_seq"] for each in feed.read_since(0)} == seqs
+    assert {each["name"]: each["row"]["feed_seq"] for each in read_feed(feed)} == seqs
 
 
 def test_a_large_batch_gives_the_feed_one_entry_per_lock(own: OwnRedis) -> None:
@@ -165,7 +166,7 @@ def test_a_large_batch_gives_the_feed_one_entry_per_lock(own: OwnRedis) -> None:
     drain(importer.step)
     use_all(3)
     drain(importer.step)
-    entries = feed.read_since(0)
+    entries = read_feed(feed)
 
     assert sorted(each["name"].split()[-1] for each in entries) == ["light"] * 2 + sorted(NAMES)
     assert [each["after"] for each in entries] == [0, *(each["seq"] for each in entries[:-1])]

@@ -1,8 +1,10 @@
 """Test helpers: sample transactions to observe and audit, a feed, and an observer."""
 
+import json
 import secrets
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 from coordination import conf, distributed_transaction, registry
 from coordination.exceptions import TransactionAborted
@@ -47,6 +49,15 @@ def a_feed() -> Feed:
     mailbox = conf.current().transactions.mailbox
     assert mailbox is not None
     return Feed(registry.redis_store(mailbox), f"test-{secrets.token_hex(4)}")
+
+
+def read_feed(feed: Feed, *, after: int = 0, block_ms: int = 0) -> list[dict[str, Any]]:
+    """Return the feed's messages after a position. If there are none, wait up to `block_ms`."""
+    block = ("BLOCK", block_ms) if block_ms else ()
+    command = ("XREAD", *block, "STREAMS", feed.stream, f"{after}-0")
+    reply = feed._store.blocking(*command, block_ms=block_ms)
+    entries = reply[0][1] if reply else []
+    return [json.loads(fields[1]) for _id, fields in entries]
 
 
 def an_observer(feed: Feed | None) -> Observer:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
@@ -30,8 +29,6 @@ from coordination.queues.core.types import Declaration
 from coordination.queues.stores.publishing import PARTLY_REJECTED
 from coordination.queues.stores.rabbitmq import topology
 from coordination.runtime import clock
-
-logger = logging.getLogger(__name__)
 
 PARTIAL_CALLS_MAX = 1_000
 """How many partly confirmed publish calls this process remembers.

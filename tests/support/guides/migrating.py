@@ -5,16 +5,19 @@ from django.conf import settings
 from django.core.cache import cache
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache
-from redis import Redis
 
 from coordination import LockTimeout, NotSupportedByStore, lock, queue
+from tests.support.guides.django_tasks import run_worker_until_finished as run_worker
 
-reindexed = []
-reindex = reindexed.append
+shipped, reindexed = [], []
+ship, reindex = shipped.append, reindexed.append
 
 
-def check_lock_differences(redis_url):
-    client = Redis.from_url(redis_url)
+def run_worker_until_finished(result):
+    run_worker(result)
+
+
+def check_lock_differences(client):
     with client.lock("order:1"), lock("order:1", wait=0):  # neither excludes the other
         assert lock("order:1").info().holders
         assert lock("order:1").acquire(wait=0) is None
@@ -58,8 +61,6 @@ def check_task_differences(task):
 
 
 def check_dedup_outlasts_the_message():
-    for _ in range(10):
-        queue("reindex").publish({"product": 7}, dedup_id="product:7")
     (message,) = queue("reindex").reserve(10)
     message.ack()
 

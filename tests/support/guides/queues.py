@@ -1,20 +1,16 @@
-"""Stand-ins and checks for the queues guide."""
+"""Checks for the queues guide."""
 
 from decimal import Decimal
 from uuid import uuid4
 
 import pytest
+from django.apps import apps
 from django.core import mail
-from django.db import models, transaction
+from django.db import transaction
 from django.utils import timezone
 
 from coordination import InvalidArgument, queue
 from tests.support.docs.commands import run_until
-
-
-class Order(models.Model):
-    def __str__(self):
-        return f"order {self.pk}"
 
 
 def check_consumer_sends_mail(emails):
@@ -25,13 +21,14 @@ def check_consumer_sends_mail(emails):
 
 
 def check_atomic_consumer():
-    Order.objects.all().delete()
+    orders = apps.get_model("shop.Order").objects
+    orders.all().delete()
     queue("checkouts").publish({"email": "bob@example.com"})
 
-    run_until(Order.objects.exists, "consume checkouts")
+    run_until(orders.exists, "consume checkouts")
 
     (message,) = queue("emails").reserve(10)
-    assert message.body["order"] == Order.objects.get().pk
+    assert message.body["order"] == orders.get().pk
     message.ack()
 
 
@@ -56,3 +53,12 @@ def check_options_are_shared():
     assert (declared.visibility_ms, declared.max_attempts) == (300_000, 10)
     with pytest.raises(InvalidArgument):
         queue("reports", max_attempts=7).stats()
+
+
+def check_unknown_order_is_postponed():
+    cancellations = queue("cancellations")
+    cancellations.publish({"order": 0})
+
+    run_until(lambda: cancellations.stats().delayed, "consume cancellations")
+
+    assert [message.attempts for message in cancellations.peek(state="delayed")] == [0]

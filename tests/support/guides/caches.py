@@ -1,35 +1,18 @@
-"""Stand-ins and checks for the caches guide."""
+"""Checks for the caches guide."""
 
 import os
-from itertools import count
 
 import redis
 from django.core.cache import cache
-from django.db import models, transaction
+from django.db import transaction
 from django.http import HttpResponse
 from django.test import RequestFactory
 
 from coordination.caches import read_your_writes
 from tests.support.waiting import until
 
-# The guide requires this for write-back.
+# The line that the guide has its reader put in redis.conf.
 redis.Redis.from_url(os.environ["REDIS_URL"]).config_set("appendonly", "yes")
-
-
-class Product(models.Model):
-    name = models.TextField()
-    price = models.IntegerField()
-
-    def __str__(self):
-        return self.name
-
-
-Product.objects.create(pk=7, name="tea", price=10)
-report_numbers = count(1)
-
-
-def build_report():
-    return f"report {next(report_numbers)}"
 
 
 def check_invalidation(price_of, set_price):
@@ -53,17 +36,15 @@ def check_only_writes_set_a_cookie():
     assert not cookies_after(lambda: cache.get("seen"))
 
 
-def check_write_back(products):
-    assert Product.objects.values_list("name", "price").get(pk=7) == ("tea", 12)
-
-    Product.objects.filter(pk=7).update(price=13)
+def check_direct_change(products, model, rename_product):
+    model.objects.filter(pk=7).update(price=13)
     assert products.get("product:7")["price"] == 12
-    products.forget("product:7")
-    assert products.get("product:7")["price"] == 13
+    rename_product(7, "green tea")
+    assert products.get("product:7") == {"name": "green tea", "price": 13}
 
     products.delete("product:7")
     assert products.flush()
-    assert not Product.objects.exists()
+    assert not model.objects.exists()
 
 
 def check_writer_becomes_owner(carts):

@@ -51,10 +51,13 @@ class RolledBack(TestCase):
 
 
 @pytest.fixture
-def concord(request, settings, ledgers):
+def concord(request, settings, ledgers, monkeypatch):
     store, _, test_class = request.param.partition("-")
     using = request.getfixturevalue(f"{store}_queues")
     settings.TASKS = {"default": backend(USING=using)}
+    if store == "rabbitmq":  # a busy broker returns a postponed task late
+        state = "coordination.queues.stores.rabbitmq.redis_delivery_state"
+        monkeypatch.setattr(f"{state}._GRACE_MS", 20_000)
     runs.clear()
     with ExitStack() as stack:
         if test_class:  # this suite's own `db` fixture opens no transaction

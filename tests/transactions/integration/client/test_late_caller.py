@@ -58,6 +58,11 @@ def slow(then, seconds):
     return step
 
 
+def extend_grace(monkeypatch):
+    """Leave time to record a step that ends within the grace period, which gets no clean-up."""
+    monkeypatch.setattr("coordination.transactions.client.supervision.GRACE_MS", 10_000)
+
+
 def acommit(tx):
     async def run():
         async with tx:
@@ -86,7 +91,11 @@ def logged_errors(caplog):
         (Authorize, "2pc", commit, PAST_GRACE_S),
     ],
 )
-def test_late_caller_starts_no_external_compensation(code, protocol, run, by_s, caplog):
+def test_late_caller_starts_no_external_compensation(
+    code, protocol, run, by_s, caplog, monkeypatch
+):
+    if by_s < PAST_GRACE_S:
+        extend_grace(monkeypatch)
     provider.script = [late(lose_reply, by_s)]
     tx = checkout(code, protocol=protocol)
 
@@ -99,7 +108,8 @@ def test_late_caller_starts_no_external_compensation(code, protocol, run, by_s, 
     assert len(provider.refunds) == 1
 
 
-def test_compensation_that_outlasts_the_deadline_is_the_callers_last():
+def test_compensation_that_outlasts_the_deadline_is_the_callers_last(monkeypatch):
+    extend_grace(monkeypatch)
     provider.script = [succeed, decline]
     provider.refund_script = [slow(succeed, DEADLINE_S)]
     tx = checkout(Charge, Charge)

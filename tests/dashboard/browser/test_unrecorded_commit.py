@@ -59,7 +59,8 @@ def test_list_leads_to_the_commit_and_its_abort(web, open_tab, admin_user):
         page.goto("/admin/coordination/transaction/")
         expect(page.locator("#live-commits button")).to_have_text(["Retry now", "Abort"])
         looks.check_width(page, "commit-admin")
-        page.goto("/transactions/")
+        # The web process has its own health, which may date from before this commit.
+        until(lambda: page.goto("/transactions/") and page.locator("#unrecorded").count())
         looks.take(page, "commit-listed")
         page.locator("#unrecorded").get_by_role("link", name="shop.views.checkout").click()
         with restored("bank_a"):

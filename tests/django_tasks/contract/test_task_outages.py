@@ -38,6 +38,8 @@ def fresh_probes(monkeypatch):
 @pytest.fixture
 def proxy(monkeypatch, _django_db_helper):
     """Lead the bank's connections through a proxy, and give the bank a table."""
+    # A slow statement would start a healer, whose reply the proxy could lose instead of the task's.
+    monkeypatch.setattr("coordination.connections.django_db.slow_waits.SLOW_S", 60)
     bank.execute("CREATE TABLE handler_effects (name text)")
     options = connections[BANK].settings_dict
     connections[BANK].close()

@@ -58,12 +58,15 @@ def final_text(client):
 )
 def test_killed_transfer_is_recovered(admin_client, when, at_kill, at_end, text):
     seed(2)
-    admin_client.post(URL, {"when": when})
-    drill = views.runner.latest
-    assert until(lambda: drill.at_kill or drill.error, within_s=60) == at_kill
-    assert not psutil.pid_exists(drill.pid)
-    assert total().in_flight == OPENING.total - at_kill.total
-    assert "Waiting for Concord" in admin_client.post(URL, {"when": when}).text
+    with pytest.MonkeyPatch.context() as patch:
+        # A slow read by the drill would get the commit finished too early.
+        patch.setattr("coordination.connections.django_db.slow_waits.SLOW_S", 60)
+        admin_client.post(URL, {"when": when})
+        drill = views.runner.latest
+        assert until(lambda: drill.at_kill or drill.error, within_s=60) == at_kill
+        assert not psutil.pid_exists(drill.pid)
+        assert total().in_flight == OPENING.total - at_kill.total
+        assert "Waiting for Concord" in admin_client.post(URL, {"when": when}).text
 
     with atomic():  # A statement that waits for the locked row gets the commit finished.
         Books(DATABASES[1]).lock(VISITOR_ACCOUNTS[1])

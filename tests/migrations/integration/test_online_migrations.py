@@ -191,6 +191,7 @@ def deployment_lock(site, monkeypatch):
     """Hold an advisory lock on a given session, while a second container waits for it."""
     monkeypatch.setattr(_index_builds, "ADVISORY_WAIT_S", 0)
     monkeypatch.setattr(_index_builds, "ADVISORY_GIVE_UP_S", 0)
+    monkeypatch.setattr(_index_builds, "BLOCKING_BUILD_MS", DEADLINE_S * 1000)
     site.execute(GROW)
     second = site.session("SET lock_timeout = '30s'", "second")
 

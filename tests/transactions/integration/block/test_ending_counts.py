@@ -56,8 +56,13 @@ def _reporting(four_ledgers, monkeypatch, settings):
     monkeypatch.setattr(reporter, "RETRY_S", 0.05)
     execute("bank_a", CHILD)
     yield
-    THREAD.join(60)
+    until(is_idle)
     execute("bank_a", "DROP TABLE child; DROP FUNCTION check_child")
+
+
+def is_idle():
+    with THREAD.mutex:  # without it, the thread seems to have ended between two writes
+        return not THREAD.is_running
 
 
 def checkout(step=lambda: None):
@@ -82,7 +87,7 @@ def counted():
     def figures(rows):
         return [(row.name, row.done, row.refused, row.failed, row.usual_error) for row in rows]
 
-    THREAD.join(60)
+    until(is_idle)
     recorded()
     drain(an_observer(None).step)
     rows = queries.summaries(900).rows
@@ -205,7 +210,7 @@ def test_a_fast_commit_and_a_projects_test_report_nothing(monkeypatch):
     monkeypatch.setattr(reporter, "is_enabled", IS_ENABLED)
     checkout(swallow)
 
-    assert not THREAD.is_running
+    assert is_idle()
     assert not queries.has_endings()
 
 
@@ -222,7 +227,7 @@ def test_nothing_needs_the_table():
     with without_the_table():
         checkout()
         checkout(swallow)
-        until(lambda: not THREAD.is_running)
+        until(is_idle)
         recorded()
         drain(an_observer(None).step)
         assert queries.summaries(900).rows == []
@@ -241,7 +246,7 @@ def test_counts_wait_in_a_bounded_buffer_that_a_child_does_not_inherit(monkeypat
                 os._exit(len(reporter.report.__self__._pending))
         assert os.waitpid(child, 0)[1] == 0
         pass_time(0.2)
-        assert THREAD.is_running
+        assert not is_idle()
 
     assert {summary.name: summary.failed for summary in counted()} == {"a": 1, "b": 1, "": 3}
 

@@ -9,7 +9,7 @@ from contextlib import closing
 
 from django.test import Client
 
-from coordination import counter, participant
+from coordination import counter
 from coordination.kernel.http_signatures import SignedRequest
 from coordination.kernel.transaction_ids import branch_gid, make_gid
 from examples.http_participant.service import BankServer, SqliteBank
@@ -37,19 +37,17 @@ def check_payment(tx):
     assert counter("orders:paid").get() == 1
 
 
-def check_django_service():
-    @participant("pay.count")
-    def count(ctx):
-        counter("served").add(1)
-
+def check_django_service(account):
     gid = make_gid("orders", int(time.time()), os.urandom(8))
-    branch = {"version": 1, "gid": gid, "branch": branch_gid(gid, 1), "args": {}, "attempt": 1}
-    branch |= {"participant": "pay.count"}
+    branch = {"version": 1, "gid": gid, "branch": branch_gid(gid, 1), "attempt": 1}
+    branch |= {"participant": "pay.change", "args": {"account": account.name, "cents": -1999}}
 
     assert _post(branch | {"phase": "prepare", "remaining_ms": 60_000}) == 200
-    assert counter("served").get() == 0
+    account.refresh_from_db()
+    assert account.cents == 5000
     assert _post(branch | {"phase": "commit", "remaining_ms": None}) == 200
-    assert counter("served").get() == 1
+    account.refresh_from_db()
+    assert account.cents == 3001
 
 
 def _post(payload):

@@ -1,20 +1,17 @@
 """Stand-ins for docs/guides/other-services.md, and a Celery worker in a thread."""
 
+import os
+
 from celery.contrib.testing.worker import start_worker
 from django.test import override_settings
 from shop.celery import app as concord_app
 
 import coordination.tasks  # noqa: F401  registers the tasks
-from coordination import participant
 
+os.environ["PEER_SECRET"] = "s" * 40
 marked = []
 override_settings(CELERY_TASK_ALWAYS_EAGER=False).enable()
 worker = start_worker(concord_app, queues=["orders.call"], perform_ping_check=False)
-
-
-@participant("stock.reserve")
-def reserve(ctx, sku, quantity):
-    pass
 
 
 def mark_order(order, paid, reason):

@@ -1,4 +1,4 @@
-"""Stand-ins and checks for the transactions guide. The page defines `Stock` and `Account`."""
+"""The checks of the transactions guide, and a payment provider whose network can fail."""
 
 import contextlib
 import io
@@ -8,19 +8,13 @@ from uuid import uuid4
 
 import pytest
 from django.apps import apps
-from django.db import models
 from django.test import override_settings
 
 from coordination import TransactionAborted, distributed_transaction, participant, read_fence
 from examples.warehouse.billing import provider as client
 from tests.support.examples.payments import serving_provider
 
-provider = client
-
-
-class Parcel(models.Model):  # noqa: DJ008
-    order = models.IntegerField()
-    shipped = models.BooleanField(default=False)
+http_provider = client
 
 
 def _accounts():
@@ -68,7 +62,7 @@ def check_last_resource_and_tcc():
 
 
 def check_saga(committed):
-    assert balances(committed) == (106, 44_003)
+    assert balances(committed) == (95, 44_003)
 
     with (
         pytest.raises(TransactionAborted),
@@ -78,7 +72,8 @@ def check_saga(committed):
         tx.enlist("payment.take", account=0, cents=1, pivot=True)
     tx.result(until="applied")
 
-    assert list(Parcel.objects.using("warehouse").values_list("order", "shipped")) == [(7, True)]
+    parcels = apps.get_model("shop", "Parcel").objects.using("warehouse")
+    assert list(parcels.values_list("order", "shipped")) == [(7, True)]
 
 
 def _pay(customer, *, qty=0):
@@ -124,4 +119,4 @@ def check_nested():
     with distributed_transaction("place") as tx:
         tx.enlist("order.place", account=_accounts().first().pk)
 
-    assert balances(tx) == (105, 41_514)
+    assert balances(tx) == (104, 41_514)

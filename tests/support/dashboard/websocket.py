@@ -55,11 +55,12 @@ class TopicState:
         self.seq = self.n = -1
         # Transaction rows are identified by their gid.
         self._key = "gid" if topic == "transactions" else "id"
+        self._position = len(client.frames)
         client.say(t="sub", topic=topic, **options)
         self.step("snap")
 
     def step(self, *kinds: str, within_s: float = WAIT_S) -> Frame:
-        frame = self.client.next(*(kinds or ("snap", "d")), topic=self.topic, within_s=within_s)
+        frame = self._next(kinds or ("snap", "d"), within_s)
         if frame["t"] == "snap":
             self.rows = {row[self._key]: row for row in frame.get("rows", ())}
         else:
@@ -70,6 +71,16 @@ class TopicState:
         self.agg |= frame["agg"]
         self.seq, self.n = frame["seq"], frame["n"]
         self.frames.append(frame)
+        return frame
+
+    def _next(self, kinds: tuple[str, ...], within_s: float) -> Frame:
+        """Return the topic's next frame, even if a wait for another frame has skipped it."""
+        for frame in self.client.frames[self._position :]:
+            self._position += 1
+            if frame["t"] in kinds and frame.get("topic") == self.topic:
+                return frame
+        frame = self.client.next(*kinds, topic=self.topic, within_s=within_s)
+        self._position = len(self.client.frames)
         return frame
 
     def until(self, holds: Callable[["TopicState"], bool], *, within_s: float = WAIT_S) -> None:

@@ -155,6 +155,18 @@ def lose_the_stream() -> None:
     registry.redis_store(mailbox).call("DEL", stream_key(node), epoch_key(node))
 
 
+def test_deltas_stay_consecutive_around_a_heartbeat(web: Web, session: str) -> None:
+    with tab(web, session) as client:
+        table = TopicState(client, "transactions", filter="")
+        observe(first := Story().committed())
+        while not any(first.gid in str(frame) for frame in client.frames):
+            client.next("hb")
+        observe(second := Story().committed())
+        table.until(lambda t: second.gid in t.rows)
+
+        assert table.rows.keys() == {first.gid, second.gid}
+
+
 def test_a_lost_stream_starts_a_new_epoch_and_resyncs_sockets(web: Web, session: str) -> None:
     first = Story().committed()
     observe(first)

@@ -29,7 +29,7 @@ from coordination.transactions.core.branch_names import BranchName
 from coordination.transactions.core.deciding import CommitMember
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import importing, records, recovery
-from coordination.transactions.deciding.records import TABLE_LOCK, CommitDetails, Prepared
+from coordination.transactions.deciding.records import TABLE_LOCK, Prepared
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 
 logger = logging.getLogger(__name__)
@@ -214,7 +214,7 @@ def _committed_records(
     while True:
         (rows,) = sessions.query(using, _PAGE.format(after=after, limit=PAGE))
         yield {
-            key: CommitDetails.from_json(key, details).members
+            key: records.parse_details(using, key, details).members
             for key, outcome, details in rows
             if Outcome(outcome) is Outcome.COMMITTED
         }

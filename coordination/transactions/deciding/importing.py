@@ -128,9 +128,9 @@ class ImportRun:
     def _parse(self, using: str, listed: Mapping[str, ListedRecord]) -> Iterator[CommitDetails]:
         for gid, record in listed.items():
             try:
-                details = CommitDetails.from_json(gid, record.details)
-            except (KeyError, TypeError, ValueError):
-                self.doubts[gid] = f"the record of commit {gid} in database {using!r} is malformed"
+                details = records.parse_details(using, gid, record.details)
+            except Obstacle as obstacle:
+                self.doubts[gid] = str(obstacle)
             else:
                 yield replace(details, members=tuple(map(self._locate, details.members)))
 

@@ -125,7 +125,7 @@ def _search(sessions: Sessions, gid: str, aliases: Iterable[str]) -> _Traces:
                 traces.details = traces.details or recovery.details_of(branch)
             if sessions.query(using, _IS_READABLE)[0]:
                 for outcome, details in sessions.query(using, _RECORDS.format(gid=gid))[0]:
-                    traces.details = CommitDetails.from_json(gid, details)
+                    traces.details = records.parse_details(using, gid, details)
                     traces.is_committed |= outcome == Outcome.COMMITTED
         except Obstacle as obstacle:
             traces.obstacles.append(obstacle)

@@ -20,7 +20,6 @@ from coordination.transactions.core import deciding
 from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, CommitMember
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.deciding import records
-from coordination.transactions.deciding.records import CommitDetails
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 
 logger = logging.getLogger(__name__)
@@ -91,8 +90,10 @@ def _prune(using: str, page: list[tuple[str, ...]]) -> int:
     keys = []
     for key, outcome, details in page:
         parsed = parse_branch_gid(key)
-        if parsed is not None and node_of(parsed[0]) == conf.current().node:
-            commit = CommitDetails.from_json(parsed[0], details)
+        if parsed is None or node_of(parsed[0]) != conf.current().node:
+            continue
+        with suppress(Obstacle):  # the audit reports a malformed record
+            commit = records.parse_details(using, parsed[0], details)
             states = [listings.state(commit.gid, member) for member in commit.members[DECIDER_SEQ:]]
             if deciding.may_prune(Outcome(outcome), states):
                 keys.append(f"'{key}'")

@@ -139,6 +139,14 @@ def key_of(gid: str, seq: int) -> str:
     return f"cc:{gid}:{seq}"
 
 
+def parse_details(using: str, gid: str, text: str) -> CommitDetails:
+    """Return the details of a record in this database. Raises Obstacle if they are damaged."""
+    try:
+        return CommitDetails.from_json(gid, text)
+    except (KeyError, TypeError, ValueError) as error:
+        raise Obstacle(using, f"has a malformed record of commit {gid}") from error
+
+
 def alias_of(tag: str) -> str:
     """Return the alias behind a tag in a branch's name, or the tag if this process has none."""
     return next((each for each in connections.settings if branch_names.tag_of(each) == tag), tag)
@@ -183,7 +191,7 @@ def read(sessions: Sessions, gid: str, seq: int, member: CommitMember) -> Readin
     outcome, details = stored[0] if stored else ("", "")
     return Reading(
         outcome=Outcome(outcome) if outcome else None,
-        details=CommitDetails.from_json(gid, details) if details else None,
+        details=parse_details(member.alias, gid, details) if details else None,
         prepared_as=branches[0][0] if branches else None,
         is_named_database=identity == member.identity,
         has_standbys=has_standbys,

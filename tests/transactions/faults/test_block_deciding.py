@@ -128,6 +128,18 @@ def test_decision_is_not_pruned_while_a_branch_may_be_prepared(tmp_path, monkeyp
     assert pruning.prune_database("default") == 1
 
 
+def test_malformed_record_stops_neither_recovery_nor_pruning_of_others(tmp_path, monkeypatch):
+    checkout()
+    kill_at(DECIDED, checkout, tmp_path)
+    damaged = CommitRecord.objects.latest("at")
+    CommitRecord.objects.filter(pk=damaged.pk).update(details="[]")
+    expire_records(monkeypatch)
+
+    assert recovery.recover_database("bank_a", min_age_s=0) == 0
+    assert pruning.prune_database("default") == 1
+    assert CommitRecord.objects.get() == damaged
+
+
 def test_committing_process_prunes_expired_records(monkeypatch):
     checkout()
     expire_records(monkeypatch)

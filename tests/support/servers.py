@@ -19,6 +19,7 @@ import pytest
 
 from config.servers import Servers
 from config.servers.server_types import VARIABLES
+from tests.support.quick_logins import hash_password_once
 
 #: More than the cores of a small machine, because tests mostly wait for servers.
 _PROCESSES = 3
@@ -49,6 +50,8 @@ def pytest_load_initial_conftests(
         # Subprocesses inherit the servers' URLs.
         os.environ.update(servers.start("postgresql", "redis"))
     try:
+        if "postgresql" in servers.pids():
+            hash_password_once(os.environ["DATABASE_URL"])
         return (yield)
     except BaseException:
         servers.close()

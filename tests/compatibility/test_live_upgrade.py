@@ -228,6 +228,7 @@ def test_way_back_to_0_5_finishes_the_commits_of_killed_processes(site, tmp_path
     old.stop()
 
 
+@pytest.mark.soak
 def test_upgrade_from_0_4_and_the_way_back(site):
     old = site.install("0.4.0")
     new = Deployment(site)

@@ -90,6 +90,7 @@ def wait_for_visits(site, count):
     return max(held)
 
 
+@pytest.mark.alone  # the pools grow while statements are slow
 def test_connections_and_threads_are_bounded_from_the_start(site):
     assert wait_for_visits(site, 10) <= 16
     assert max(child.num_threads() for child in site.run.children()) < 2 * len(TENANTS)

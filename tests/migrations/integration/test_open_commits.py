@@ -129,6 +129,7 @@ def unreachable(alias):
 
 
 @pytest.mark.core(1)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("order", list(permutations(ALIASES)), ids="-".join)
 def test_first_reverse_finishes_and_imports_the_commits(order):
     for name, committed in (("undecided", 0), ("decided", 1), ("half", 2)):

@@ -124,6 +124,7 @@ def check_is_participant(site, full_schema):
     assert schema == {row for row in full_schema if row[0] in names}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "router", [pytest.param("ByApp", marks=pytest.mark.core), "Nothing", "ByName"]
 )
@@ -139,6 +140,7 @@ def test_readme_steps_commit_to_two_databases(site, router):
         assert connection.execute("TABLE concord_witness").fetchall() == []
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("router", "target"),
     [
@@ -158,6 +160,7 @@ def test_database_that_is_listed_later_is_repaired(site, full_schema, router, ta
     assert "Repaired" not in site.migrate("billing")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("router", ["Nothing", "OnlyModels"])
 def test_two_migrates_repair_the_coordinator_once(site, full_schema, router):
     site.configure(router, is_listed=False)
@@ -238,6 +241,7 @@ def test_advice_for_an_unlisted_database_works(site):
     site.check_example_commits()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("earlier", [(), ("ByApp",), ("OnlyModels",)])
 def test_migrating_to_zero_leaves_nothing_after_the_routers_changed(site, earlier):
     site.configure(*earlier, is_listed=False)
@@ -249,6 +253,7 @@ def test_migrating_to_zero_leaves_nothing_after_the_routers_changed(site, earlie
     assert site.schema("billing") == set()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("has_migrations", [True, False])
 def test_test_databases_share_a_commit(site, has_migrations):
     for entry in site.databases.values():

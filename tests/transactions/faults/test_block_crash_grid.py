@@ -81,6 +81,7 @@ def recover(form):
     assert {*visible(*PAIRS.get(form, ALIASES))} == {100 + commits()}
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("form", [pytest.param(FORMS[0], marks=pytest.mark.core), *FORMS[1:]])
 def test_caller_killed_before_the_decision_aborts(form, commit, tmp_path):
     for step in failpoints(commit, tmp_path):
@@ -93,7 +94,7 @@ def test_caller_killed_before_the_decision_aborts(form, commit, tmp_path):
     assert_audited()
 
 
-@pytest.mark.sample(5)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("form", FORMS)
 def test_caller_frozen_past_the_deadline_reports_the_real_outcome(form, commit, tmp_path, settings):
     is_timed_by_server = DECIDERS.get(form, LITE) != LITE

@@ -54,9 +54,6 @@ _CALLERS = f"""
 SELECT virtualtransaction FROM pg_locks JOIN pg_database d ON d.oid = database
 WHERE datname = current_database() AND locktype = 'advisory' AND mode = 'ShareLock'
     AND (classid::bigint << 32 | objid::bigint) = {TABLE_LOCK} AND pid IS NOT NULL"""  # noqa: S608
-_PREPARED = """
-SELECT gid, extract(epoch FROM clock_timestamp() - prepared) FROM pg_prepared_xacts
-WHERE database = current_database()"""
 _HAS_RECORD = "SELECT 1 FROM concord_commit WHERE branch_gid LIKE 'cc:{gid}:%'"
 _PAGE = """
 SELECT branch_gid, outcome, details FROM concord_commit WHERE branch_gid > '{after}'
@@ -158,8 +155,8 @@ def _finish_branches(sessions: Sessions, *, using: str, identity: str) -> None:
 def _prepared(sessions: Sessions, using: str) -> list[Prepared]:
     """Return the branches of every node, because they all use this table."""
     return [
-        Prepared(using=using, name=name, age_s=float(age_s))
-        for text, age_s in sessions.query(using, _PREPARED)[0]
+        Prepared(using=using, name=name, age_s=age_s)
+        for text, age_s in records.prepared_ages(sessions, using).items()
         if (name := branch_names.parse(text)) is not None
     ]
 

@@ -23,6 +23,11 @@ def writable_aliases() -> list[str]:
     return aliases
 
 
+def postgresql_aliases() -> list[str]:
+    """Return those of `writable_aliases` that are on PostgreSQL."""
+    return [using for using in writable_aliases() if connections[using].vendor == "postgresql"]
+
+
 def has_table(using: str, table: str) -> bool:
     """Return whether the database has the table. Only a positive result is cached."""
     cache_key = (using, str(connections[using].settings_dict["NAME"]), table)

@@ -7,15 +7,11 @@ from coordination.connections import sqlstates
 from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.django_db import database
 from coordination.connections.django_db.errors import DatabaseNotSupported
-from coordination.exceptions import (
-    NotSupportedByStore,
-)
+from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.server_advice import ENABLE_PREPARE
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.inspection import WriteStatus
-from coordination.transactions.core.types import (
-    ROW_REGISTER,
-)
+from coordination.transactions.core.types import ROW_REGISTER
 from coordination.transactions.participants.branch_plan import BARRIER_VENDORS
 
 _SEQUENTIAL_HINT = (

@@ -11,9 +11,9 @@ from functools import partial
 from django.db import connections
 
 from coordination import conf
-from coordination.connections.django_db import database, slow_waits, testcase
+from coordination.connections.django_db import database, slow_waits
 from coordination.connections.django_db.database import StatementError
-from coordination.connections.django_db.introspection import writable_aliases
+from coordination.connections.django_db.introspection import postgresql_aliases
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.kernel import durations
 from coordination.kernel.suggestions import unknown_message
@@ -94,9 +94,9 @@ def _unapplied(gids: list[str] | None, using: tuple[str, ...]) -> list[str]:
         found = [row[0] for row in database.rows(coordinator, UNAPPLIED, params)]
     except StatementError as error:
         raise as_store_unavailable(coordinator, "list unapplied transactions", error) from error
-    candidates = [alias for alias in writable_aliases() if database.is_postgresql(alias)]
+    candidates = postgresql_aliases()
     for alias in candidates if len(candidates) > 1 else ():
-        if (not using or alias in using) and not testcase.forbids(connections[alias]):
+        if not using or alias in using:
             found += _apply_blocks(alias, gids)
     return list(dict.fromkeys(found))
 

@@ -16,8 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from coordination import conf
-from coordination.connections.django_db import database
-from coordination.connections.django_db.introspection import writable_aliases
+from coordination.connections.django_db.introspection import postgresql_aliases
 from coordination.failpoints import hit
 from coordination.kernel.transaction_ids import is_gid
 from coordination.transactions.core import importing as rules
@@ -52,7 +51,7 @@ def import_commit(gid: str) -> bool:
 
 def aliases() -> list[str]:
     """Return the databases that may have records to import, without connecting."""
-    found = list(filter(database.is_postgresql, writable_aliases()))
+    found = postgresql_aliases()
     return found if len(found) > 1 and conf.current().transactions.using in found else []
 
 

@@ -12,8 +12,8 @@ from django.db import connections
 
 from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS
-from coordination.connections.django_db import atomic_blocks, database
-from coordination.connections.django_db.introspection import writable_aliases
+from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db.introspection import postgresql_aliases
 from coordination.exceptions import StoreUnavailable
 from coordination.kernel.transaction_ids import is_gid, node_of
 from coordination.runtime import clock
@@ -73,7 +73,7 @@ def find(gid: str) -> LiveCommit | None:
 def read(gid: str) -> LiveCommit | None:
     """Search every database for a commit, without the coordinator. Raises as `find` does."""
     with Sessions() as sessions:
-        traces = _search(sessions, gid, _aliases())
+        traces = _search(sessions, gid, postgresql_aliases())
         # A commit leaves a trace in at least two databases.
         if traces.details is None and len(traces.obstacles) > 1:
             problems = "; ".join(map(str, traces.obstacles))
@@ -90,7 +90,7 @@ def unfinished(aliases: Iterable[str] | None = None) -> list[LiveCommit]:
     """Return the commits with a prepared branch in these databases, or in any, oldest first."""
     places: dict[str, set[str]] = {}
     with Sessions() as sessions:
-        for using in _aliases() if aliases is None else aliases:
+        for using in postgresql_aliases() if aliases is None else aliases:
             with suppress(Obstacle):
                 for branch in records.prepared(sessions, using):
                     members = map(records.alias_of, branch.name.tags)
@@ -98,10 +98,6 @@ def unfinished(aliases: Iterable[str] | None = None) -> list[LiveCommit]:
         found = [_read(sessions, _search(sessions, gid, sorted(places[gid]))) for gid in places]
     commits = [commit for commit in found if commit and commit.prepared]
     return sorted(commits, key=lambda commit: -commit.age_ms)
-
-
-def _aliases() -> list[str]:
-    return list(filter(database.is_postgresql, writable_aliases()))
 
 
 def _import(gid: str) -> bool:

@@ -167,14 +167,19 @@ def insert_sql(gid: str, seq: int, details_literal: str) -> str:
     return f"{_INSERT} VALUES ({values})"
 
 
+def prepared_ages(sessions: Sessions, using: str, *, prefix: str = "") -> dict[str, float]:
+    """Return the age in seconds of each prepared transaction by its name, oldest first."""
+    (rows,) = sessions.query(using, _PREPARED.format(prefix=prefix))
+    return {name: float(age_s) for name, age_s in rows}
+
+
 def prepared(sessions: Sessions, using: str, gid: str | None = None) -> list[Prepared]:
     """Return this node's prepared branches, or those of one commit, oldest first."""
     node = conf.current().node
     prefix = branch_names.PREFIX + (f"{node}-" if gid is None else f"{gid}:")
-    (rows,) = sessions.query(using, _PREPARED.format(prefix=prefix))
     return [
-        Prepared(using=using, name=name, age_s=float(age_s))
-        for text, age_s in rows
+        Prepared(using=using, name=name, age_s=age_s)
+        for text, age_s in prepared_ages(sessions, using, prefix=prefix).items()
         if (name := branch_names.parse(text)) is not None and node_of(name.gid) == node
     ]
 

@@ -15,7 +15,7 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
-from coordination.connections.django_db.introspection import writable_aliases
+from coordination.connections.django_db.introspection import postgresql_aliases
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings.values import DATABASE
 from coordination.kernel.transaction_ids import (
@@ -102,7 +102,7 @@ def sweep(*, min_age_s: float = MIN_AGE_S) -> int:
 
 def aliases() -> list[str]:
     """Return the database aliases in which this node's branches may be prepared."""
-    return sorted({*_declared_aliases(), *filter(database.is_postgresql, writable_aliases())})
+    return sorted({*_declared_aliases(), *postgresql_aliases()})
 
 
 def all_prepared() -> list[PreparedBranch]:

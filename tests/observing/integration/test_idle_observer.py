@@ -137,7 +137,7 @@ def holding():
 @pytest.mark.slow
 def test_resting_loops_send_no_sql_and_their_evidence_stays_fresh(own_redis, monkeypatch):
     # With a third database, blocks could commit where the poller cannot see it.
-    monkeypatch.setattr(importing, "writable_aliases", lambda: ["default", "bank_a"])
+    monkeypatch.setattr(importing, "postgresql_aliases", lambda: ["default", "bank_a"])
     running = resting_after("redis")
     ((began,),) = run_sql("SELECT now()")
     settle(running)

@@ -215,7 +215,7 @@ class BackgroundThread:
 
     def join(self, seconds: float) -> None:
         """Wait up to `seconds` for the thread to end, unless the caller is that thread."""
-        thread = self.current
+        thread = self.current or self._last_idle
         if thread is not None and thread is not threading.current_thread():
             thread.join(max(0.0, seconds))
 
@@ -237,6 +237,7 @@ class BackgroundThread:
         self.mutex = reentrant_mutex()
         self.changed = threading.Condition(self.mutex)
         self.current: threading.Thread | None = None
+        self._last_idle: threading.Thread | None = None
 
     def _pause(self) -> None:
         with self.mutex:
@@ -294,6 +295,7 @@ class BackgroundThread:
     def _end_if_idle(self, thread: threading.Thread) -> None:
         with self.mutex:
             if self.current is thread:
+                self._last_idle = thread  # for `join()`, because it may yet find more work
                 # `start()` reads `current` without the mutex. In this order, either it finds no
                 # thread, or this thread finds its caller's work.
                 self.current = None

@@ -234,3 +234,24 @@ def test_only_a_running_thread_keeps_its_owner_alive():
     assert owner() is not None
     finish.set()
     until(lambda: owner() is None)
+
+
+def test_join_waits_for_a_thread_that_is_looking_for_more_work():
+    is_looking = threading.Event()
+    has_joined = threading.Event()
+
+    class SlowToLook(JobRunner):
+        def has_work(self):
+            is_looking.set()
+            has_joined.wait(0.1)
+            return False
+
+    runner = SlowToLook()
+    runner.submit(nothing)
+    assert is_looking.wait(DEADLINE_S)
+
+    runner.thread.join(DEADLINE_S)
+    live = runner.live_threads()
+    has_joined.set()
+
+    assert live == []

@@ -60,6 +60,11 @@ def violated_constraint(error: BaseException) -> str | None:
 class BranchBusy(Exception):
     """Another attempt is already running this branch, so the current attempt has nothing to do."""
 
+    @classmethod
+    def of(cls, branch_gid: str) -> "BranchBusy":
+        """Return the error for this branch."""
+        return cls(f"another attempt is still running branch {branch_gid}")
+
 
 class AttemptMayBeRunning(BranchBusy):
     """An attempt at an external step has a lease, but no lock. Check again after `retry_ms`."""

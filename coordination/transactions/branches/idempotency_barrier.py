@@ -250,7 +250,7 @@ def lock_branch(
         except DatabaseError as error:
             if classify(error) is not ErrorKind.CONFLICT:
                 raise
-            raise BranchBusy(gid) from error
+            raise BranchBusy.of(gid) from error
     if connections[using].vendor != "postgresql":
         is_new = reserves and BarrierRows(using, gid).insert(TRY, TRY)
         return BarrierRows(using, gid, is_new=is_new)
@@ -274,7 +274,7 @@ def lock_branch(
         # No timeout ends an attempt whose client vanished in the middle of that round trip.
         for sql in lost_sessions.end_if_due(using):
             execute(using, sql.replace("%", "%%"))
-        raise BranchBusy(gid)
+        raise BranchBusy.of(gid)
     return BarrierRows(
         using, gid, serializable=row[1], saved_state=row[2 : 2 + session_state.COUNT], is_new=is_new
     )

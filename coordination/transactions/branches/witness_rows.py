@@ -101,6 +101,6 @@ def write_tombstone(using: str, branch_gid: str) -> str:
         # why the branch aborted.
         replies = database.run(using, *statements)
     if not replies[1].rows:
-        raise BranchBusy(branch_gid)
+        raise BranchBusy.of(branch_gid)
     kind: str = replies[1].rows[0][0]
     return kind

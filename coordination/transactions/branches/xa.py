@@ -219,7 +219,7 @@ def read_finish_reply(work: BranchWork, outcome: Outcome, request: StatementBatc
         request.replies()
     except StatementError as error:
         if error.sqlstate == sqlstates.NOT_IN_PREREQUISITE_STATE:
-            raise BranchBusy(gid) from error
+            raise BranchBusy.of(gid) from error
         if error.sqlstate != sqlstates.UNDEFINED_OBJECT:
             raise InDoubt(str(error)) from error
         return _result_from_witness(work, gid, outcome)

@@ -285,7 +285,7 @@ class XaAttempt:
         try:
             prior_state = self._read_enter_reply(self._enter_request)
             if prior_state == BUSY:
-                self.error = BranchBusy(self.branch_gid)
+                self.error = BranchBusy.of(self.branch_gid)
             elif prior_state is not None:
                 self.prior_state = prior_state
             else:

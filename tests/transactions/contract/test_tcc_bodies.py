@@ -119,7 +119,7 @@ def test_a_reserve_that_is_delivered_twice_votes_once(place: TCC) -> None:
         return place.prepare(work)
 
     def deliver() -> None:
-        with ThreadPoolExecutor(1) as others, pytest.raises(BranchBusy):
+        with ThreadPoolExecutor(1) as others, pytest.raises(BranchBusy, match="still running"):
             others.submit(disconnected, again).result()
 
     place.meanwhile = deliver

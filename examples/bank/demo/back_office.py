@@ -15,6 +15,8 @@ BETWEEN_INVOICES_S = 5.0
 REMIND_AFTER = timedelta(minutes=15)
 INVOICES_PER_PAYMENT = 4
 INVOICES_PER_CREDIT_CHECK = 24
+INVOICES_PER_BUSY_BUREAU = 4 * INVOICES_PER_CREDIT_CHECK
+"""Health would report a task that fails in most of its attempts."""
 CONTRACTS = 2
 """Each becomes a dead letter. They are too few to count as a problem."""
 
@@ -41,6 +43,6 @@ def _handle_invoice(number: int) -> None:
     if number % INVOICES_PER_PAYMENT == 0:
         cancel(reminder.id)
     if number % INVOICES_PER_CREDIT_CHECK == 0:
-        tasks.fetch_credit_score.enqueue(email)
+        tasks.fetch_credit_score.enqueue(email, is_busy=number % INVOICES_PER_BUSY_BUREAU == 0)
     if number < CONTRACTS:
         tasks.print_contract.enqueue(email)

@@ -37,9 +37,11 @@ def print_contract(context: "TaskContext[..., Any]", email: str) -> str:
 
 
 @task(queue_name="partners", takes_context=True)
-def fetch_credit_score(context: "TaskContext[..., Any]", email: str) -> int:
-    """Fail twice, and succeed on the third attempt."""
-    if context.attempt < 3:
+def fetch_credit_score(
+    context: "TaskContext[..., Any]", email: str, *, is_busy: bool = True
+) -> int:
+    """Pretend to ask a credit bureau. If that is busy, succeed only on the third attempt."""
+    if is_busy and context.attempt < 3:
         raise StagedError("The credit bureau is busy. The task will be retried.")
     return 600 + len(email)
 

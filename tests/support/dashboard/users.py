@@ -35,7 +35,7 @@ AND backend_type = 'client backend' AND pid <> pg_backend_pid()
 AND NOT starts_with(query, '{MARKER}')
 AND NOT (state = 'idle' AND state_change < %s)
 AND NOT (state = 'idle' AND query ~ 'concord_audit_head|concord_queue\\M|concord_failure')
-AND NOT (state = 'idle' AND query ~ 'max_connections')"""
+AND NOT (state = 'idle' AND query ~ 'max_connections|concord_commit_count')"""
 
 
 @dataclass

@@ -39,6 +39,7 @@ from coordination.transactions.block.messages import BlockMessages
 from coordination.transactions.block.refusals import Written
 from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX, MustRollBack
 from coordination.transactions.core.block_states import JOINED
+from coordination.transactions.core.commit_kinds import CommitKind, choose_commit
 from coordination.transactions.core.types import ROW_REGISTER, Outcome
 
 logger = logging.getLogger(__name__)
@@ -105,32 +106,32 @@ class BlockEnding:
         announced = self._announcement(created) if len(used) > 1 and not has_branches else None
         self.is_shared = len(used) > 1 or has_branches  # in case a deferred constraint fails
         written = _find_written(used, announced, has_branches=has_branches)
-        is_alone = len(written) <= 1 and not has_branches
-        self.is_shared = not is_alone
-        if not is_alone:
+        kind = choose_commit(
+            written=len(written),
+            has_branches=has_branches,
+            needs_sequence=len(written) > 1 and _needs_sequence(written),
+            can_record=announced is not None and all(each.identity for each in written.values()),
+        )
+        self.is_shared = kind.is_shared
+        if kind is not CommitKind.PLAIN:
             self._messages.gather(written)
         for member in written:
             transaction_events.announce_commit(member.connection)
         self._detach()
-        if is_alone:
-            self._commit_alone(next(iter(written), self._members[0]))
-        elif not has_branches and _commits_in_sequence(written):
-            self.is_shared = False
-            _commit_in_sequence(list(written))
-            self.is_committed = True
-            self._leave(self._members[0])
-        elif announced is not None and all(status.identity for status in written.values()):
-            block = enlistments()
-            refusals.require_shareable(block.name, written)
-            has_readers = len(used) > len(written)
-            block.decided = DecidedCommit(
-                announced.gid, block.name, has_readers=has_readers, started=self._started
-            )
-            self._decided = block.decided
-            self._commit_shared(block.decided, self._in_listed_order(written))
-        else:
-            self._shared = enlistments().transaction()
-            self._commit_shared(self._shared, written)
+        match kind:
+            case CommitKind.PLAIN:
+                self._commit_alone(next(iter(written), self._members[0]))
+            case CommitKind.SEQUENTIAL:
+                _commit_in_sequence(list(written))
+                self.is_committed = True
+                self._leave(self._members[0])
+            case CommitKind.DECIDED:
+                assert announced is not None
+                has_readers = len(used) > len(written)
+                self._commit_decided(enlistments(), announced, written, has_readers=has_readers)
+            case CommitKind.COORDINATED:
+                self._shared = enlistments().transaction()
+                self._commit_shared(self._shared, written)
         self._require_readers_committed()
 
     def close(self, error: BaseException | None) -> None:
@@ -192,6 +193,16 @@ class BlockEnding:
                 f"database {written.alias!r} did not confirm the commit: {error}",
                 store=written.alias,
             ) from error.__cause__
+
+    def _commit_decided(
+        self, block: Enlistments, announced: Announcement, written: Written, *, has_readers: bool
+    ) -> None:
+        refusals.require_shareable(block.name, written)
+        self._decided = DecidedCommit(
+            announced.gid, block.name, has_readers=has_readers, started=self._started
+        )
+        block.decided = self._decided
+        self._commit_shared(self._decided, self._in_listed_order(written))
 
     def _commit_shared(
         self, transaction: BlockTransaction | DecidedCommit, written: Written
@@ -405,7 +416,7 @@ def _stop_inspections(members: Sequence[BlockDatabase]) -> None:
         member.inspector.stop()
 
 
-def _commits_in_sequence(written: dict[BlockDatabase, WriteStatus]) -> bool:
+def _needs_sequence(written: dict[BlockDatabase, WriteStatus]) -> bool:
     return conf.current().unsafe_sequential_commit and not refusals.can_share_commit(written)
 
 

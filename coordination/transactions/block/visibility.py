@@ -7,6 +7,7 @@ block waits a moment for the prepared ones, and longer only for those that it ma
 
 import sqlite3
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any
 
 import django.db
@@ -66,6 +67,14 @@ UNION ALL SELECT FROM concord_barrier WHERE branch_gid LIKE '{key}' AND op = 'co
 _SQLITE_BARRIERS = "SELECT 1 FROM concord_barrier WHERE branch_gid GLOB ? AND op = 'confirm'"
 
 
+class Seen(Enum):
+    """Whether a block has seen another block's commit."""
+
+    YES = auto()
+    NO = auto()
+    MAYBE = auto()
+
+
 @dataclass(slots=True, eq=False)
 class _OtherBranch:
     """Another transaction's prepared branch."""
@@ -74,8 +83,7 @@ class _OtherBranch:
     gid: str
     is_coordinated: bool
     has_readers: bool
-    was_seen: bool | None = None
-    """Whether another database of this block shows the commit. None if they cannot tell."""
+    seen: Seen = Seen.MAYBE
 
 
 class Visibility:
@@ -133,22 +141,23 @@ class Visibility:
         branches = [branch for branch in branches if branch.is_coordinated]
         branches += waiter.wait(young, since="prepared", ms=MOMENT_MS)
         for branch in branches:
-            branch.was_seen = self._was_seen(branch, besides=member)
+            branch.seen = self._seen(branch, besides=member)
             if not branch.is_coordinated:
                 healing.of(member.alias).request(every_s=waiting_statements.CHECK_EVERY_S)
-        self._wait_for_recovery(waiter, [each for each in branches if each.was_seen is not False])
+        awaited = [branch for branch in branches if branch.seen in (Seen.YES, Seen.MAYBE)]
+        self._wait_for_recovery(waiter, awaited)
 
-    def _was_seen(self, branch: _OtherBranch, *, besides: BlockDatabase) -> bool | None:
+    def _seen(self, branch: _OtherBranch, *, besides: BlockDatabase) -> Seen:
         # A lock in a database that the other block only read leaves no record there.
-        answer = None if branch.has_readers else False
+        seen = Seen.MAYBE if branch.has_readers else Seen.NO
         for member, may_query in self._may_query.items():
             if member is not besides and member.has_joined:
                 shows = None if may_query is False else _shows(member.connection, branch)
                 if shows:
-                    return True
+                    return Seen.YES
                 if shows is None:
-                    answer = None
-        return answer
+                    seen = Seen.MAYBE
+        return seen
 
     def _wait_for_recovery(self, waiter: "_Waiter", branches: list[_OtherBranch]) -> None:
         connection = waiter.connection
@@ -166,12 +175,12 @@ class Visibility:
             waited_s = clock.monotonic() - started
             for branch in branches:
                 is_stuck = branch.name in check.stuck and check.started_at >= started
-                if waited_s >= limit_s or (branch.was_seen and is_stuck):
+                if waited_s >= limit_s or (branch.seen is Seen.YES and is_stuck):
                     progress = check.progress.get(branch.name)
                     obstacle = None if progress is None else progress.obstacle
                     obstacle = obstacle or Obstacle(connection.alias, "has not applied it in time")
                     raise waiting_statements.stuck_error(connection.alias, branch.gid, obstacle)
-            can_help = any(each.was_seen and not each.is_coordinated for each in branches)
+            can_help = any(each.seen is Seen.YES and not each.is_coordinated for each in branches)
             if can_help and waiting_statements.must_use_own_sessions(
                 healer, connection.connection, waited_s
             ):
@@ -186,7 +195,7 @@ def _must_wait(branch: _OtherBranch, healer: healing.Healer, started: float) -> 
     progress = check.progress.get(branch.name)
     if progress is not None and progress.is_undecided and check.started_at >= started:
         return False
-    if branch.was_seen:
+    if branch.seen is Seen.YES:
         return True
     if progress is not None and progress.obstacle is not None:
         return False

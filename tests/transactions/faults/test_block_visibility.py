@@ -113,6 +113,7 @@ def test_fetching_from_a_cursor_counts_as_a_turn(monkeypatch):
     assert seen == [101, 101]
 
 
+@pytest.mark.core
 def test_advisory_lock_in_a_database_that_is_not_written_guards_after_a_crash(tmp_path):
     @atomic
     def guarded(work):

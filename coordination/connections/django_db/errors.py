@@ -3,6 +3,7 @@
 import psycopg
 from django.db import DatabaseError, InterfaceError, NotSupportedError, OperationalError
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.transaction import TransactionManagementError
 
 from coordination.connections import sqlstates
 from coordination.connections.database_errors import StatementError as StatementError  # noqa: PLC0414
@@ -26,6 +27,10 @@ class DatabaseUnavailable(StoreUnavailable, OperationalError):
     """An ORM query lost its connection, and was not applied. The cause is psycopg's error."""
 
 
+class TransactionLost(DatabaseUnavailable, TransactionManagementError):
+    """A block went on after it had lost a session. Django's own error for that is the second."""
+
+
 class DatabaseOutcomeUnknown(OutcomeUnknown, OperationalError):
     """An ORM query lost its connection, and may have been applied. The cause is psycopg's error."""
 
@@ -46,6 +51,7 @@ _DATABASE_ERRORS: dict[type[CoordinationError], type[CoordinationError]] = {
 }
 for _base, _subclass in _DATABASE_ERRORS.items():
     _subclass.code = _base.code
+TransactionLost.code = StoreUnavailable.code
 
 DeadlockDetected = psycopg.errors.DeadlockDetected
 """PostgreSQL's own error, which retry decorators recognize by its SQLSTATE."""

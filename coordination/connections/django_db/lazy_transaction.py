@@ -11,12 +11,17 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+import django.db
 from django.db.transaction import TransactionManagementError
 from psycopg.pq import TransactionStatus
 
 from coordination.connections import psycopg_patches
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.connection_state import Proceed
+from coordination.connections.django_db.pending_query import PendingQuery
+from coordination.runtime import clock
+
+END_HOLD_S = 2.0
 
 
 class LazyTransaction:
@@ -40,12 +45,16 @@ class LazyTransaction:
         self._on_failure = on_failure
         self._pid = os.getpid()
         self._guarded_session: Any = None
+        self._held_session: Any = None
+        """A session that keeps a pooler's server connection. Django does not see it meanwhile."""
         self._is_waiting = False
         self._unsent_savepoints: list[str] = []
         self._unlogged_savepoints: set[str] = set()
         self.is_nested = is_nested
         self.is_use_expected = False
         """Whether merely reading `connection.connection` connects."""
+        self.has_empty_transaction = False
+        """Whether `on_begin` finds a transaction that has begun, but has had no statement."""
         self.logs_transaction = True
         """Whether BEGIN and COMMIT count as the project's queries."""
         self.logs_savepoints = True
@@ -88,13 +97,57 @@ class LazyTransaction:
             self._set_waiting(is_waiting=False)
             self._on_begin()
             return
+        is_held = self._renew_held_transaction()
         with self.paused():
-            self._send()
+            self._send(has_begun=is_held)
         self._set_waiting(is_waiting=False)
+
+    def connect_early(self, connect: Callable[[], None]) -> None:
+        """Run `connect`, which may open the session, but go on postponing the transaction."""
+        if self.is_waiting() and not self.is_nested and self._held_session is None:
+            is_use_expected = self.is_use_expected
+            try:
+                with self.paused():
+                    connect()
+            finally:
+                self.is_use_expected = is_use_expected
+            self._hold_or_guard()
+
+    def _hold_or_guard(self) -> None:
+        session = patches.session_of(self._connection)
+        if session is not None and session.pgconn.transaction_status == TransactionStatus.INTRANS:
+            # A statement that bypasses Django would go unnoticed in this transaction.
+            self._held_session = session
+            patches.hide_session(self._connection)
+        else:
+            self.guard_session()
+
+    def _renew_held_transaction(self) -> bool:
+        """Replace the held transaction, if any, with the real one. Return whether that worked."""
+        session = self._held_session
+        return session is not None and self._end_hold(
+            f"COMMIT; {psycopg_patches.begin_command(session)}"
+        )
+
+    def _end_hold(self, sql: str = "COMMIT") -> bool:
+        session = self._held_session
+        if session is None:
+            return False
+        self._held_session = None
+        connection = self._connection
+        connection.connection = session
+        try:
+            PendingQuery(connection, sql.encode()).results(until=clock.monotonic() + END_HOLD_S)
+        except django.db.Error:  # no work is lost, and the first use connects again
+            with self.paused():
+                connection.close()
+            return False
+        return True
 
     def stop(self) -> None:
         """Stop postponing, and discard what was postponed."""
         if self._state.lazy is self:
+            self._end_hold()
             self._state.lazy = None
             self._set_waiting(is_waiting=False)
             self._release_session()
@@ -103,6 +156,7 @@ class LazyTransaction:
     def paused(self) -> Iterator[None]:
         """Show the connection as it really is: outside the postponed blocks."""
         connection = self._connection
+        self._end_hold()
         self.is_use_expected = False  # or reading would repeat a failed attempt to connect
         self._set_waiting(is_waiting=False)
         self._release_session()
@@ -115,15 +169,25 @@ class LazyTransaction:
             patches.restore_atomic_state(connection, state)
             self._set_waiting(is_waiting=True)
 
-    def _send(self) -> None:
+    def _send(self, *, has_begun: bool) -> None:
         connection = self._connection
-        if not self.is_nested:
+        if has_begun:
+            psycopg_patches.switch_autocommit(connection.connection, is_on=False)
+            connection.autocommit = False
+            connection.health_check_done = True
+            if self.logs_transaction:
+                patches.log_statement(connection, "BEGIN")
+        elif not self.is_nested:
             begin = partial(
                 connection.set_autocommit, force_begin_transaction_with_broken_autocommit=True
             )
             self._run(begin, False, is_logged=self.logs_transaction)
         try:
-            self._on_begin()  # before the savepoints, so that no rollback undoes its statements
+            self.has_empty_transaction = has_begun
+            try:
+                self._on_begin()  # before the savepoints, so that no rollback undoes its statements
+            finally:
+                self.has_empty_transaction = False
             for sid in self._unsent_savepoints:
                 connection._savepoint(sid)
         except BaseException:

@@ -389,6 +389,12 @@ def connect_on_session_access(connection: Any) -> None:
         vars(connection).pop("connection", None)
 
 
+def hide_session(connection: Any) -> None:
+    """Make a connection look unopened, until the caller assigns its session to it again."""
+    connection.connection = None
+    connect_on_session_access(connection)
+
+
 def restore_session_attribute(connection: Any) -> None:
     """Undo `connect_on_session_access`, if it is in effect."""
     vars(connection).setdefault("connection", None)

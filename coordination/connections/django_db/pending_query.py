@@ -36,6 +36,8 @@ class PendingQuery:
         self._raw: psycopg.Connection[Any] = connection.connection
         self._results: list[PGresult] = []
         with connection.wrap_database_errors:
+            if self._raw is None:
+                raise psycopg.OperationalError("the connection is closed")
             self._raw.pgconn.send_query(sql)
 
     def poll(self) -> None:

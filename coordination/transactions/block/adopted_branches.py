@@ -18,6 +18,7 @@ from coordination.transactions.branches.xa_attempt import (
     cause_of,
     describe_error,
 )
+from coordination.transactions.core.branch_names import BLOCK_MARK, MESSAGES_MARK
 from coordination.transactions.core.types import BranchBallot, BranchWork, Vote
 from coordination.transactions.errors import violated_constraint
 from coordination.transactions.participants.registry import lookup
@@ -26,9 +27,9 @@ from coordination.transactions.participants.registry import lookup
 _LOCK_BRANCH = f"""
 SELECT set_config('lock_timeout', %s, true),
     set_config('idle_in_transaction_session_timeout', %s, true), {lost_sessions.MARK_TRANSACTION},
-    set_config('concord.branch', %s, true), pg_advisory_xact_lock(hashtextextended(%s, 0))"""
-# A prepared transaction keeps this lock, which `recovery.orphans` sees without the coordinator.
-_MARK_MESSAGES = ", pg_advisory_xact_lock(hashtextextended(%s, 1))"
+    set_config('concord.branch', %s, true), pg_advisory_xact_lock(hashtextextended(%s, 0)),
+    pg_advisory_xact_lock(hashtextextended(%s, {BLOCK_MARK}))"""
+_MARK_MESSAGES = f", pg_advisory_xact_lock(hashtextextended(%s, {MESSAGES_MARK}))"
 
 
 class AdoptedAttempt(XaAttempt):
@@ -54,7 +55,7 @@ class AdoptedAttempt(XaAttempt):
 
     def _before_seal(self) -> Sequence[Statement]:
         self._member.may_be_durable = True
-        params = (*self._timeouts(), self._attempt_id, self.branch_gid)
+        params = (*self._timeouts(), self._attempt_id, self.branch_gid, self.branch_gid)
         if self._member.has_messages:
             return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, (*params, self.branch_gid))]
         return [Statement(_LOCK_BRANCH, params)]

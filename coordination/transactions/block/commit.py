@@ -27,7 +27,7 @@ from coordination.kernel import names
 from coordination.kernel.names import Name
 from coordination.routers import migrate_advice
 from coordination.runtime import clock, deadlines
-from coordination.transactions.block import adopted_branches, in_place, refusals
+from coordination.transactions.block import adopted_branches, commit_order, in_place, refusals
 from coordination.transactions.block.adopted_branches import AdoptedAttempt
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.messages import BlockMessages
@@ -214,7 +214,7 @@ class BlockTransaction:
                 member.suspend()
         new = self._driver.plan(prepares_all=bool(forms))
         branches = list(new.branches)
-        for member in sorted(forms, key=lambda m: (forms[m] is not Form.PREPARE, m.has_messages)):
+        for member in sorted(forms, key=partial(_turn_of, forms)):
             form = forms[member]
             pid = self._written[member].session_pid
             earlier = branches if form is Form.PIVOT else new.branches
@@ -228,7 +228,7 @@ class BlockTransaction:
                 inline=True,
                 args={} if pid is None else {SESSION_ARGUMENT: pid},
                 after=tuple(before.seq for before in earlier),
-                has_messages=member.has_messages and form is Form.PREPARE,
+                commits_late=form is Form.PREPARE and (member.has_messages or member.stage > 0),
             )
             branches.append(branch)
         protocol = Protocol.LAST_RESOURCE if Form.PIVOT in forms.values() else new.protocol
@@ -251,10 +251,17 @@ class BlockTransaction:
             can_decide = member.alias == store().using and status.is_read_committed
             if member in unprepared:
                 forms[member] = Form.LAST if can_decide else Form.PIVOT
-            elif can_decide and has_row_register and not unprepared and not member.has_messages:
-                # Its messages would be visible before the rows of the other databases.
+            elif can_decide and has_row_register and not unprepared and self._may_go_first(member):
                 forms[member] = Form.LAST
         return forms
+
+    def _may_go_first(self, member: BlockDatabase) -> bool:
+        """Return whether the database may commit before the others, as it does by deciding."""
+        if member.has_messages:
+            return False
+        has_earlier = any(other.stage < member.stage for other in self._written)
+        has_earlier |= member.stage > 0 and self._draft.has_participants
+        return not has_earlier or commit_order.is_reluctant(member)
 
     # Committing
 
@@ -379,6 +386,10 @@ class BlockTransaction:
 
     def _aged(self, work: BranchWork) -> BranchWork:
         return work.after_ms(int((clock.monotonic() - self._started) * 1000))
+
+
+def _turn_of(forms: Mapping[BlockDatabase, Form], member: BlockDatabase) -> tuple[bool, bool, int]:
+    return forms[member] is not Form.PREPARE, member.has_messages, member.stage
 
 
 class _BlockRules(EnlistmentRules):

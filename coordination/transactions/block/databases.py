@@ -13,6 +13,7 @@ from coordination.connections.database_errors import ErrorKind, classify, sqlsta
 from coordination.connections.django_db import (
     atomic_blocks,
     database,
+    early_connections,
     patches,
     testcase,
     transaction_events,
@@ -22,12 +23,13 @@ from coordination.connections.django_db.deadlines import (
     statement_deadline,
 )
 from coordination.connections.django_db.lazy_transaction import LazyTransaction
-from coordination.connections.django_db.lifecycle import expire_if_read_only
+from coordination.connections.django_db.lifecycle import expire_if_read_only, is_pooled
 from coordination.connections.django_db.transaction_events import CommitGroup, CommitHook
 from coordination.connections.shared_connections import borrowed_sessions
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
 from coordination.transactions.block.inspection import Inspector
+from coordination.transactions.branches.cross_database_guard import sql_text
 from coordination.transactions.branches.xa_attempt import MustRollBack
 from coordination.transactions.core.block_states import (
     ENDED,
@@ -74,6 +76,10 @@ class BlockDatabase:
         """The deepest open level in which the text of a statement showed a write."""
         self.has_messages = False
         """Whether the block's messages and tasks are here. Known only when the block ends."""
+        self.is_named = False
+        """Whether a level of the block has named the database."""
+        self.stage = 0
+        """Its place in Django's order of commits: the count of exits up to its own last one."""
         self.may_be_durable = False
         """Whether PREPARE or COMMIT may have been sent."""
         self.refusal: Exception | None = None
@@ -150,12 +156,31 @@ class BlockDatabase:
 
     def expect_use(self) -> None:
         """Prepare a database that a level names, and that Django would therefore connect to."""
+        self.is_named = True
         if self._lazy is None:
             return
         if not self.is_listed or self.is_in_test_case or self.connection.vendor == "sqlite":
             self._lazy.begin()  # SQLite's BEGIN IMMEDIATE also serves as a lock
         else:
             self._lazy.is_use_expected = True
+            self.take_pooled_connection()
+
+    def take_pooled_connection(self) -> None:
+        """Take a connection from Django's pool now, so that pools are taken in Django's order."""
+        connection = self.connection
+        if patches.session_of(connection) is None and is_pooled(connection):
+            attempt = partial(early_connections.connect, connection)
+            self.connect_early(partial(early_connections.take, connection, attempt))
+
+    def connect_early(self, connect: Callable[[], None]) -> None:
+        """Run `connect` if the database has not joined the block. It does not join by that."""
+        if self._lazy is not None and self.connection.vendor == "postgresql":
+            self._lazy.connect_early(connect)
+
+    @property
+    def has_empty_transaction(self) -> bool:
+        """Return whether the database is joining with a transaction that has had no statement."""
+        return self._lazy is not None and self._lazy.has_empty_transaction
 
     def _postpone(self) -> None:
         self._lazy = LazyTransaction(
@@ -192,9 +217,11 @@ class BlockDatabase:
         if self._block is not None:
             self._block.on_statement(self, sql)
         if not isinstance(sql, str):
+            if sql is not None and self.connection.vendor == "postgresql":
+                self.inspector.watch(sql_text(sql))
             return
         if self.connection.vendor == "postgresql":
-            self.inspector.watch_role(sql)
+            self.inspector.watch(sql)
             writes = sql.startswith(("INSERT", "UPDATE", "DELETE"))  # only a hint here
         else:
             writes = self.written_depth < self.depth and sql_write_detection.writes(sql)
@@ -209,6 +236,11 @@ class BlockDatabase:
         if not is_lost and sqlstate_of(error) != sqlstates.IN_FAILED_TRANSACTION:
             self._error = error
         self._older_rollback_error = self.connection.rollback_exc
+
+    def lost_session_error(self) -> BaseException | None:
+        """Return the error with which the database has lost the block's transaction, if it has."""
+        is_lost = self.state is JOINED and classify(self._error) is ErrorKind.UNREACHABLE
+        return self._error if is_lost and not self.can_commit() else None
 
     def has_raised(self, error: BaseException) -> bool:
         """Return whether `error` is this database's."""

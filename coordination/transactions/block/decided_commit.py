@@ -25,13 +25,14 @@ from coordination.failpoints import hit
 from coordination.runtime import clock, deadlines
 from coordination.runtime.process_identity import identity
 from coordination.transactions import spans
+from coordination.transactions.block import commit_order
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.inspection import WriteStatus
 from coordination.transactions.block.refusals import with_advice
 from coordination.transactions.client import hook_runner
 from coordination.transactions.core import branch_names, deciding
 from coordination.transactions.core.branch_names import BranchName
-from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, CommitMember
+from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState
 from coordination.transactions.core.types import Outcome, Protocol
 from coordination.transactions.deciding import pruning, records, recovery
 from coordination.transactions.deciding.records import CommitDetails
@@ -112,17 +113,8 @@ class DecidedCommit:
 
     def _plan(self, written: Mapping[BlockDatabase, WriteStatus], due: float) -> None:
         self._written = written
-        by_alias = {each.alias: each for each in written}
-        members = deciding.in_commit_order(
-            [
-                CommitMember(
-                    alias=each.alias, identity=status.identity, has_messages=each.has_messages
-                )
-                for each, status in written.items()
-            ],
-            unable=[each.alias for each, status in written.items() if not status.can_prepare],
-            coordinator=conf.current().transactions.using,
-        )
+        ordered = commit_order.plan(written)
+        members = list(ordered.values())
         self._details = CommitDetails(
             gid=self.gid,
             name=self.name,
@@ -135,8 +127,8 @@ class DecidedCommit:
         )
         self._due = clock.monotonic() + self._details.limit_ms / 1000
         tags = tuple(branch_names.tag_of(member.alias) for member in members)
-        for seq, member in enumerate(members, start=DECIDER_SEQ):
-            self._databases[seq] = by_alias[member.alias]
+        for seq, (database, member) in enumerate(ordered.items(), start=DECIDER_SEQ):
+            self._databases[seq] = database
             if seq != DECIDER_SEQ:
                 name = BranchName(
                     gid=self.gid,
@@ -212,9 +204,9 @@ class DecidedCommit:
         states = self._progress.states
         if states[seq] is not BranchState.PREPARED:
             return False
-        others = [state for other, state in states.items() if other != seq]
-        has_messages = self._databases[seq].has_messages
-        return deciding.may_finish(Outcome.COMMITTED, has_messages=has_messages, others=others)
+        members = recovery.branches_of(self._details)
+        branches = [(members[other], state) for other, state in states.items()]
+        return deciding.may_finish(Outcome.COMMITTED, members[seq], branches=branches)
 
     def _wait_for_standbys(self, member: BlockDatabase, until: float) -> None:
         if self._written[member].skips_standbys:  # no setting can be changed for COMMIT PREPARED

@@ -132,7 +132,7 @@ class BlockEnding:
             case CommitKind.COORDINATED:
                 self._shared = enlistments().transaction()
                 self._commit_shared(self._shared, written)
-        self._require_readers_committed()
+        self._require_readers_committed(has_writes=kind is not CommitKind.PLAIN or bool(written))
 
     def close(self, error: BaseException | None) -> None:
         """Roll back what is still open, and release the locks."""
@@ -264,16 +264,20 @@ class BlockEnding:
             logger.warning("Database %r could not commit after its block: %s", member.alias, error)
             self._failed_reader = (member.alias, error)
 
-    def _require_readers_committed(self) -> None:
+    def _require_readers_committed(self, *, has_writes: bool) -> None:
         """Report a failed `_commit_reader`, because NOTIFY has an effect without being a write."""
-        if self._failed_reader is not None:
-            alias, error = self._failed_reader
-            raise DatabaseOutcomeUnknown(
-                f"The block's writes are committed, so do not repeat them. Database {alias!r}, in "
-                f"which the block changed no rows, then failed to commit: {error}. A NOTIFY in "
-                "that database may be lost.",
-                store=alias,
-            ) from error
+        if self._failed_reader is None:
+            return
+        alias, error = self._failed_reader
+        if has_writes:
+            summary = "The block's writes are committed, so do not repeat them."
+        else:
+            summary = "The block changed no rows."
+        raise DatabaseOutcomeUnknown(
+            f"{summary} Database {alias!r}, which it only read, failed to commit: {error}. A "
+            "NOTIFY in that database may be lost.",
+            store=alias,
+        ) from error
 
     def _take_callbacks(self) -> DetachedCallbacks:
         """Remove the callbacks that must wait for a commit which is not visible yet.
@@ -377,13 +381,14 @@ def _find_written(
     """Return the used databases that take part. The only possible one needs no inspection."""
     used = sorted(members, key=attrgetter("has_seen_write"))
     written: dict[BlockDatabase, WriteStatus] = {}
-    is_likely_shared = has_branches or (len(used) > 1 and used[-2].has_seen_write)
+    has_one_writer = len(used) <= 1 or (used[-1].has_seen_write and not used[-2].has_seen_write)
+    inspects_all = has_branches or not has_one_writer
     try:
-        for member in used if is_likely_shared else used[:-1]:
+        for member in used if inspects_all else used[:-1]:
             member.statement_started = clock.monotonic()  # its idle timeout may change
             member.inspector.start(announced)
         for member in used:
-            if member is used[-1] and not written and not is_likely_shared:
+            if member is used[-1] and not written and not inspects_all:
                 return {member: _ASSUMED_WRITTEN}
             status = member.inspector.inspect(announced)
             if status.is_written:
@@ -422,7 +427,7 @@ def _needs_sequence(written: dict[BlockDatabase, WriteStatus]) -> bool:
 
 def _commit_in_sequence(written: list[BlockDatabase]) -> None:
     """Commit one database after the other, for UNSAFE_SEQUENTIAL_COMMIT."""
-    first, *others = sorted(written, key=lambda member: member.has_messages)
+    first, *others = sorted(written, key=attrgetter("has_messages", "stage"))
     for member in others:
         if member.connection.vendor == "sqlite":  # which would check foreign keys at its commit
             member.connection.check_constraints()

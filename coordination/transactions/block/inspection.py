@@ -18,7 +18,12 @@ from coordination.connections.django_db.deadlines import (
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.pending_query import PendingQuery, TextRows, quote
 from coordination.connections.django_db.pipeline import REACH_TABLES
+from coordination.transactions.block import prepare_obstacles
 from coordination.transactions.deciding import records
+
+STATEMENTS_MAX = 100
+STATEMENT_LENGTH_MAX = 100_000
+"""Only a shared commit examines a block's statements, unless keeping them would cost memory."""
 
 # Only the role that prepares a branch may finish it, so that must be the session's usual role.
 _SETS_ROLE = re.compile(r"\s*(SET\s+(LOCAL\s+)?ROLE|SELECT\s+set_config)", re.IGNORECASE)
@@ -29,7 +34,8 @@ SET CONSTRAINTS ALL IMMEDIATE;
 SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('max_prepared_transactions') <> '0',
     current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
-    EXISTS (SELECT FROM pg_foreign_table), pg_backend_pid(),
+    EXISTS (SELECT FROM pg_foreign_table), pg_my_temp_schema() <> 0, pg_backend_pid(),
+    (SELECT max(oid) FROM pg_trigger),
     {REACH_TABLES},
     CASE WHEN {{resets_role}}
         OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
@@ -92,9 +98,16 @@ class Inspector:
         self._connection = connection
         self._first_role: str | None = None
         self._query: PendingQuery | None = None
+        self._statements: set[str] = set()
+        self._has_special_tables = False
+        self._newest_trigger = ""
+        self._is_reluctant = False
 
-    def watch_role(self, sql: str) -> None:
-        """Note the PostgreSQL session's role if this statement may be the first to change it."""
+    def watch(self, sql: str) -> None:
+        """Note a statement, and the session's role if it may be the first to change that."""
+        self._statements.add(sql)
+        if len(self._statements) > STATEMENTS_MAX or len(sql) > STATEMENT_LENGTH_MAX:
+            self._has_unusual_statement()
         if self._first_role is None and _SETS_ROLE.match(sql):
             (self._first_role,) = atomic_blocks.run_unobserved(self._connection, "SHOW role")
 
@@ -136,11 +149,13 @@ class Inspector:
             error.add_note(f"The error is from database {self._connection.alias!r}.")
             raise
         self._query = None
-        is_written, can_prepare, is_read_committed, has_foreign_tables = [
-            value == "t" for value in row[:4]
+        is_written, can_prepare, is_read_committed, has_foreign_tables, has_temporary_tables = [
+            value == "t" for value in row[:5]
         ]
+        self._has_special_tables = has_foreign_tables or has_temporary_tables
+        self._newest_trigger = row[6]
         _can_prepare_by_session[self._connection.connection] = can_prepare
-        pid = int(row[4] or 0)
+        pid = int(row[5] or 0)
         is_direct = pid == self._connection.connection.pgconn.backend_pid
         identity = ""
         if announced is not None:
@@ -156,9 +171,23 @@ class Inspector:
             is_read_committed=is_read_committed,
             foreign_table=found[0] if found else None,
             session_pid=pid if is_direct else None,
-            skips_standbys=row[7] == "t",
+            skips_standbys=row[9] == "t",
             identity=identity,
         )
+
+    def is_reluctant(self) -> bool:
+        """Return whether PREPARE would probably fail, as after NOTIFY. Call `inspect` first."""
+        has_table = prepare_obstacles.has_locked_unusual_table(
+            self._connection,
+            has_special_tables=self._has_special_tables,
+            newest_trigger=self._newest_trigger,
+        )
+        return has_table or self._has_unusual_statement()
+
+    def _has_unusual_statement(self) -> bool:
+        self._is_reluctant |= prepare_obstacles.is_unusual(self._connection.alias, self._statements)
+        self._statements.clear()
+        return self._is_reluctant
 
     def _identity(self, table: str, results: list[TextRows], *, is_direct: bool) -> str:
         session = self._connection.connection

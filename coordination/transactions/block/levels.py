@@ -26,6 +26,7 @@ class Levels:
         self.is_observed = patches.is_atomic_observed()
         self._listed: list[Any] = []
         self.depth = 0
+        self._exits = 0
         self.is_repeating = False
         """Whether a call is being repeated on each database, where it must not spread again."""
         self.registered_hooks: list[CommitHook] = []
@@ -88,6 +89,11 @@ class Levels:
         finally:
             self.is_repeating = was_repeating
         self.depth += 1
+
+    def note_exit(self, alias: str) -> None:
+        """Note that a level which names this database ends, where Django would commit it."""
+        self._exits += 1
+        self.members[alias].stage = self._exits
 
     def exit(self, error: BaseException | None, named: BlockDatabase | None = None) -> None:
         """Release the innermost savepoint in every database, or roll back to it in every one."""
@@ -164,7 +170,7 @@ class Levels:
     def validate(self, proceed: Proceed, connection: Any) -> None:
         """Reject a statement if any listed database has failed."""
         if connection.needs_rollback:
-            self.cause.find()
+            self.cause.require_sessions()
         elif not self.is_repeating and connection in self._listed:
             self._require_unmarked()
             self._require_no_failed_statement(besides=connection)
@@ -214,7 +220,7 @@ class Levels:
 
     def _require_unmarked(self) -> None:
         if (marked := self._first_marked()) is not None:
-            self.cause.find()
+            self.cause.require_sessions()
             BaseDatabaseWrapper.validate_no_broken_transaction(marked)
 
     def _require_no_failed_statement(self, *, besides: Any) -> None:

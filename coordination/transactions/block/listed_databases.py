@@ -1,7 +1,7 @@
 """Decides where COORDINATION["ATOMIC_DATABASES"] applies."""
 
 import logging
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial, update_wrapper
@@ -23,6 +23,7 @@ logger = logging.getLogger(__name__)
 _known_aliases: set[str] = set()
 """The aliases that the process started with, and those that it has warned about."""
 _is_changing_schema = ContextVar("concord_changing_schema", default=False)
+_request_aliases: ContextVar[Sequence[str]] = ContextVar("concord_request_aliases", default=())
 
 
 @conf.cached
@@ -52,6 +53,13 @@ def connections_with(connection: Any) -> list[Any]:
         return []
     is_in_test_case = testcase.wraps(connection)
     return [other for other in allowed if testcase.wraps(other) == is_in_test_case]
+
+
+def take_request_aliases() -> Sequence[str]:
+    """Return, once, the `atomic()` blocks that one block replaces in a view, outermost first."""
+    if replaced := _request_aliases.get():
+        _request_aliases.set(())
+    return replaced
 
 
 def watch_unlisted(alias: str) -> None:
@@ -139,4 +147,19 @@ def _make_view_atomic(make_atomic: Callable[[Any], Any], view: Any) -> Any:
     copy: Any = update_wrapper(partial(view), view)
     copy._non_atomic_requests = exempt.union(skipped)
     wrapped = make_atomic(copy)
-    return view if wrapped is copy else wrapped
+    if wrapped is copy:
+        return view
+    if not exempt.isdisjoint(aliases()):
+        return wrapped
+    # Django wraps the view in the order of DATABASES, so the last alias is the outermost.
+    options = reversed(connections.settings.items())
+    replaced = [alias for alias, each in options if each["ATOMIC_REQUESTS"] and alias in aliases()]
+    return update_wrapper(partial(_call_view, wrapped, replaced), wrapped)
+
+
+def _call_view(view: Callable[..., Any], replaced: list[str], /, *args: Any, **kwargs: Any) -> Any:
+    token = _request_aliases.set(replaced)
+    try:
+        return view(*args, **kwargs)
+    finally:
+        _request_aliases.reset(token)

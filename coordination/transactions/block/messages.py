@@ -41,7 +41,9 @@ class BlockMessages:
         if self._direct is not None and self._direct in written:
             holder = self._direct
         elif writes:
-            holder = max(written, key=lambda m: (written[m].can_prepare, m.alias in outboxes))
+            holder = max(
+                written, key=lambda m: (written[m].can_prepare, m.stage, m.alias in outboxes)
+            )
         else:
             return
         holder.has_messages = True

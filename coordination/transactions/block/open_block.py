@@ -38,6 +38,7 @@ from coordination.transactions.block.handle import AtomicTransaction, enlistment
 from coordination.transactions.block.keep_alive import KeepAlive
 from coordination.transactions.block.levels import Levels
 from coordination.transactions.block.messages import BlockMessages
+from coordination.transactions.block.pool_order import PoolOrder
 from coordination.transactions.block.visibility import Visibility
 from coordination.transactions.branches.xa_attempt import TIMEOUT_MS_MAX
 from coordination.transactions.client.stray_writes import WriteWatch
@@ -95,9 +96,11 @@ class OpenBlock:
         self._joined = self._levels.joined
         self._keep_alive = KeepAlive(self._joined, due=self._due)
         self._visibility = Visibility(self._levels)
+        self._pool_order = PoolOrder(self._levels.members, origin or name)
         self._join_callbacks: list[Callable[[Any], None]] = []
         self._write_watch: WriteWatch | None = None
         self._watched_depth = 0
+        self._request_aliases: Sequence[str] = ()
         self.databases = self._levels.members
         self._handle: AtomicTransaction | None = None
         self._is_open = True
@@ -162,6 +165,8 @@ class OpenBlock:
         """Begin the block for Django's `atomic`, which names the first connection of `listed`."""
         try:
             self._add_listed(listed)
+            if aliases := listed_databases.take_request_aliases():
+                self._request_aliases = [alias for alias in aliases if alias in self.databases]
             self.enter_atomic(atomic, listed[0], inner)
         except BaseException as error:
             self.abandon(error)
@@ -184,6 +189,8 @@ class OpenBlock:
         member.adopt(partial(inner.exit, atomic))
         levels.enter(savepoint=atomic.savepoint, entered=member)
         if levels.depth == 1:
+            for alias in self._request_aliases:
+                self.databases[alias].take_pooled_connection()
             member.expect_use()
         member.exit_through(atomic.__exit__)
 
@@ -247,6 +254,8 @@ class OpenBlock:
         if len(self._joined) > 1:
             self._keep_alive.ping_others(member)
             self._keep_alive.raise_failure()
+        if not member.is_listed and member.has_joined:
+            self._pool_order.before_begin(member)
         self._visibility.before_statement(member, sql)
 
     def _while_busy(self, member: BlockDatabase, until: float) -> None:
@@ -265,6 +274,7 @@ class OpenBlock:
             self._limit_statements(self._joined[0])
             self._limit_statements(member)
         if member.is_listed and self._is_open:  # the others join before they are used
+            self._pool_order.before_begin(member)
             self._visibility.turn_to(member, may_query=False)
         has_idle_limit = member.connection.vendor == "postgresql" and not member.is_in_test_case
         if self._due < math.inf and has_idle_limit:
@@ -317,16 +327,21 @@ class OpenBlock:
         if self._write_watch is not None and self._levels.depth == self._watched_depth:
             self._write_watch.stop()
             self._write_watch = None
+        self._levels.note_exit(using)
         if self._levels.depth > 1:
             self._levels.exit(error, self.databases[using])
             return
+        for alias in reversed(self._request_aliases):
+            self._levels.note_exit(alias)
         discarded = None
+        lost = None
         ending = self._ending()
         try:
             if self._wants_commit(error):
                 self._commit(ending)
             elif error is None:
                 discarded = self._levels.writes_to_discard()
+                lost = self._levels.cause.lost_session_error()
         except BaseException as failure:
             error = failure
             is_listed = any(member.is_listed for member in self.databases.values())
@@ -337,6 +352,8 @@ class OpenBlock:
             self._close(ending, error)
         if discarded is not None:
             discarded.report()
+        if lost is not None:
+            raise lost
 
     def abandon(self, error: BaseException | None = None) -> None:
         """Roll back every level of a block that was interrupted while it began or ended."""
@@ -376,6 +393,7 @@ class OpenBlock:
             count = self._unrecorded_ending(ending, error)
         finally:
             self._origin = None
+            self._pool_order.close()
             self._joined.clear()
             ending.close(error)
         if count is not None:

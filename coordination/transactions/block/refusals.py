@@ -9,6 +9,7 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.errors import DatabaseNotSupported
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.server_advice import ENABLE_PREPARE
+from coordination.transactions.block import prepare_obstacles
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.inspection import WriteStatus
 from coordination.transactions.core.types import ROW_REGISTER
@@ -52,6 +53,7 @@ def unsupported_error(name: str, alias: str, problem: str) -> NotSupportedByStor
 def with_advice(error: Exception, alias: str) -> Exception:
     """Return a database's own error, with the fix in its message if it refused to prepare."""
     if sqlstate_of(error) == sqlstates.FEATURE_NOT_SUPPORTED:
+        prepare_obstacles.reread_catalog(alias)
         message = (
             f"{error}. Nothing was committed. Set COORDINATION['NEVER_PREPARE'] = [{alias!r}], so "
             "that this database commits without PREPARE."

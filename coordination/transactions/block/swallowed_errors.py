@@ -10,7 +10,7 @@ import django.db
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import atomic_blocks
 from coordination.connections.django_db.deadlines import statement_deadline
-from coordination.connections.django_db.errors import DatabaseUnavailable
+from coordination.connections.django_db.errors import DatabaseUnavailable, TransactionLost
 from coordination.transactions.block.databases import BlockDatabase
 
 logger = logging.getLogger(__name__)
@@ -27,6 +27,10 @@ class FirstFailure:
 
     member: BlockDatabase
     error: BaseException | None
+    is_lost: bool = False
+    """Whether the database has lost the session with the block's transaction."""
+    was_hidden: bool = False
+    """Whether the block's code got another exception instead of `error`."""
 
 
 class RollbackCause:
@@ -43,6 +47,13 @@ class RollbackCause:
         self.expire()
         if self.requested_on:
             return None
+        if self._failure is None or not self._failure.is_lost:
+            # Django swallows the error of a failed ROLLBACK TO SAVEPOINT.
+            for member in self._members:
+                if (error := member.lost_session_error()) is not None:
+                    was_hidden = self._failure is not None
+                    self._failure = FirstFailure(member, error, is_lost=True, was_hidden=was_hidden)
+                    break
         if self._failure is None:
             failed = [member for member in self._members if not member.can_commit()]
             failures = [FirstFailure(member, member.latest_error()) for member in failed]
@@ -54,6 +65,20 @@ class RollbackCause:
         if self.find() is None and not self.requested_on:
             sources = (member for member in self._members if member.has_raised(error))
             self._failure = FirstFailure(next(sources, named), error)
+
+    def lost_session_error(self) -> DatabaseUnavailable | None:
+        """Return the error to raise if the block cannot commit because it has lost a session."""
+        failure = self.find()
+        if failure is None or not _must_be_told(failure, self._members):
+            return None
+        error = _lost_error(failure)
+        error.__cause__ = failure.error
+        return error
+
+    def require_sessions(self) -> None:
+        """Raise `lost_session_error`, if there is one."""
+        if (error := self.lost_session_error()) is not None:
+            raise error
 
     def expire(self) -> None:
         """Drop the causes from which the block has recovered."""
@@ -91,6 +116,22 @@ class DiscardedWrites:
         if classify(error) is ErrorKind.UNREACHABLE:
             raise DatabaseUnavailable(message, store=alias, reason=_summary(error)) from error
         logger.warning("%s", message, stack_info=True)
+
+
+def _must_be_told(failure: FirstFailure, members: Collection[BlockDatabase]) -> bool:
+    """Return False for what Django would do: the code has seen its only database fail."""
+    has_others = any(member.has_joined for member in members if member is not failure.member)
+    return failure.is_lost and (has_others or failure.member.is_follower or failure.was_hidden)
+
+
+def _lost_error(failure: FirstFailure) -> DatabaseUnavailable:
+    alias = failure.member.alias
+    return TransactionLost(
+        f"This atomic block cannot commit, because it has lost its transaction in database "
+        f"{alias!r}: {_summary(failure.error)}. Nothing was committed. Retry the whole block.",
+        store=alias,
+        reason=_summary(failure.error),
+    )
 
 
 def _gravity(failure: FirstFailure) -> tuple[bool, bool]:

@@ -1,11 +1,13 @@
 """The order in which the branches of a committed block apply their work.
 
-A message or task must not start before the block's rows are visible. The branches therefore commit
-in stages, and each stage waits for all earlier ones:
+A message or task must not start before the block's rows are visible, and the database that
+`atomic()` names must keep its locks until then. The branches therefore commit in stages, and each
+stage waits for all earlier ones:
 
-1. The block's databases without messages.
+1. The block's databases that no `atomic()` names, unless they have messages.
 2. The participants that only commit a prepared transaction in this node's databases.
-3. The block's database with its messages and tasks. Its vote has `after_commit` set.
+3. The block's other databases, one at a time in Django's order, and the one with the messages and
+   tasks last. Their votes have `after_commit` set.
 4. All other branches: `tx.publish()`, participants with `ctx.after_commit()` or a `confirm`, and
    those of other nodes.
 
@@ -50,7 +52,7 @@ def needs_only_commit(node: str, branch: BranchSnapshot) -> bool:
 
 def _stage_of(node: str, branch: BranchSnapshot) -> tuple[int, int]:
     if branch.is_of_block:
-        # A repeated vote also sets `after_commit`. The messages are then in the last such branch.
+        # A repeated vote also sets `after_commit`. The order of `seq` still holds then.
         return (3, branch.seq) if branch.after_commit else (1, 0)
     if needs_only_commit(node, branch) and not branch.participant.startswith(PUBLISH_PARTICIPANT):
         return 2, 0

@@ -17,8 +17,13 @@ from coordination.kernel.transaction_ids import GID_PATTERN
 PREFIX = "cd:"
 LENGTH_MAX = 199
 TAGS_LENGTH_MAX = 80
+MESSAGES_MARK = 1
+BLOCK_MARK = 4
+"""A block's branch under the coordinator has a `cc:` name, which says nothing of the block. It
+holds the advisory locks `hashtextextended(name, mark)` instead."""
 
 _PLAIN_ALIAS = re.compile(r"[\w-]{1,20}", re.ASCII)
+_HASHED_ALIAS = re.compile(r"\w{0,9}\.[0-9a-f]{10}", re.ASCII)
 _UNSAFE = re.compile(r"[^\w. <>:-]", re.ASCII)
 _NAME = re.compile(
     rf"cd:({GID_PATTERN.pattern}):(\d+):([0-9a-f]+):(\d+):(m?r?):([\w,.-]+):([\w. <>:-]*)", re.ASCII
@@ -75,8 +80,11 @@ def parse(text: str) -> BranchName | None:
 
 @lru_cache(maxsize=4096)
 def tag_of(alias: str) -> str:
-    """Return the alias itself if it is short and plain, and otherwise its start and a hash."""
-    if _PLAIN_ALIAS.fullmatch(alias):
+    """Return the alias itself if it is short and plain, and otherwise its start and a hash.
+
+    A tag is its own tag, because it stands in for another node's alias.
+    """
+    if _PLAIN_ALIAS.fullmatch(alias) or _HASHED_ALIAS.fullmatch(alias):
         return alias
     start = re.sub(r"\W", "_", alias[:9], flags=re.ASCII)
     return f"{start}.{hashlib.sha256(alias.encode()).hexdigest()[:10]}"

@@ -2,15 +2,17 @@
 
 1. Every written database inserts a record of the commit, and all but the decider prepare.
 2. The decider commits. Its record is the decision, and its primary key makes that write-once.
-3. The others commit, the one with the messages last.
+3. The others commit in the order in which Django would, and the one with the messages last. The
+   locks of the database that `atomic()` names therefore last until the others show their rows.
 
 Any process can finish a prepared branch. It reads the decision, and writes an abort if there is
 none and the caller's transaction in the decider has ended.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+from operator import attrgetter
 
 from coordination.transactions.core.types import Outcome
 
@@ -25,6 +27,13 @@ class CommitMember:
     identity: str
     """What tells this very database from a copy, or from another one under the same alias."""
     has_messages: bool = False
+    stage: int = 0
+    """Its place in Django's order of commits. 0 if no `atomic()` has named it."""
+
+    @property
+    def turn(self) -> tuple[bool, int]:
+        """Return the key by which the members commit. Those with equal keys commit together."""
+        return self.has_messages, self.stage
 
 
 class RecoveryStep(Enum):
@@ -50,14 +59,23 @@ _FINISHED = (BranchState.COMMITTED, BranchState.ABSENT)
 
 
 def in_commit_order(
-    members: Sequence[CommitMember], *, unable: Collection[str], coordinator: str
+    members: Sequence[CommitMember], *, unable: Collection[str], reluctant: Collection[str] = ()
 ) -> list[CommitMember]:
-    """Put the decider first and the messages last. `unable` has the aliases that cannot prepare."""
+    """Put the decider first, and the others in their turns.
 
-    def rank(member: CommitMember) -> tuple[bool, bool, bool]:
-        return member.alias not in unable, member.has_messages, member.alias != coordinator
+    Args:
+        members: the written databases.
+        unable: the aliases that cannot prepare.
+        reluctant: the aliases that would probably refuse to prepare this transaction.
+    """
 
-    return sorted(members, key=rank)
+    def fitness(member: CommitMember) -> tuple[bool, bool, bool, int]:
+        can_prepare = member.alias not in unable
+        return can_prepare, member.has_messages, member.alias not in reluctant, member.stage
+
+    decider = min(members, key=fitness)
+    others = [member for member in members if member is not decider]
+    return [decider, *sorted(others, key=attrgetter("turn"))]
 
 
 def may_decide_commit(*, unprepared: int, is_late: bool) -> bool:
@@ -96,9 +114,21 @@ def are_finished(states: Collection[BranchState]) -> bool:
     return all(state in _FINISHED for state in states)
 
 
-def may_finish(outcome: Outcome, *, has_messages: bool, others: Collection[BranchState]) -> bool:
-    """Return whether it is a branch's turn. A message must not start before the block's rows."""
-    return outcome is Outcome.ABORTED or not has_messages or are_finished(others)
+def may_finish(
+    outcome: Outcome,
+    member: CommitMember,
+    *,
+    branches: Iterable[tuple[CommitMember, BranchState]],
+    may_overtake: bool = False,
+) -> bool:
+    """Return whether it is the turn of `member` among the commit's `branches`.
+
+    `may_overtake` says that a block needs the member's rows, and that the earlier databases are
+    unreachable. No reader can miss their rows then, but a message would start without them.
+    """
+    if outcome is Outcome.ABORTED or (may_overtake and not member.has_messages):
+        return True
+    return are_finished([state for other, state in branches if other.turn < member.turn])
 
 
 def may_prune(outcome: Outcome, branches: Collection[BranchState]) -> bool:

@@ -44,7 +44,7 @@ def after_begin(new: NewTransaction) -> TransactionSnapshot:
                 using=branch.using,
                 mode=branch.mode,
                 form=branch.form,
-                after_commit=branch.has_messages,
+                after_commit=branch.commits_late,
                 after=branch.after,
                 begun=False,
             )

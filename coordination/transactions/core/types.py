@@ -188,8 +188,8 @@ class NewBranch:
     args: dict[str, Any] = field(repr=False)
     after: tuple[int, ...] = ()
     """In a saga, the numbers of the branches that this one comes after."""
-    has_messages: bool = False
-    """Whether this is the database of a block that holds its messages. See `block_order`."""
+    commits_late: bool = False
+    """Whether `atomic()` names this database of a block, or it has messages. See `block_order`."""
 
     @property
     def is_of_block(self) -> bool:
@@ -255,7 +255,7 @@ class NewTransaction:
             args=branch.args,
             remaining_ms=self.deadline_ms,
             protocol=self.protocol,
-            after_commit=branch.has_messages,
+            after_commit=branch.commits_late,
             quorum=self.quorum,
             local=self.local,
             has_row=True,

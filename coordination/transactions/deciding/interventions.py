@@ -83,7 +83,7 @@ def force(commit: LiveCommit, requested: Outcome) -> int:
             branches: list[Prepared] = []
             for part in commit.prepared:
                 branches += records.prepared(sessions, part.alias, gid)
-            branches.sort(key=lambda branch: branch.name.has_messages)
+            branches.sort(key=lambda branch: (branch.name.has_messages, branch.name.seq))
             return sum(
                 sessions.finish(branch.using, str(branch.name), requested) for branch in branches
             )

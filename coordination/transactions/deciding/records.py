@@ -6,12 +6,14 @@ turns it into such a row, in one transaction. Every read therefore covers both t
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from django.db import connections
 
 from coordination import conf
 from coordination.connections.django_db.durability import MAKE_DURABLE
+from coordination.connections.django_db.introspection import postgresql_aliases
 from coordination.connections.django_db.pending_query import ascii_literal
 from coordination.kernel.transaction_ids import node_of
 from coordination.transactions.core import branch_names, deciding
@@ -74,6 +76,7 @@ class CommitDetails:
         stored = {
             "name": self.name,
             "members": members,
+            "stages": [each.stage for each in self.members],
             "limit_ms": self.limit_ms,
             "started_us": self.started_us,
             "checks_us": self.checks_us,
@@ -87,9 +90,11 @@ class CommitDetails:
     def from_json(cls, gid: str, text: str) -> "CommitDetails":
         """Undo `to_json`."""
         stored = json.loads(text)
+        stages = stored.get("stages") or [0] * len(stored["members"])
+        staged = zip(stored["members"], stages, strict=True)
         members = [
-            CommitMember(alias=alias, identity=identity, has_messages=has_messages)
-            for alias, identity, has_messages in stored["members"]
+            CommitMember(alias=alias, identity=identity, has_messages=has_messages, stage=stage)
+            for (alias, identity, has_messages), stage in staged
         ]
         return cls(
             gid=gid,
@@ -184,6 +189,19 @@ def prepared(sessions: Sessions, using: str, gid: str | None = None) -> list[Pre
     ]
 
 
+def using_of(sessions: Sessions, gid: str, member: CommitMember) -> str:
+    """Return this process's alias of a member. Another node may have other names for it."""
+    if not member.identity or node_of(gid) == conf.current().node:
+        return member.alias
+    if member.identity not in sessions.aliases:
+        for alias in sorted(postgresql_aliases(), key=lambda alias: alias != member.alias):
+            with suppress(Obstacle):
+                sessions.aliases.setdefault(identity_of(sessions, alias), alias)
+            if member.identity in sessions.aliases:
+                break
+    return sessions.aliases.setdefault(member.identity, member.alias)
+
+
 def read(sessions: Sessions, gid: str, seq: int, member: CommitMember) -> Reading:
     """Read a branch in its database. Raises Obstacle, also for a standby, which may lag."""
     statements = (
@@ -191,12 +209,13 @@ def read(sessions: Sessions, gid: str, seq: int, member: CommitMember) -> Readin
         _PREPARED.format(prefix=branch_names.prefix_of(gid, seq)),
         _READ.format(key=key_of(gid, seq)),
     )
-    about, branches, stored = sessions.query(member.alias, ";".join(statements))
-    identity, has_standbys = _require_primary(sessions, member.alias, about[0])
+    using = using_of(sessions, gid, member)
+    about, branches, stored = sessions.query(using, ";".join(statements))
+    identity, has_standbys = _require_primary(sessions, using, about[0])
     outcome, details = stored[0] if stored else ("", "")
     return Reading(
         outcome=Outcome(outcome) if outcome else None,
-        details=parse_details(member.alias, gid, details) if details else None,
+        details=parse_details(using, gid, details) if details else None,
         prepared_as=branches[0][0] if branches else None,
         is_named_database=identity == member.identity,
         has_standbys=has_standbys,
@@ -218,7 +237,7 @@ def write_abort(sessions: Sessions, commit: CommitDetails) -> bool:
     key = key_of(commit.gid, DECIDER_SEQ)
     # The lock comes first, so that the insert's snapshot has all that its last holder committed.
     *_, inserted = sessions.query(
-        decider.alias,
+        using_of(sessions, commit.gid, decider),
         f"""SELECT set_config('concord.may_abort', (
             pg_try_advisory_xact_lock({caller_lock(commit.gid, decider.alias)})
             AND {IDENTITY} = '{decider.identity}')::text, true), {MAKE_DURABLE};

@@ -66,8 +66,13 @@ def recover_database(using: str, *, min_age_s: float = MIN_AGE_S) -> int:
     return finished
 
 
-def resolve(sessions: Sessions, branch: Prepared, *, reason: str = REASON) -> Progress:
-    """Finish a branch and the others of its commit, unless its caller has yet to decide."""
+def resolve(
+    sessions: Sessions, branch: Prepared, *, reason: str = REASON, is_needed: bool = False
+) -> Progress:
+    """Finish a branch and the others of its commit, unless its caller has yet to decide.
+
+    With `is_needed`, a block cannot go on without the branch's rows.
+    """
     name = branch.name
     progress = Progress()
     commit = decide(sessions, details_of(branch, reason), progress)
@@ -83,9 +88,12 @@ def resolve(sessions: Sessions, branch: Prepared, *, reason: str = REASON) -> Pr
     except Obstacle as obstacle:
         return replace(progress, obstacle=obstacle)
     members[name.seq] = CommitMember(
-        alias=branch.using, identity=own_identity, has_messages=name.has_messages
+        alias=branch.using,
+        identity=own_identity,
+        has_messages=name.has_messages,
+        stage=members[name.seq].stage if name.seq in members else 0,
     )
-    apply(sessions, name.gid, members, progress)
+    apply(sessions, name.gid, members, progress, needed=name.seq if is_needed else None)
     if progress.finished_now:
         logger.warning(
             "Commit %s (%s) was still prepared, and is now %s.",
@@ -141,15 +149,20 @@ def decide(sessions: Sessions, commit: CommitDetails, progress: Progress) -> Com
             case RecoveryStep.OBEY:
                 progress.outcome = reading.outcome
             case RecoveryStep.FLUSH:
-                if records.flush(sessions, commit.gid, DECIDER_SEQ, decider.alias):
+                using = records.using_of(sessions, commit.gid, decider)
+                if records.flush(sessions, commit.gid, DECIDER_SEQ, using):
                     progress.outcome = reading.outcome
             case RecoveryStep.WRITE_ABORT:
                 progress.is_undecided = True
             case RecoveryStep.REFUSE:
                 progress.obstacle = _other_database(commit.gid, decider)
     except Obstacle as obstacle:
-        progress.obstacle = obstacle
-        return commit
+        applied = _applied_elsewhere(sessions, commit)
+        if applied is None:
+            progress.obstacle = obstacle
+            return commit
+        progress.outcome = Outcome.COMMITTED
+        return applied
     if reading.outcome is Outcome.COMMITTED and reading.details is None:
         return replace(commit, members=(decider,))  # it was imported, after all had finished
     return reading.details or commit
@@ -158,7 +171,7 @@ def decide(sessions: Sessions, commit: CommitDetails, progress: Progress) -> Com
 def _applied_elsewhere(sessions: Sessions, commit: CommitDetails) -> CommitDetails | None:
     """Return the record of a branch that has committed, which proves what the decision was.
 
-    A decider keeps its identity when a point-in-time restore takes its decision away.
+    The decider may be down, or have kept its identity in a restore that took its decision away.
     """
     for seq, member in branches_of(commit).items():
         with suppress(Obstacle):  # a database that is down must not hold up an ordinary abort
@@ -169,27 +182,51 @@ def _applied_elsewhere(sessions: Sessions, commit: CommitDetails) -> CommitDetai
 
 
 def apply(
-    sessions: Sessions, gid: str, members: dict[int, CommitMember], progress: Progress
+    sessions: Sessions,
+    gid: str,
+    members: dict[int, CommitMember],
+    progress: Progress,
+    *,
+    needed: int | None = None,
 ) -> None:
-    """Finish the branches according to `progress.outcome`, and update their states there."""
+    """Finish the branches according to `progress.outcome`, and update their states there.
+
+    The branch `needed` may overtake those whose databases are unreachable.
+    """
     outcome = progress.outcome
     assert outcome is not None
     states = progress.states
     for seq in members:
         states.setdefault(seq, BranchState.UNKNOWN)
 
-    def rank(seq: int) -> tuple[bool, bool]:  # connecting may use up the time
-        waits = members[seq].has_messages and outcome is Outcome.COMMITTED
-        return waits, not sessions.is_connected(members[seq].alias)
+    def rank(seq: int) -> tuple[object, bool]:  # connecting may use up the time
+        turn = members[seq].turn if outcome is Outcome.COMMITTED else ()
+        return turn, not sessions.is_connected(members[seq].alias)
 
     for seq in sorted(members, key=rank):
-        others = [state for other, state in states.items() if other != seq]
-        is_due = deciding.may_finish(outcome, has_messages=members[seq].has_messages, others=others)
+        member = members[seq]
+        is_due = deciding.may_finish(
+            outcome,
+            member,
+            branches=[(other, states[number]) for number, other in members.items()],
+            may_overtake=seq == needed and _only_outages_precede(sessions, seq, members, progress),
+        )
         if is_due and not progress.is_finished(seq):
             try:
-                states[seq] = _finish(sessions, gid, seq, members[seq], progress)
+                states[seq] = _finish(sessions, gid, seq, member, progress)
             except Obstacle as obstacle:
                 progress.obstacle = progress.obstacle or obstacle
+
+
+def _only_outages_precede(
+    sessions: Sessions, seq: int, members: dict[int, CommitMember], progress: Progress
+) -> bool:
+    return all(
+        progress.is_finished(number)
+        or sessions.is_unreachable(sessions.aliases.get(other.identity, other.alias))
+        for number, other in members.items()
+        if other.turn < members[seq].turn
+    )
 
 
 def _finish(
@@ -197,18 +234,17 @@ def _finish(
 ) -> BranchState:
     assert progress.outcome is not None
     is_committed = progress.outcome is Outcome.COMMITTED
+    using = records.using_of(sessions, gid, member)
     reading = records.read(sessions, gid, seq, member)
     if reading.prepared_as is not None:
         hit("branch.finish.before")
-        progress.finished_now += sessions.finish(
-            member.alias, reading.prepared_as, progress.outcome
-        )
+        progress.finished_now += sessions.finish(using, reading.prepared_as, progress.outcome)
         hit("branch.finish.after")
         reading = records.read(sessions, gid, seq, member)
     if is_committed and reading.state is BranchState.UNKNOWN:
         raise _other_database(gid, member)
     must_flush = reading.state is BranchState.COMMITTED and reading.has_standbys
-    if must_flush and not records.flush(sessions, gid, seq, member.alias):
+    if must_flush and not records.flush(sessions, gid, seq, using):
         return BranchState.UNKNOWN
     return reading.state
 

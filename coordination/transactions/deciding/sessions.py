@@ -66,11 +66,13 @@ class Sessions:
         runtime.check_fork()
         self._given = {connection.alias: connection for connection in given}
         self._makes_room = makes_room
-        self._next_request_s = QUEUE_S if outwaits_queue else REQUEST_S
+        self._outwaits_queue = outwaits_queue
         self._used: dict[str, Any] = {}
         self._opened: list[Any] = []
         self._unreachable: dict[str, Obstacle] = {}
         self._cleanup = ExitStack()
+        self.aliases: dict[str, str] = {}
+        """The aliases that have been looked up, by the identity of their databases."""
         self.was_refused = False
         """Whether a server had no connection left."""
         self.waiting_since = math.inf
@@ -91,6 +93,10 @@ class Sessions:
         command = "COMMIT" if outcome is Outcome.COMMITTED else "ROLLBACK"
         return self._request(alias, partial(_finish, name=name, command=command))
 
+    def is_unreachable(self, alias: str) -> bool:
+        """Return whether a request to this database has had no reply."""
+        return alias in self._unreachable
+
     def is_connected(self, alias: str) -> bool:
         """Return whether a request to this database needs no new session."""
         connection = self._used.get(alias) or self._given.get(alias)
@@ -108,13 +114,17 @@ class Sessions:
         if deadlines.is_over():
             raise Obstacle(alias, "was not reached in time")
         started = clock.monotonic()
-        until = deadlines.cap(started + self._next_request_s)
-        self._next_request_s = REQUEST_S
+        until = deadlines.cap(started + REQUEST_S)
+        outwaits_queue = self._outwaits_queue
+        self._outwaits_queue = False
         earlier_wait = self.waiting_since
         if alias not in self._used:
             self.waiting_since = min(earlier_wait, started)
         try:
-            return call(self._connection(alias, until), until=until)
+            connection = self._connection(alias, until)
+            if outwaits_queue and held_session.seems_pooled(connection.connection):
+                until = deadlines.cap(started + QUEUE_S)
+            return call(connection, until=until)
         except (*DATABASE_ERRORS, StepFailed) as error:
             self.was_refused |= is_refusal(error)
             if classify(error) is not ErrorKind.UNREACHABLE:

@@ -3,8 +3,11 @@
 A slow statement makes `healing` check its database. It is cancelled in two cases:
 
 - It waits for a commit that is past its time limit and cannot be finished. It then fails.
-- The check gets no connection. The statement's session then does the check, and the statement is
-  repeated unless its transaction had earlier ones.
+- The check gets no connection, and there is a sign of an abandoned commit. The statement's session
+  then does the check, and the statement is repeated unless its transaction had earlier ones.
+
+A caller that dies frees a connection. If a new block gets that one, it finishes the commit when it
+begins, and cancels nothing.
 """
 
 from collections.abc import Callable, Collection
@@ -29,6 +32,10 @@ CHECK_EVERY_S = 0.8
 REPEAT_AFTER_S = 1.5
 REPEAT_FACTOR = 2
 """Each repeat may run longer, so that a slow statement ends, or reaches the project's timeout."""
+STANDSTILL_S = 10.0
+"""How long a pooler's queue must stand still to be such a sign, for a repeatable statement."""
+LONG_STANDSTILL_S = 60.0
+"""The same for a statement that cannot be repeated, and therefore fails."""
 OWN_SESSION_AFTER_S = 1.9
 OWN_SESSION_EVERY_S = 0.2
 FALSE_ALARM_PAUSE_S = 10.0
@@ -75,7 +82,7 @@ def stuck_error(using: str, gid: str, obstacle: Obstacle) -> DatabaseUnavailable
 def must_use_own_sessions(healer: Healer, raw: Any, waited_s: float) -> bool:
     """Return whether a waiter must give up its transaction, and if so, assume that it does."""
     now = clock.monotonic()
-    if waited_s < OWN_SESSION_AFTER_S or now < healer.next_own_session_at:
+    if raw is None or waited_s < OWN_SESSION_AFTER_S or now < healer.next_own_session_at:
         return False
     if not healer.latest.lacks_connection(is_behind_pooler=held_session.seems_pooled(raw)):
         return False
@@ -131,9 +138,33 @@ def _must_give_up(statement: _RunningStatement, healer: Healer, raw: Any, starte
     if not sql_write_detection.may_wait_for_lock(statement.text):
         return False
     waited_s = clock.monotonic() - started
+    if not healer.has_suspect and not _is_at_standstill(statement, healer.latest, waited_s):
+        _ask_neighbor(psycopg_patches.alias_of(raw))
+        return False
     if statement.is_repeatable:
         return waited_s >= statement.repeat_after_s
     return must_use_own_sessions(healer, raw, waited_s)
+
+
+def _is_at_standstill(statement: _RunningStatement, check: HealingCheck, waited_s: float) -> bool:
+    if check.sessions.was_refused:  # a full server has no queue that could move
+        return statement.is_repeatable or waited_s >= LONG_STANDSTILL_S
+    limit_s = STANDSTILL_S if statement.is_repeatable else LONG_STANDSTILL_S
+    return min(waited_s, check.queued_s) >= limit_s
+
+
+def _ask_neighbor(using: str) -> None:
+    """Check another database at this address, which has its own pool and sees the whole server."""
+    address = _address(using)
+    for alias in connections.settings:
+        if alias != using and slow_waits.is_watched(alias) and _address(alias) == address:
+            healing.of(alias).request(every_s=OWN_SESSION_EVERY_S * 2)
+            return
+
+
+def _address(alias: str) -> tuple[object, object]:
+    options = connections.settings[alias]
+    return options["HOST"], options["PORT"]
 
 
 # After it was cancelled

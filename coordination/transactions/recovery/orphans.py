@@ -26,6 +26,7 @@ from coordination.kernel.transaction_ids import (
 )
 from coordination.transactions.branches import precommit, xa
 from coordination.transactions.core import block_order
+from coordination.transactions.core.branch_names import MESSAGES_MARK
 from coordination.transactions.core.types import (
     BranchWork,
     Form,
@@ -59,14 +60,13 @@ deadline, is unreachable. The sweeper proposes an abort, or a commit if the bran
 all votes were yes (three-phase commit).
 """
 # No LIMIT: branches that are left alone would hide the others. The server's own limit is low.
-# A block's branch that holds messages keeps this advisory lock; see `adopted_branches`.
-PREPARED = """
+PREPARED = f"""
 SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float,
-    NOT pg_try_advisory_xact_lock_shared(hashtextextended(gid, 1))
+    NOT pg_try_advisory_xact_lock_shared(hashtextextended(gid, {MESSAGES_MARK}))
 FROM pg_prepared_xacts
 WHERE database = current_database() AND starts_with(gid, %s) AND NOT pg_is_in_recovery()
     AND clock_timestamp() - prepared >= %s * interval '1 second'
-ORDER BY prepared"""
+ORDER BY prepared"""  # noqa: S608
 UNKNOWN = """
 SELECT x.gid FROM unnest(%s::text[]) AS x(gid)
 WHERE (SELECT true FROM concord_transaction t WHERE t.gid = x.gid) IS NULL
@@ -120,7 +120,7 @@ def all_prepared() -> list[PreparedBranch]:
             if using in declared:
                 raise
             logger.warning("Cannot list the prepared branches of database %s: %s", using, error)
-    return sorted(found.values(), key=lambda branch: branch.has_messages)
+    return sorted(found.values(), key=lambda branch: (branch.has_messages, branch.seq))
 
 
 def _declared_aliases() -> list[str]:

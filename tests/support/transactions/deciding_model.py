@@ -4,6 +4,9 @@ The caller, two recovering processes and a pruner make each choice with `core.de
 moment and any number of times, a process may crash, a session may end, a reply may be lost, a
 database may fail over, and a request may reach an unrelated database under the same alias.
 
+A reader that knows nothing of Concord may take the locks of the database that `atomic()` names as
+soon as they are free, and then reads the other databases without waiting.
+
 A write is visible before the standby has it. The model assumes that:
 
 - a write or a flush is confirmed only once the standby has it;
@@ -12,7 +15,7 @@ A write is visible before the standby has it. The model assumes that:
 """
 
 from collections import defaultdict, deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from coordination.transactions.core import deciding
@@ -20,10 +23,11 @@ from coordination.transactions.core.deciding import BranchState, CommitMember, R
 from coordination.transactions.core.types import Outcome
 
 MEMBERS = (
-    CommitMember(alias="default", identity="a", has_messages=True),
+    CommitMember(alias="default", identity="a", stage=1),
     CommitMember(alias="ledger", identity="b"),
     CommitMember(alias="jobs", identity="c"),
 )
+NAMED = "default"
 DECIDER = 0
 BRANCHES = (1, 2)
 UNRELATED = 3
@@ -36,6 +40,7 @@ ROLLED_BACK = "rolled back"
 
 TORN = "a database has committed, and another has rolled back or may do so"
 EARLY_MESSAGE = "the messages are visible before all rows are durable"
+EARLY_UNLOCK = "a reader gets the named database's locks, and misses rows in another"
 WRONG_OUTCOME = "a process acts on an outcome that may not hold"
 LOST_DECISION = "the decision is pruned while a branch may be prepared"
 LATE_COMMIT = "the caller commits after its deadline"
@@ -87,13 +92,17 @@ class Model:
     """The flags stand for the rules that are kept by SQL, not by a pure function."""
 
     unable: tuple[str, ...] = ()
+    messages_in: str | None = NAMED
+    outages: bool = False
+    """Whether a block may need a branch while the databases before it are unreachable."""
     abort_waits_for_caller: bool = True
     decision_is_write_once: bool = True
     recovery_flushes_branches: bool = True
     pruner_flushes_branches: bool = True
 
     def __post_init__(self):
-        self.members = deciding.in_commit_order(MEMBERS, unable=self.unable, coordinator="default")
+        members = [replace(each, has_messages=each.alias == self.messages_in) for each in MEMBERS]
+        self.members = deciding.in_commit_order(members, unable=self.unable)
 
     def check(self):
         """Return all reachable states, or raise Violation."""
@@ -121,6 +130,10 @@ class Model:
             is_visible = member.has_messages and works[database] == COMMITTED
             if is_visible and set(_with(durable, database, COMMITTED)) != {COMMITTED}:
                 return EARLY_MESSAGE
+            if member.alias == NAMED and works[database] == COMMITTED and not self.outages:
+                shown = zip(_with(durable, database, COMMITTED), self.members, strict=True)
+                if any(work != COMMITTED and not other.has_messages for work, other in shown):
+                    return EARLY_UNLOCK
         if state.primaries[DECIDER] == Server(COMMITTED) and PREPARED in durable:
             return LOST_DECISION
         for process in (state.caller, *state.recoverers):
@@ -214,9 +227,12 @@ class Model:
         known = dict.fromkeys(BRANCHES, BranchState.UNKNOWN)
         known.update(zip(BRANCHES, process.seen, strict=False))
         for branch in BRANCHES:
-            others = [known[other] for other in BRANCHES if other != branch]
-            has_messages = self.members[branch].has_messages
-            is_due = deciding.may_finish(outcome, has_messages=has_messages, others=others)
+            is_due = deciding.may_finish(
+                outcome,
+                self.members[branch],
+                branches=[(self.members[other], known[other]) for other in BRANCHES],
+                may_overtake=self.outages,
+            )
             if is_due and state.primaries[branch].work == PREPARED:
                 if outcome is Outcome.COMMITTED:
                     yield "commits a branch", state.write(branch, COMMITTED, outcome), process

@@ -31,7 +31,7 @@ def test_no_state_breaks_a_guarantee():
         ("next_recovery_step", "is_named_database", False, model.STUCK),
         ("branch_state", "is_prepared", False, model.EARLY_MESSAGE),
         ("branch_state", "is_named_database", True, model.EARLY_MESSAGE),
-        ("may_finish", "has_messages", False, model.EARLY_MESSAGE),
+        ("may_finish", "branches", (), model.EARLY_MESSAGE),
     ],
 )
 def test_check_fails_if_a_rule_ignores_a_fact(monkeypatch, function, argument, constant, problem):
@@ -46,12 +46,45 @@ def test_check_fails_if_a_rule_ignores_a_fact(monkeypatch, function, argument, c
         Model(unable=("jobs",)).check()
 
 
-def let_messages_decide(rule):
-    def order(members, **facts):
-        by_plain = {replace(member, has_messages=False): member for member in members}
-        return [by_plain[member] for member in rule(list(by_plain), **facts)]
+def ignoring(**constants):
+    def weaken(rule):
+        def order(members, **facts):
+            by_plain = {replace(member, **constants): member for member in members}
+            return [by_plain[member] for member in rule(list(by_plain), **facts)]
 
-    return order
+        return order
+
+    return weaken
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(
+    "facts",
+    [
+        {"messages_in": None},
+        {"messages_in": "ledger"},
+        {"messages_in": None, "outages": True},
+        {"messages_in": "ledger", "outages": True},
+    ],
+)
+def test_guarantees_hold_wherever_the_messages_are(facts):
+    states = Model(**facts).check()
+
+    assert any({server.work for server in s.standbys[:3]} == {model.COMMITTED} for s in states)
+
+
+def test_check_fails_if_the_named_database_decides(monkeypatch):
+    monkeypatch.setattr(deciding, "in_commit_order", ignoring(stage=0)(deciding.in_commit_order))
+
+    with pytest.raises(Violation, match=model.EARLY_UNLOCK):
+        Model(messages_in=None).check()
+
+
+def test_check_fails_if_the_named_database_commits_beside_another(monkeypatch):
+    monkeypatch.setattr(deciding.CommitMember, "turn", property(lambda each: each.has_messages))
+
+    with pytest.raises(Violation, match=model.EARLY_UNLOCK):
+        Model(messages_in=None).check()
 
 
 def presume_abort(rule):
@@ -73,7 +106,7 @@ def prune_despite_unread_databases(rule):
 @pytest.mark.parametrize(
     ("function", "weaken", "problem"),
     [
-        ("in_commit_order", let_messages_decide, model.EARLY_MESSAGE),
+        ("in_commit_order", ignoring(has_messages=False, stage=0), model.EARLY_MESSAGE),
         ("next_recovery_step", presume_abort, model.WRONG_OUTCOME),
         ("may_prune", prune_by_age_alone, model.LOST_DECISION),
         ("may_prune", prune_despite_unread_databases, model.LOST_DECISION),

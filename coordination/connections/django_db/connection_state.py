@@ -14,6 +14,9 @@ from coordination.runtime import clock
 Proceed = Callable[..., Any]
 """A hook's first argument: the inner layers and Django's method, bound to the connection."""
 
+OWN_SQL: Final = b""
+"""What a block gets as the text of Concord's own statements, which use only Concord's tables."""
+
 HOOKS: Final[dict[str, tuple[str, ...]]] = {
     "connect": ("limit.connect", "events.end_session", "loan.connect"),
     "ensure_connection": ("pending.drain_first", "waiting.begin_first"),

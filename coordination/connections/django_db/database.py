@@ -26,6 +26,7 @@ from coordination.connections.django_db import (
     transaction_events,
 )
 from coordination.connections.django_db.connecting import connect_by
+from coordination.connections.django_db.connection_state import OWN_SQL
 from coordination.connections.django_db.errors import (
     UNREACHABLE,
     ConnectionLost,
@@ -205,7 +206,7 @@ def _pipeline(connection: BaseDatabaseWrapper, deadline: float) -> Pipeline:
     raw = _open(connection, deadline)
     state = patches.state_of(connection)
     if state.member is not None:
-        state.member.watch_statement(None)
+        state.member.watch_statement(OWN_SQL)
     pipeline: Pipeline | None
     if holds_pooled(connection):
         # Prepared statements belong to the session, which Django's pool passes from thread to

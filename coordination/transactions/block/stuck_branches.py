@@ -10,17 +10,18 @@ from typing import Any
 from coordination.transactions.block.prepared_branches import OtherBranch, run
 
 # A prepared transaction's locks have no pid. No reader misses messages or Concord's records.
-_USED = """
+_WRITTEN = """
 WITH locks AS MATERIALIZED (SELECT * FROM pg_locks)
 SELECT DISTINCT x.gid FROM pg_prepared_xacts x
 JOIN locks own ON own.transactionid = x.transaction AND own.pid IS NULL
 JOIN locks written ON written.virtualtransaction = own.virtualtransaction AND written.pid IS NULL
     AND written.mode NOT IN ('AccessShareLock', 'RowShareLock')
-JOIN locks used ON used.pid = pg_backend_pid() AND used.relation = written.relation
-    AND ({may_update} OR used.mode IN ('AccessShareLock', 'RowShareLock'))
 JOIN pg_class c ON c.oid = written.relation AND c.relkind IN ('r', 'p', 'm')
     AND c.relname !~ '^concord_(commit|witness|barrier|queue|task|outbox|event)'
-WHERE x.gid IN ({names})"""
+WHERE x.gid IN ({names}) AND {condition}"""
+_IS_USED = """EXISTS (SELECT FROM locks used WHERE used.pid = pg_backend_pid()
+    AND used.relation = c.oid
+    AND ({may_update} OR used.mode IN ('AccessShareLock', 'RowShareLock')))"""
 _SAVEPOINT = "concord_stuck"
 
 
@@ -55,8 +56,19 @@ class StatementGuard:
         return execute(sql, params, many, context)
 
 
+def with_concords_rows(connection: Any, branches: Sequence[OtherBranch]) -> list[OtherBranch]:
+    """Return the branches whose rows a call of Concord's could miss, as that of a counter."""
+    return _having_written(connection, branches, "starts_with(c.relname, 'concord_')")
+
+
 def _used_by(connection: Any, branches: Sequence[OtherBranch], sql: str) -> list[OtherBranch]:
-    names = ",".join(f"'{branch.name}'" for branch in branches)
     may_update = not sql.startswith(("SELECT", "INSERT"))
-    (rows,) = run(connection, _USED.format(names=names, may_update=may_update))
+    return _having_written(connection, branches, _IS_USED.format(may_update=may_update))
+
+
+def _having_written(
+    connection: Any, branches: Sequence[OtherBranch], condition: str
+) -> list[OtherBranch]:
+    names = ",".join(f"'{branch.name}'" for branch in branches)
+    (rows,) = run(connection, _WRITTEN.format(names=names, condition=condition))
     return [branch for branch in branches if (branch.name,) in rows]

@@ -11,13 +11,13 @@ from functools import partial
 
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks, held_session, patches
+from coordination.connections.django_db.connection_state import OWN_SQL
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
-from coordination.transactions.block import prepared_branches
+from coordination.transactions.block import prepared_branches, stuck_branches
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.levels import Levels
 from coordination.transactions.block.prepared_branches import OtherBranch, Waiter
-from coordination.transactions.block.stuck_branches import StatementGuard
 from coordination.transactions.branches.cross_database_guard import sql_text
 from coordination.transactions.core import branch_names, visibility
 from coordination.transactions.core.visibility import Finding, Seen
@@ -59,8 +59,10 @@ class Visibility:
         if not stuck or is_set_up:
             return
         if isinstance(sql, str) and sql_write_detection.is_single(sql):
-            guard = StatementGuard(stuck, partial(self._require, member))
+            guard = stuck_branches.StatementGuard(stuck, partial(self._require, member))
             member.connection.execute_wrappers.insert(0, guard)
+        elif sql is OWN_SQL:
+            self._require(member, stuck_branches.with_concords_rows(member.connection, stuck))
         else:
             self._require(member, stuck)
 

@@ -64,8 +64,9 @@ def _resolve(gid: str, seq: int, *, is_needed: bool) -> Progress:
                     using = _outside_pool(branch.using)
                     try:
                         _commit(snapshot, branch)
-                    except UNREACHABLE:
-                        if not (is_needed and _may_overtake(snapshot, wanted)):
+                    except RETRYABLE as error:
+                        is_down = any(isinstance(e, UNREACHABLE) for e in (error, error.__cause__))
+                        if not (is_down and is_needed and _may_overtake(snapshot, wanted)):
                             raise
                 using = _outside_pool(wanted.using)
                 _commit(snapshot, wanted)

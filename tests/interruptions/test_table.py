@@ -16,6 +16,7 @@ STORES = ("postgresql", "redis", "sqlite", "zookeeper", "paxos", "rabbitmq")
 CORE_CELLS = {
     "postgresql-Counter.add-half_open",
     "postgresql-Lock.release-cut_short",
+    "postgresql-atomic.two_databases-reset_after",
     "postgresql-queue.publish-read_only",
     "postgresql-queue.publish-reset_after",
     "redis-Counter.add-denied_command",

@@ -56,6 +56,32 @@ def test_handler_is_not_called_again_until_its_database_is_back(made, effects, k
 
 
 @on_redis
+@pytest.mark.core
+def test_message_that_causes_outages_uses_an_attempt_after_the_free_ones(made, monkeypatch):
+    monkeypatch.setattr(outage_rules, "FREE_OUTAGES", 2)
+    q = made(max_attempts=1)
+    q.publish("x")
+    outage = ExitStack()
+    find_outage = outage_probe.find_outage
+    calls = []
+
+    def stop_database(message):
+        calls.append(message.attempts)
+        if len(calls) <= 3:
+            outage.enter_context(database_outage("stopped"))
+            connection.ensure_connection()
+
+    def confirm_and_end_outage(*args, **options):
+        with outage:
+            return find_outage(*args, **options)
+
+    monkeypatch.setattr(outage_probe, "find_outage", confirm_and_end_outage)
+    with running(q, stop_database):
+        until(lambda: q.stats().dead or q.stats().totals.acked)
+    assert (calls, q.stats().dead) == ([1, 1, 1], 1)
+
+
+@on_redis
 @pytest.mark.parametrize("atomic", [True, False])
 def test_full_database_is_confirmed_by_a_trial_write(made, effects, atomic):
     q = made(max_attempts=1)

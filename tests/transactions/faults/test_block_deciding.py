@@ -4,10 +4,11 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from django.db import NotSupportedError, connections, transaction
+from django.db import NotSupportedError, OperationalError, connections, transaction
 from django.db.transaction import atomic
 
 from coordination import queue
+from coordination.connections.django_db import held_session
 from coordination.runtime import clock
 from coordination.transactions.deciding import pruning, recovery
 from coordination.transactions.stores.tables import CommitRecord
@@ -80,6 +81,29 @@ def test_never_prepare_lets_a_database_send_notify(settings):
     assert (visible(*BOTH), queue("jobs", using="database").stats().ready) == ([101, 101], 1)
     assert decisions() == {"bank_a": "aborted", "default": "committed"}
     assert_audited()
+
+
+def test_block_commits_everywhere_if_the_reply_to_its_decision_is_lost(monkeypatch):
+    send = held_session.send
+    lost_in = []
+
+    def send_and_lose_decision(connection, sql, *, until):
+        wait = send(connection, sql, until=until)
+
+        def lose_reply():
+            wait()
+            lost_in.append(connection.alias)
+            held_session.end(connection)
+            raise OperationalError("server closed the connection unexpectedly")
+
+        return lose_reply if sql == "COMMIT" else wait  # only the decider gets a plain COMMIT
+
+    monkeypatch.setattr(held_session, "send", send_and_lose_decision)
+
+    checkout()
+
+    assert lost_in == list(decisions())
+    assert visible(*BOTH) == [101, 101]
 
 
 def test_abort_is_written_only_to_the_database_that_the_branch_names(tmp_path):

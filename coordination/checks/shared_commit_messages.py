@@ -53,6 +53,21 @@ def for_decorators(obstacle: CommitObstacle, functions: Sequence[str]) -> CheckM
     )
 
 
+def for_early_commit(database: DatabaseFacts) -> CheckMessage:
+    """Return the warning that the database of a plain `atomic()` cannot commit last."""
+    alias = database.alias
+    fixes = _fixes_to_prepare([database])
+    return Warning(
+        f"{alias!r} is in {SETTING} but cannot prepare a transaction, so it commits before the "
+        "other databases, and not last as in Django. Its row locks then do not protect their rows "
+        "from readers without that setting: a process during the deployment, a replica or another "
+        "program.",
+        hint=f"{' '.join(fixes)} Silence this check if no lock in {alias!r} guards another "
+        "database's rows for such a reader.",
+        id="concord.W298",
+    )
+
+
 def _unverified(obstacle: CommitObstacle, source: str) -> CheckMessage:
     problem, fix = _explain(obstacle)
     return Warning(
@@ -107,7 +122,7 @@ def _explain(obstacle: CommitObstacle) -> tuple[str, str]:
     return problem, fix
 
 
-def _explain_unprepared(databases: Sequence[DatabaseFacts]) -> tuple[str, str]:
+def _fixes_to_prepare(databases: Sequence[DatabaseFacts]) -> list[str]:
     fixes = []
     if chosen := [db for db in databases if db.never_prepares]:
         fixes.append(f"Remove {_aliases(chosen)} from COORDINATION['NEVER_PREPARE'].")
@@ -115,6 +130,11 @@ def _explain_unprepared(databases: Sequence[DatabaseFacts]) -> tuple[str, str]:
         fixes.append(f"{ENABLE_PREPARE} The setting is 0 for {_aliases(servers)}.")
     if files := [db for db in databases if db.vendor != POSTGRESQL]:
         fixes.append(f"SQLite cannot prepare, so move {_aliases(files)} to PostgreSQL.")
+    return fixes
+
+
+def _explain_unprepared(databases: Sequence[DatabaseFacts]) -> tuple[str, str]:
+    fixes = _fixes_to_prepare(databases)
     register = conf.current().transactions.register
     if register == DATABASE:
         rule = "only one such database may take part"

@@ -11,7 +11,7 @@ from typing import Final
 
 from django.conf import settings as django_settings
 from django.core.checks import ERROR, WARNING, CheckMessage, Warning, register  # noqa: A004
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.urls import get_resolver
 
 from coordination import conf
@@ -24,6 +24,7 @@ from coordination.kernel.commit_obstacles import (
     DatabaseFacts,
     Reason,
     find_obstacles,
+    must_commit_first,
 )
 from coordination.kernel.settings.values import DATABASE, Settings
 from coordination.kernel.suggestions import unknown_message
@@ -55,10 +56,12 @@ def check_atomic_databases(settings: Settings) -> Iterator[CheckMessage]:
 @register(TAG, deploy=True)
 @with_settings
 def check_shared_commits(settings: Settings) -> Iterator[CheckMessage]:
-    """Query the databases that must commit together (E292 to E294, W295, W296)."""
+    """Query the databases that must commit together (E292 to E294, W295, W296, W298)."""
     if settings.unsafe_sequential_commit:
         yield _sequential_commit_message(ERROR, "concord.E294")
-    yield from _check_servers(settings, commit_facts.from_server)
+    read_once = cache(commit_facts.from_server)
+    yield from _check_servers(settings, read_once)
+    yield from _check_commit_order(settings, read_once)
 
 
 def doctor_messages(failures: Mapping[str, str]) -> Iterator[CheckMessage]:
@@ -75,11 +78,10 @@ def doctor_messages(failures: Mapping[str, str]) -> Iterator[CheckMessage]:
     settings = conf.current()
     if settings.unsafe_sequential_commit:  # The doctor also runs on laptops.
         yield _sequential_commit_message(WARNING, "concord.W294")
-    yield from _check_servers(settings, read)
+    yield from _check_servers(settings, cache(read))
 
 
-def _check_servers(settings: Settings, read: ReadFacts) -> Iterator[CheckMessage]:
-    read_once = cache(read)
+def _check_servers(settings: Settings, read_once: ReadFacts) -> Iterator[CheckMessage]:
     of_setting = obstacles_among(settings, settings.atomic_databases, read_once)
     for obstacle in of_setting:
         if obstacle.reason not in _INVALID_ENTRIES:
@@ -87,6 +89,14 @@ def _check_servers(settings: Settings, read: ReadFacts) -> Iterator[CheckMessage
     if len(connections.settings) > 1:
         yield from _load_decorated_functions()
         yield from _check_decorators(settings, read_once, reported=of_setting)
+
+
+def _check_commit_order(settings: Settings, read: ReadFacts) -> Iterator[CheckMessage]:
+    listed = settings.atomic_databases
+    if len(listed) < 2 or settings.unsafe_sequential_commit:
+        return
+    if must_commit_first(DEFAULT_DB_ALIAS, [read(alias) for alias in listed]):
+        yield messages.for_early_commit(read(DEFAULT_DB_ALIAS))
 
 
 def _check_decorators(

@@ -51,6 +51,13 @@ class CommitObstacle:
     databases: tuple[DatabaseFacts, ...]
 
 
+def must_commit_first(alias: str, members: Sequence[DatabaseFacts]) -> bool:
+    """Return whether `alias` decides each of its shared commits, as it alone cannot prepare."""
+    writable = [member for member in members if not member.mirror_of]
+    unprepared = [member.alias for member in writable if member.cannot_prepare]
+    return len(writable) > 1 and unprepared == [alias]
+
+
 def find_obstacles(
     members: Sequence[DatabaseFacts],
     *,

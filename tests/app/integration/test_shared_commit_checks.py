@@ -9,7 +9,9 @@ from django.db import connections
 
 from config.servers.ports import free_port
 from coordination import checks
+from coordination.checks import shared_commit_messages
 from coordination.checks.prepared_transactions import listed_database_warnings
+from coordination.doctor import commit_facts
 from coordination.doctor import database as database_probe
 from coordination.health.server_checks import configured_checks
 from coordination.transactions.block import declarations
@@ -146,6 +148,35 @@ def test_never_prepare_beside_a_server_that_cannot(unconfigured, add_database, c
 
     assert "Remove 'bank_a' from" in warning.hint
     assert "The setting is 0 for 'plain'." in warning.hint
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(
+    ("cause", "fix"),
+    [
+        ({"never_prepares": True}, "Remove 'default' from COORDINATION['NEVER_PREPARE']"),
+        ({"prepared_max": 0}, "ALTER SYSTEM SET max_prepared_transactions"),
+        ({"vendor": "sqlite"}, "move 'default' to PostgreSQL"),
+    ],
+)
+def test_warning_of_an_early_commit_names_the_fix(cause, fix):
+    default = replace(commit_facts.from_settings("default"), **cause)
+
+    assert fix in shared_commit_messages.for_early_commit(default).hint
+
+
+def test_default_that_must_commit_first_is_reported(add_database, configure):
+    configure("default", "bank_a", NEVER_PREPARE=["default"])
+    assert found(checks.check_atomic_databases) == []
+    assert found(checks.check_shared_commits) == [("W298", False)]
+
+    add_database("replica", TEST={"MIRROR": "default"})
+    for listed in (["default"], ["default", "replica"], ["bank_a", "bank_b"]):
+        configure(*listed)
+        assert found(checks.check_shared_commits) == []
+
+    configure("default", "bank_a", NEVER_PREPARE=["default", "bank_a"])
+    assert found(checks.check_shared_commits) == [("E292", True)]
 
 
 def test_database_that_never_prepares_needs_no_slots(configure):

@@ -243,7 +243,7 @@ def set_block_limit(
     """
     if connection.vendor == "postgresql":
         innermost = _innermost_limit(connection)
-        limit = _Limit(limit_s, on_slow, until, innermost if overrides else None, while_busy)
+        limit = Limit(limit_s, on_slow, until, innermost if overrides else None, while_busy)
         patches.state_of(connection).block_limit = limit
         _apply(connection, innermost)
 
@@ -267,13 +267,13 @@ def statement_deadlines() -> Iterator[None]:
 
 
 @dataclass(slots=True)
-class _Limit:
+class Limit:
     """The time limit of one block."""
 
     custom_s: float | None
     on_slow: Callable[[], object] | None
     until: float
-    outer: "_Limit | None"
+    outer: "Limit | None"
     while_busy: Callable[[float], None] | None = None
     timed_out: bool = False
 
@@ -308,7 +308,7 @@ def _limited(
         if custom_s == math.inf:  # only the project's own queries may be unlimited
             custom_s = STATEMENT_MS / 1000
     try:
-        _apply(connection, _Limit(custom_s, on_slow, until, outer))
+        _apply(connection, Limit(custom_s, on_slow, until, outer))
         yield
     except DjangoError as error:
         if (raw := patches.session_of(connection)) is not None and raw.closed:
@@ -320,12 +320,11 @@ def _limited(
         _apply(connection, outer)
 
 
-def _innermost_limit(connection: BaseDatabaseWrapper) -> _Limit | None:
-    limit: _Limit | None = patches.state_of(connection).call_limit
-    return limit
+def _innermost_limit(connection: BaseDatabaseWrapper) -> Limit | None:
+    return patches.state_of(connection).call_limit
 
 
-def _apply(connection: BaseDatabaseWrapper, innermost: _Limit | None) -> None:
+def _apply(connection: BaseDatabaseWrapper, innermost: Limit | None) -> None:
     """Apply a limit to the connection's current session, and to those that it opens later."""
     state = patches.state_of(connection)
     limit = state.call_limit = innermost
@@ -411,7 +410,7 @@ def _wait(
         if deadlines.is_over():
             raw.pgconn.finish()  # which rolls back an open transaction
             raise StatementTimeout(NO_TIME_LEFT)
-        while_busy = state.block_limit and state.block_limit.while_busy
+        while_busy = state.block_limit.while_busy if state.block_limit else None
         if while_busy is not None:
             while_busy(limit.next_deadline())
         if limit.custom_s is None:
@@ -440,7 +439,7 @@ def _wait(
 def _with_limit(
     raw: psycopg.Connection[Any],
     generator: Generator[Wait, Ready | int, Any],
-    limit: _Limit,
+    limit: Limit,
     until: float,
     while_busy: Callable[[float], None] | None,
 ) -> Generator[Wait, Ready | int, Any]:

@@ -184,14 +184,13 @@ def of(connection: BaseDatabaseWrapper) -> TransactionEvents:
     state = patches.state_of(connection)
     if state.events is None:
         state.events = TransactionEvents()
-    events: TransactionEvents = state.events
-    return events
+    return state.events
 
 
 def group_of(connection: BaseDatabaseWrapper) -> CommitGroup | None:
     """Return the block that has the connection, or None."""
     state = patches.existing_state(connection)
-    events: TransactionEvents | None = None if state is None else state.events
+    events = None if state is None else state.events
     return None if events is None else events.group
 
 

@@ -1,15 +1,65 @@
 """Each of Django's methods is wrapped once, and its hooks run in the order of the layers."""
 
+import inspect
 from dataclasses import fields
 from types import SimpleNamespace
+from typing import get_args, get_type_hints
 
 import pytest
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.postgresql.base import DatabaseWrapper
 
 from coordination.connections.django_db import patches
+from coordination.connections.django_db.cancelling import CancelRequest
 from coordination.connections.django_db.connection_state import HOOKS, ConnectionState
+from coordination.connections.django_db.deadlines import Limit
+from coordination.connections.django_db.lazy_transaction import LazyTransaction
+from coordination.connections.django_db.pipeline import Pipeline
+from coordination.connections.django_db.transaction_events import TransactionEvents
 
 LAYERS = [field.name for field in fields(ConnectionState)]
+ONLY_FOR_MYPY = (
+    BaseDatabaseWrapper,
+    CancelRequest,
+    LazyTransaction,
+    Limit,
+    Pipeline,
+    TransactionEvents,
+)
+FIELD_TYPES = get_type_hints(ConnectionState, localns={cls.__name__: cls for cls in ONLY_FOR_MYPY})
+
+
+def function_of(hook):
+    layer, name = hook.split(".")
+    layer_class, _none = get_args(FIELD_TYPES[layer])
+    return getattr(layer_class, name)
+
+
+def is_hook(function):
+    return not {"proceed", "_proceed"}.isdisjoint(inspect.signature(function).parameters)
+
+
+@pytest.mark.parametrize("method", HOOKS)
+def test_hooks_take_the_arguments_of_djangos_method(method, django_db_blocker):
+    with django_db_blocker.unblock():  # the blocker replaces `ensure_connection`
+        original = getattr(BaseDatabaseWrapper, method)
+    _self, *parameters = inspect.signature(original).parameters.values()
+    required = [parameter for parameter in parameters if parameter.default is parameter.empty]
+    by_name = {parameter.name: None for parameter in parameters}
+
+    for hook in HOOKS[method]:
+        signature = inspect.signature(function_of(hook))
+        signature.bind("layer", "proceed", "connection", *required)
+        signature.bind("layer", "proceed", "connection", **by_name)
+
+
+def test_table_lists_exactly_the_hooks_of_the_layers():
+    classes = {cls for field_type in FIELD_TYPES.values() for cls in get_args(field_type)}
+    methods = [method for cls in classes for method in vars(cls).values()]
+
+    defined = set(filter(is_hook, filter(inspect.isfunction, methods)))
+
+    assert defined == {function_of(hook) for hooks in HOOKS.values() for hook in hooks}
 
 
 def noting(calls, layer):

@@ -5,8 +5,10 @@ A process that commits also prunes, so the table is bounded without `concord run
 
 import logging
 import math
-from collections.abc import Collection
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 from django.core.exceptions import ImproperlyConfigured
@@ -16,10 +18,13 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from coordination import conf, runtime
 from coordination.kernel.transaction_ids import node_of, parse_branch_gid
 from coordination.runtime import clock
-from coordination.transactions.core import deciding
+from coordination.transactions.core import pruning as rules
 from coordination.transactions.core.deciding import DECIDER_SEQ, BranchState, CommitMember
+from coordination.transactions.core.pruning import DecisionState, PruneStep
 from coordination.transactions.core.types import Outcome
-from coordination.transactions.deciding import records
+from coordination.transactions.deciding import inbox, records
+from coordination.transactions.deciding.inbox import DatabaseReading
+from coordination.transactions.deciding.records import CommitDetails
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
 
 logger = logging.getLogger(__name__)
@@ -34,6 +39,27 @@ WHERE branch_gid > '{after}' AND branch_gid < 'cc:{node}-{before_s:08x}'
     AND at < now() - interval '{retention_ms} ms' ORDER BY branch_gid LIMIT {limit}"""
 
 _looked_at: dict[str, float] = {}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _ExpiredRecord:
+    key: str
+    outcome: Outcome
+    commit: CommitDetails
+
+    @property
+    def decider(self) -> str:
+        return self.commit.members[0].alias
+
+    @property
+    def decision_key(self) -> str:
+        return records.key_of(self.commit.gid, DECIDER_SEQ)
+
+    @property
+    def branches(self) -> dict[str, CommitMember]:
+        """Return the members that prepare, by the keys of their records."""
+        numbered = enumerate(self.commit.members[1:], start=DECIDER_SEQ + 1)
+        return {records.key_of(self.commit.gid, seq): member for seq, member in numbered}
 
 
 def prune_if_due(own_connections: Collection[BaseDatabaseWrapper]) -> None:
@@ -85,52 +111,82 @@ def _expired(sessions: Sessions, using: str, *, after: str, limit: int) -> list[
 
 
 def _prune(using: str, page: list[tuple[str, ...]]) -> int:
-    # Every branch was prepared before its decision, so these later listings cannot miss one.
-    listings = _Listings()
+    expired = list(_parse(using, page))
+    # Every branch was prepared before its decision, so these later readings cannot miss one.
+    readings = _read(expired)
     keys = []
-    for key, outcome, details in page:
-        parsed = parse_branch_gid(key)
-        if parsed is None or node_of(parsed[0]) != conf.current().node:
-            continue
-        with suppress(Obstacle):  # the audit reports a malformed record
-            commit = records.parse_details(using, parsed[0], details)
-            states = [listings.state(commit.gid, member) for member in commit.members[DECIDER_SEQ:]]
-            if deciding.may_prune(Outcome(outcome), states):
-                keys.append(f"'{key}'")
-    if keys:
-        with Sessions() as sessions:
-            sessions.query(
-                using, f"DELETE FROM concord_commit WHERE branch_gid IN ({','.join(keys)})"
-            )
+    by_decider = defaultdict(list)
+    for record in expired:
+        step = _next_step(record, readings)
+        if step is PruneStep.DELETE:
+            keys.append(record.key)
+        elif step is PruneStep.DELETE_AFTER_DECISION:
+            by_decider[record.decider].append(record)
+    for decider, waiting in by_decider.items():
+        with suppress(Obstacle):
+            _delete(decider, [record.decision_key for record in waiting])
+            keys += [record.key for record in waiting]
+    _delete(using, keys)
     return len(keys)
 
 
-class _Listings:
-    """The identity and the prepared branches of each database, read once."""
+def _parse(using: str, page: list[tuple[str, ...]]) -> Iterator[_ExpiredRecord]:
+    for key, outcome, details in page:
+        parsed = parse_branch_gid(key)
+        if parsed is not None and node_of(parsed[0]) == conf.current().node:
+            with suppress(Obstacle):  # the audit reports a malformed record
+                commit = records.parse_details(using, parsed[0], details)
+                yield _ExpiredRecord(key=key, outcome=Outcome(outcome), commit=commit)
 
-    def __init__(self) -> None:
-        self._identities: dict[str, str | None] = {}
-        self._prepared: set[tuple[str, str]] = set()
 
-    def state(self, gid: str, member: CommitMember) -> BranchState:
-        if member.alias not in self._identities:
-            self._read(member.alias)
-        return deciding.branch_state(
-            is_prepared=(member.alias, gid) in self._prepared,
-            has_record=False,
-            is_named_database=self._identities[member.alias] == member.identity,
-        )
+def _read(expired: Collection[_ExpiredRecord]) -> dict[str, DatabaseReading]:
+    """Read each member of these commits once. Leave out the databases that cannot be read."""
+    keys = defaultdict(list)
+    for record in expired:
+        if record.key != record.decision_key:
+            keys[record.decider].append(record.decision_key)
+        for key, member in record.branches.items():
+            keys[member.alias].append(key)
+    readings = {}
+    for alias in keys:
+        with suppress(Obstacle):
+            readings[alias] = inbox.read(alias, keys[alias])
+    return readings
 
-    def _read(self, alias: str) -> None:
-        self._identities[alias] = None
-        with Sessions() as sessions, suppress(Obstacle):
-            identity = records.identity_of(sessions, alias)
-            self._prepared.update(
-                (alias, each.name.gid) for each in records.prepared(sessions, alias)
-            )
-            # Otherwise a failover could bring back a branch whose COMMIT PREPARED a standby lacks.
-            if records.flush(sessions, "prune", 0, alias):
-                self._identities[alias] = identity
+
+def _next_step(record: _ExpiredRecord, readings: Mapping[str, DatabaseReading]) -> PruneStep:
+    branches = record.branches
+    states = [
+        readings[member.alias].state(key, member)
+        if member.alias in readings
+        else BranchState.UNKNOWN
+        for key, member in branches.items()
+    ]
+    return rules.next_step(
+        record.outcome,
+        decision=_decision_state(record, readings),
+        branches=states,
+        are_branches_read=all(member.alias in readings for member in branches.values()),
+    )
+
+
+def _decision_state(
+    record: _ExpiredRecord, readings: Mapping[str, DatabaseReading]
+) -> DecisionState:
+    if record.key == record.decision_key:
+        return DecisionState.THIS_RECORD
+    if record.decider not in connections.settings:
+        return DecisionState.GONE
+    if record.decider not in readings:
+        return DecisionState.UNREADABLE
+    stored = readings[record.decider].outcomes.get(record.decision_key)
+    return DecisionState.STORED if stored is record.outcome else DecisionState.GONE
+
+
+def _delete(using: str, keys: Collection[str]) -> None:
+    if keys:
+        literals = ",".join(f"'{key}'" for key in keys)
+        inbox.write(using, f"DELETE FROM concord_commit WHERE branch_gid IN ({literals})")
 
 
 def _prune_and_close(aliases: list[str]) -> None:

@@ -10,8 +10,9 @@ from django.db.transaction import atomic
 from coordination import queue
 from coordination.connections.django_db import held_session
 from coordination.runtime import clock
-from coordination.transactions.deciding import pruning, recovery
+from coordination.transactions.deciding import importing, pruning, recovery
 from coordination.transactions.stores.tables import CommitRecord
+from tests.support.transactions.block.abandoned_commits import moved, restored
 from tests.support.transactions.block.callers import DECIDED, kill_at, set_time_limit
 from tests.support.transactions.block.writes import (
     add,
@@ -137,7 +138,7 @@ def expire_records(monkeypatch):
     monkeypatch.setattr(
         pruning, "clock", SimpleNamespace(time_ms=lambda: later_ms, monotonic=clock.monotonic)
     )
-    for using in BOTH:
+    for using in ALIASES:
         execute(using, "UPDATE concord_commit SET at = at - interval '3 years'")
 
 
@@ -150,6 +151,69 @@ def test_decision_is_not_pruned_while_a_branch_may_be_prepared(tmp_path, monkeyp
     with unreachable("bank_a"):
         assert pruning.prune_database("default") == 0
     assert pruning.prune_database("default") == 1
+
+
+def count_records():
+    return sum(CommitRecord.objects.using(using).count() for using in ALIASES)
+
+
+@pytest.mark.parametrize("order", [ALIASES, ALIASES[::-1]], ids=["forward", "backward"])
+def test_records_are_pruned_after_a_move_by_dump(monkeypatch, order):
+    checkout(ALIASES)
+    expire_records(monkeypatch)
+
+    with moved("default"), moved("bank_a"), moved("bank_b"):
+        for using in order:
+            pruning.prune_database(using)
+
+    assert count_records() == 0
+
+
+def test_observer_clears_expired_records_after_a_move_by_dump(monkeypatch):
+    checkout()
+    expire_records(monkeypatch)
+
+    with moved("default"), moved("bank_a"):
+        importing.import_all()
+
+    assert count_records() == 0
+
+
+def test_record_of_a_branch_outlasts_the_decision(monkeypatch):
+    checkout()
+    (decider,) = decisions()
+    (branch,) = set(BOTH) - {decider}
+    expire_records(monkeypatch)
+
+    with unreachable(decider):
+        assert pruning.prune_database(branch) == 0
+    assert pruning.prune_database(branch) == 1
+    assert decisions() == {}
+
+
+def test_decision_is_kept_while_a_copy_lacks_the_record_of_its_branch(monkeypatch):
+    checkout(ALIASES)
+    (decider,) = decisions()
+    expire_records(monkeypatch)
+
+    with restored(min(set(ALIASES) - {decider})):
+        assert sum(map(pruning.prune_database, ALIASES)) == 0
+
+
+def test_record_that_proves_a_lost_decision_is_kept_while_a_branch_may_need_it(
+    tmp_path, monkeypatch
+):
+    kill_at(DECIDED, partial(checkout, ALIASES), tmp_path)
+    (decider,) = decisions()
+    committed, waiting = sorted(set(ALIASES) - {decider})
+    execute(committed, f"COMMIT PREPARED '{prepared(committed)[0]}'")
+    execute(decider, "DELETE FROM concord_commit")
+    expire_records(monkeypatch)
+
+    assert pruning.prune_database(committed) == 0
+    with unreachable(waiting):
+        assert pruning.prune_database(committed) == 0
+    assert recovery.recover_database(waiting, min_age_s=0) == 1
 
 
 def test_malformed_record_stops_neither_recovery_nor_pruning_of_others(tmp_path, monkeypatch):

@@ -37,12 +37,17 @@ def abandon(step, folder, aliases=BANKS):
 
 
 @contextmanager
-def restored(using):
-    """Give a database another identity and no records, as the restore of an older dump does."""
+def moved(using):
+    """Give a database another identity, as the restore of a dump does."""
     ((comment,),) = execute(using, "SELECT obj_description('concord_commit'::regclass, 'pg_class')")
-    execute(using, "DELETE FROM concord_commit")
     execute(using, "COMMENT ON TABLE concord_commit IS 'another'")
     try:
         yield
     finally:
         execute(using, f"COMMENT ON TABLE concord_commit IS '{comment}'")
+
+
+def restored(using):
+    """Like `moved`, for an older dump, which has no records."""
+    execute(using, "DELETE FROM concord_commit")
+    return moved(using)

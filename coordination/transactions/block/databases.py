@@ -18,6 +18,7 @@ from coordination.connections.django_db import (
     testcase,
     transaction_events,
 )
+from coordination.connections.django_db.connection_state import LevelsLayer
 from coordination.connections.django_db.deadlines import (
     clear_block_limit,
     statement_deadline,
@@ -102,7 +103,7 @@ class BlockDatabase:
         if is_lazy:
             self._postpone()
 
-    def attach(self, group: CommitGroup, levels: object) -> None:
+    def attach(self, group: CommitGroup, levels: LevelsLayer) -> None:
         """Route the connection's hooks, statements and errors to the block."""
         self.events.group = group
         self.events.is_follower = self.is_follower

@@ -21,6 +21,7 @@ from coordination.connections import psycopg_patches, sqlstates
 from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.django_db import held_session, patches, slow_waits
 from coordination.connections.django_db.cancelling import CancelRequest, waited_for_row
+from coordination.connections.django_db.connection_state import WatchedStatement
 from coordination.connections.django_db.errors import DatabaseUnavailable
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
@@ -123,7 +124,7 @@ def _on_slow_wait(using: str, raw: Any, started: float) -> None:
         state.cancellation = CancelRequest(raw, None)
 
 
-def _is_waiter(stuck: StuckCommit, raw: Any, statement: _RunningStatement | None) -> bool:
+def _is_waiter(stuck: StuckCommit, raw: Any, statement: WatchedStatement | None) -> bool:
     if raw.pgconn.backend_pid in stuck.waiters:
         return True
     if not held_session.seems_pooled(raw) or statement is None:
@@ -132,7 +133,7 @@ def _is_waiter(stuck: StuckCommit, raw: Any, statement: _RunningStatement | None
     return any(query.encode()[:QUERY_TEXT_MIN] == sent for query in stuck.waiters.values())
 
 
-def _must_give_up(statement: _RunningStatement, healer: Healer, raw: Any, started: float) -> bool:
+def _must_give_up(statement: WatchedStatement, healer: Healer, raw: Any, started: float) -> bool:
     if not healer.latest.lacks_connection(is_behind_pooler=held_session.seems_pooled(raw)):
         return False
     if not sql_write_detection.may_wait_for_lock(statement.text):
@@ -146,7 +147,7 @@ def _must_give_up(statement: _RunningStatement, healer: Healer, raw: Any, starte
     return must_use_own_sessions(healer, raw, waited_s)
 
 
-def _is_at_standstill(statement: _RunningStatement, check: HealingCheck, waited_s: float) -> bool:
+def _is_at_standstill(statement: WatchedStatement, check: HealingCheck, waited_s: float) -> bool:
     if check.sessions.was_refused:  # a full server has no queue that could move
         return statement.is_repeatable or waited_s >= LONG_STANDSTILL_S
     limit_s = STANDSTILL_S if statement.is_repeatable else LONG_STANDSTILL_S
@@ -190,8 +191,8 @@ def _execute(execute: Callable[[], Any], cursor: Any, sql: object, is_many: bool
             state.statement = None
             _use_own_session(connection, statement, error)
         else:
-            if state.cancellation is not None:
-                state.cancellation.require_replicated(connection.alias)
+            if state.cancellation is not None:  # `_on_slow_wait` sets it during `execute()`
+                state.cancellation.require_replicated(connection.alias)  # type: ignore[unreachable]
             return result
         finally:
             state.statement = outer
@@ -205,8 +206,9 @@ def _was_cancelled(state: Any, error: Exception) -> bool:
 
 def _after_error(connection: Any, error: Exception) -> None:
     state = patches.existing_state(connection)
-    if state is not None and _was_cancelled(state, error) and state.cancellation.error is not None:
-        raise _noted(connection, state.cancellation.error) from None
+    cancellation = None if state is None else state.cancellation
+    if cancellation is not None and cancellation.error is not None and _was_cancelled(state, error):
+        raise _noted(connection, cancellation.error) from None
     if sqlstate_of(error) in sqlstates.TIMEOUTS and slow_waits.is_watched(connection.alias):
         # With NOWAIT or a short timeout, no wait would ever become slow.
         healing.of(connection.alias).request(every_s=CHECK_EVERY_S)

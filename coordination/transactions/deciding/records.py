@@ -90,8 +90,8 @@ class CommitDetails:
     def from_json(cls, gid: str, text: str) -> "CommitDetails":
         """Undo `to_json`."""
         stored = json.loads(text)
-        stages = stored.get("stages") or [0] * len(stored["members"])
-        staged = zip(stored["members"], stages, strict=True)
+        listed = stored["members"]
+        staged = zip(listed, stored.get("stages") or [0] * len(listed), strict=True)
         members = [
             CommitMember(alias=alias, identity=identity, has_messages=has_messages, stage=stage)
             for (alias, identity, has_messages), stage in staged

@@ -178,6 +178,9 @@ class LazyTransaction:
             if self.logs_transaction:
                 patches.log_statement(connection, "BEGIN")
         elif not self.is_nested:
+            session = patches.session_of(connection)
+            if connection.vendor == "postgresql" and session is not None and session.closed:
+                connection.close()  # or psycopg would raise ProgrammingError
             begin = partial(
                 connection.set_autocommit, force_begin_transaction_with_broken_autocommit=True
             )

@@ -8,6 +8,7 @@ from django.db import OperationalError, connections
 from django.db.transaction import atomic
 
 from coordination import OutcomeUnknown
+from coordination.connections.django_db import held_session
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.prepared_branches import Waiter
 from tests.support.transactions.block.writes import (
@@ -69,6 +70,16 @@ def test_later_statement_raises_an_operational_error(using):
         add("default")
         optional_step("bank_a")
         amount(using)
+
+
+def test_session_that_was_closed_before_the_block_is_replaced():
+    amount("bank_a")
+    held_session.end(connections["bank_a"])
+
+    with atomic():
+        add(*BOTH)
+
+    assert visible(*BOTH) == [101, 101]
 
 
 def test_wait_on_a_closed_connection_raises_an_operational_error():

@@ -99,7 +99,7 @@ class Transactions:
 class Blocks(Transactions):
     def use(self, name):
         close_old_connections()  # as a request does; a backup ends the sessions
-        with coordination.distributed_atomic("shop", "bank"):
+        with coordination.distributed_atomic("bank", "shop"):  # so "shop" decides
             for alias in ("shop", "bank"):
                 apps.get_model("orders.Entry").objects.using(alias).create(cents=1)
 

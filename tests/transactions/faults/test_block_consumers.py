@@ -34,8 +34,8 @@ pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 BOTH = ("default", "bank_a")
 #: The first database of a pair has the inbox.
 INBOXES = {
-    "last_agent": BOTH,
-    "prepared": ("bank_a", "default"),
+    "default_last": BOTH,
+    "last_agent": ("bank_a", "default"),
     "both_prepared": ("bank_a", "bank_b"),
     "last_resource": (LITE, "bank_a"),
 }

@@ -34,10 +34,16 @@ from tests.support.waiting import until
 __all__ = ["block_on", "four_ledgers", "through_coordinator"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
-FORMS = [*PAIRS, "with_participant", "with_message"]
+WITH_PARTICIPANT = {
+    "with_participant": PAIRS["default_last"],
+    "last_agent_with_participant": PAIRS["last_agent"],
+}
+WRITTEN = PAIRS | WITH_PARTICIPANT | {"with_message": ALIASES}
+FORMS = [*WRITTEN]
 DECIDERS = {
+    "default_last": "bank_a",
     "last_agent": "default",
-    "both_prepared": "bank_a",
+    "both_prepared": "bank_b",
     "last_resource": LITE,
     "with_message": "bank_a",
 }
@@ -46,7 +52,7 @@ DECIDERS = {
 
 @pytest.fixture
 def commit(form, block_on):
-    pair = ALIASES if form == "with_message" else PAIRS.get(form, PAIRS["last_agent"])
+    pair = WRITTEN[form]
     block = block_on(*pair)
 
     def write():
@@ -54,7 +60,7 @@ def commit(form, block_on):
             add(*pair)
             if form == "with_message":
                 queue("grid", using="database").publish("hello")
-            if form == "with_participant":
+            if form in WITH_PARTICIPANT:
                 with distributed_atomic(*pair, savepoint=False) as tx:
                     tx.enlist("test.b.add", cents=1)
 

@@ -8,7 +8,7 @@ import pytest
 from django.core.management import call_command
 from django.db import connections
 
-from coordination import OutcomeUnknown, distributed_atomic
+from coordination import OutcomeUnknown
 from coordination.transactions.client import hook_runner
 from coordination.transactions.deciding import recovery
 from tests.support.connections.postgresql_pair import pair
@@ -18,6 +18,7 @@ from tests.support.transactions.block.writes import (
     add,
     assert_audited,
     closing,
+    committing_in_order,
     four_ledgers,
     visible,
 )
@@ -67,7 +68,7 @@ def fail_over(servers):
 
 
 def checkout(**options):
-    with distributed_atomic(*BOTH, **options):
+    with committing_in_order(*BOTH, **options):
         add(*BOTH)
 
 

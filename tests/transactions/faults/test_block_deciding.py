@@ -17,6 +17,7 @@ from tests.support.transactions.block.callers import DECIDED, kill_at, set_time_
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
+    checkout,
     elsewhere,
     four_ledgers,
     list_databases,
@@ -39,11 +40,6 @@ BANKS = ("bank_a", "bank_b")
 def _listed(four_ledgers, settings):
     list_databases(settings, *ALIASES, LITE)
     set_time_limit(settings, 60)
-
-
-@atomic
-def checkout(aliases=BOTH):
-    add(*aliases)
 
 
 def decisions():

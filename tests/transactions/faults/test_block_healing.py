@@ -10,7 +10,7 @@ from django.db import DatabaseError, OperationalError
 from django.db.transaction import atomic
 
 from coordination import StoreUnavailable, TransactionAborted, counter, queue
-from coordination.transactions.block import decided_commit
+from coordination.transactions.block import decided_commit, visibility
 from tests.support.connections.pgbouncer import pool
 from tests.support.deadlines import within
 from tests.support.transactions.block.callers import (
@@ -24,6 +24,7 @@ from tests.support.transactions.block.callers import (
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
+    checkout,
     closing,
     four_ledgers,
     list_databases,
@@ -47,11 +48,6 @@ def _listed(four_ledgers, settings):
     set_time_limit(settings, 60)
 
 
-@atomic
-def checkout(aliases=BOTH):
-    add(*aliases)
-
-
 add_ten = partial(add, "bank_a", cents=10)
 
 
@@ -61,7 +57,14 @@ def add_ten_later():
     add_ten()
 
 
+@pytest.fixture
+def begun_earlier(monkeypatch):
+    """Make blocks miss the commit at their BEGIN, as those do that began before it."""
+    monkeypatch.setattr(visibility.Visibility, "_wait", lambda *_: [])
+
+
 @pytest.mark.core(2)
+@pytest.mark.usefixtures("begun_earlier")
 @pytest.mark.parametrize("waiter", [add_ten, add_ten_later])
 @pytest.mark.parametrize(("step", "balance"), [(UNDECIDED, 100), (DECIDED, 101)])
 def test_waiting_statement_finishes_the_commit(step, balance, waiter, tmp_path):
@@ -105,6 +108,7 @@ def test_commit_is_finished_within_three_seconds_through_a_full_pooler(pool, tmp
 
 
 @pytest.mark.core(1)
+@pytest.mark.usefixtures("begun_earlier")
 @pytest.mark.parametrize("pool", [2], indirect=True)
 @pytest.mark.parametrize("waiter", [add_ten, add_ten_later])
 def test_waiters_that_fill_a_pooler_free_themselves(waiter, pool, tmp_path):
@@ -129,7 +133,7 @@ def test_commit_keeps_its_server_connection_behind_a_pooler(pool, monkeypatch):
 
     seen = []
     monkeypatch.setattr(decided_commit, "hit", check_held)
-    with ThreadPoolExecutor(1) as thread, atomic():
+    with ThreadPoolExecutor(1) as thread, atomic("bank_a"):
         add(*BOTH)
         reader = thread.submit(closing, partial(amount, "bank_a"))
 

@@ -28,6 +28,7 @@ from tests.support.transactions.block.writes import (
     add,
     assert_audited,
     block_on,
+    committing_in_order,
     four_ledgers,
     list_databases,
     recorded,
@@ -108,7 +109,7 @@ def test_commit_that_a_database_cannot_apply_returns_and_delays_hooks_and_locks(
     at_step(monkeypatch, DECIDED, far.kill)
     seen = []
 
-    with distributed_atomic(*BOTH, deadline=4) as tx, lock(tx.gid):
+    with committing_in_order(*BOTH, deadline=4) as tx, lock(tx.gid):
         add(*BOTH)
         transaction.on_commit(lambda: seen.append(visible(*BOTH)))
     monkeypatch.undo()
@@ -146,7 +147,8 @@ def test_messages_to_the_queues_of_two_databases_wait_for_both(far, die_at):
 
 def test_atomic_job_succeeds_once_while_its_commit_is_pending(far, job_on, settings, monkeypatch):
     options = settings.COORDINATION.get("TRANSACTIONS", {}) | {"DEADLINE": 4}
-    list_databases(settings, *BOTH, TRANSACTIONS=options)
+    # Otherwise the inbox's database would commit last.
+    list_databases(settings, *BOTH, TRANSACTIONS=options, NEVER_PREPARE=["default"])
     job = job_on("default")
     job.send(BOTH)
     at_step(monkeypatch, DECIDED, far.kill)

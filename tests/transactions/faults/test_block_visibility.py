@@ -20,6 +20,7 @@ from tests.support.transactions.block.callers import (
 )
 from tests.support.transactions.block.writes import (
     add,
+    checkout,
     closing,
     elsewhere,
     four_ledgers,
@@ -45,11 +46,6 @@ def _listed(four_ledgers, settings):
 
 
 @atomic
-def checkout(aliases=BOTH):
-    add(*aliases)
-
-
-@atomic
 def read(*aliases):
     return [amount(using) for using in aliases]
 
@@ -60,9 +56,9 @@ def with_message():
     add(*BOTH)
 
 
-@atomic
 def with_participant():
-    with distributed_atomic("default") as tx:
+    # `default` commits first, because the block does not name it.
+    with atomic("bank_b"), distributed_atomic("bank_b") as tx:
         add("default")
         tx.enlist("test.a.add", cents=1)
 

@@ -19,7 +19,7 @@ WAITING = "SELECT datname FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 def test_import_waits_for_the_synchronous_standby():
     setup = "CREATE TABLE note (id int); GRANT ALL ON note TO concord"
     with migrated_pair(setup) as servers, connected_to(servers):
-        with distributed_atomic("default", "bank_a"):
+        with distributed_atomic("bank_a", "default"):
             for using in ("default", "bank_a"):
                 execute(using, "INSERT INTO note VALUES (1)")
         # The coordinator's own writes must not be what waits.

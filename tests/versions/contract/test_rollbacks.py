@@ -317,6 +317,8 @@ def test_version_follows_the_outcome_of_a_block(using, commits, block_on):
         execute("bank_a", "UPDATE ledger SET amount = 1")
         if not commits:
             execute("bank_a", "NOTIFY cannot_be_prepared")
+        if not commits and connections[using].vendor == "postgresql":
+            execute(using, "NOTIFY cannot_be_prepared")  # or bank_a would decide, and not prepare
     document.save()
 
     assert Document.objects.using(using).get().version == first_version + 1 + commits

@@ -45,8 +45,11 @@ class Block(Transfer):
     def two_databases(self):
         self.write("bank_a", "bank_b")
 
-    def last_agent(self):
+    def default_last(self):
         self.write("default", "bank_a")
+
+    def last_agent(self):
+        self.write("bank_a", "default")
 
     def with_participant(self):
         self.write("default", participant="test.b.add")
@@ -112,6 +115,6 @@ ROWS = [
     *rows(Block, "with_participant", after="t b"),
     *rows(ListedAtomic, "one_database", after="a"),
     *rows(ListedAtomic, "two_databases", after="a b"),
-    *rows(ListedAtomic, "last_agent", after="t a"),
+    *rows(ListedAtomic, "default_last", after="t a"),
     *rows(ListedAtomic, "with_participant", after="t b"),
 ]

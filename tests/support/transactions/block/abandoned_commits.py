@@ -3,9 +3,8 @@
 import signal
 from contextlib import contextmanager
 
-from coordination import distributed_atomic
 from coordination.transactions.core import prepared_names
-from tests.support.transactions.block.writes import add
+from tests.support.transactions.block.writes import add, committing_in_order
 from tests.support.transactions.crashes.grid_runner import _come_to
 from tests.support.transactions.ledger import execute, prepared
 from tests.support.waiting import until
@@ -19,7 +18,7 @@ WHERE datname = current_database() AND state = 'idle in transaction'"""
 
 def pay(aliases=BANKS):
     """Add 1 in each database, and return the gid. The first one decides."""
-    with distributed_atomic(*aliases, name="pay") as tx:
+    with committing_in_order(*aliases, name="pay") as tx:
         add(*aliases)
     return tx.gid
 

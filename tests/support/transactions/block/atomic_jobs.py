@@ -18,10 +18,11 @@ from tests.support.transactions.ledger import execute
 
 
 def pay(attempt, aliases, failures):
-    """Write, and then run this attempt's statement of `failures` in the last database."""
+    """Write, and then run this attempt's statement of `failures` in each database."""
     add(*aliases)
     if attempt <= len(failures):
-        execute(aliases[-1], failures[attempt - 1])
+        for using in reversed(aliases):
+            execute(using, failures[attempt - 1])
     return "paid"
 
 

@@ -88,7 +88,8 @@ def savepoints():
 def failed_prepare():
     with suppress(NotSupportedError), block():
         add(*BOTH)
-        connections["bank_a"].cursor().execute("NOTIFY cannot_be_prepared")
+        for using in BOTH:  # a single one would decide, and not prepare
+            connections[using].cursor().execute("NOTIFY cannot_be_prepared")
 
 
 def failed_constraint():

@@ -17,8 +17,10 @@ from tests.support.transactions import broker
 from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import ALIASES, amount, execute, prepared
 
+#: A block names the first database of a pair, which commits last if it can prepare.
 PAIRS = {
-    "last_agent": ("default", "bank_a"),
+    "default_last": ("default", "bank_a"),
+    "last_agent": ("bank_a", "default"),
     "both_prepared": ("bank_a", "bank_b"),
     "last_resource": (LITE, "default"),
 }
@@ -64,6 +66,18 @@ def recorded():
 def add(*aliases, cents=1):
     for using in aliases:
         execute(using, "UPDATE ledger SET amount = amount + %s WHERE id = 1", cents)
+
+
+def checkout(aliases=("default", "bank_a")):
+    """Add 1 in each listed database. The first one decides, and the last one commits last."""
+    with transaction.atomic(using=aliases[-1]):
+        add(*aliases)
+
+
+def committing_in_order(*aliases, **options):
+    """Return a block in which the first database decides, and the others commit in this order."""
+    *earlier, last = aliases
+    return distributed_atomic(last, *earlier, **options)
 
 
 @contextmanager

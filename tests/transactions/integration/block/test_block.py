@@ -19,6 +19,7 @@ from tests.support.transactions.block.callers import DECIDED, at_step
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
+    committing_in_order,
     elsewhere,
     four_ledgers,
     on_each_pair,
@@ -39,8 +40,8 @@ BOTH = ("default", "bank_a")
 @pytest.mark.parametrize(
     "forms",
     [
-        {"default": "last", "bank_a": "prepare"},
-        {"bank_a": "last", "bank_b": "prepare"},
+        {"default": "prepare", "bank_a": "last"},
+        {"bank_a": "prepare", "bank_b": "last"},
         {"default": "prepare", LITE: "pivot", "bank_b": "prepare"},
     ],
 )
@@ -106,7 +107,8 @@ def test_deferred_constraint_raises_integrity_error(pair, side):
 def test_refused_prepare_raises_the_databases_error():
     with pytest.raises(django.db.NotSupportedError, match="NOTIFY"), distributed_atomic(*BOTH):
         add(*BOTH)
-        execute("bank_a", "NOTIFY changed")
+        for using in BOTH:  # a single one would decide, and not prepare
+            execute(using, "NOTIFY changed")
 
     assert visible(*BOTH) == [100, 100]
     assert_audited()
@@ -389,7 +391,7 @@ def test_branch_is_prepared_by_the_sessions_usual_role(monkeypatch):
     read_owners = partial(execute, "default", "SELECT owner = current_user FROM pg_prepared_xacts")
     at_step(monkeypatch, DECIDED, lambda: owners.extend(elsewhere(read_owners)))
 
-    with distributed_atomic(*BOTH):
+    with committing_in_order(*BOTH):
         add(*BOTH)
         execute("bank_a", "GRANT INSERT ON concord_witness, concord_commit TO pg_database_owner")
         execute("bank_a", "SET LOCAL ROLE pg_database_owner")
@@ -414,7 +416,7 @@ def test_branch_that_its_database_has_lost_is_not_reported_as_applied(
 
     at_step(monkeypatch, DECIDED, lambda: elsewhere(lose))
 
-    with pytest.raises(OutcomeUnknown, match="has lost its part"), distributed_atomic(*BOTH):
+    with pytest.raises(OutcomeUnknown, match="has lost its part"), committing_in_order(*BOTH):
         add(*BOTH)
         transaction.on_commit(pytest.fail)
 

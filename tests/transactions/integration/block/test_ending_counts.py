@@ -75,6 +75,11 @@ def in_bank(sql):
     return partial(execute, "bank_a", sql)
 
 
+def notify_both():
+    for using in BOTH:  # a single one would decide, and not prepare
+        execute(using, "NOTIFY orders")
+
+
 def swallow(then=lambda: None):
     with suppress(DatabaseError):
         execute("bank_a", "INSERT INTO ledger VALUES (1, 424242)")
@@ -107,7 +112,7 @@ FAILURES = {
     "value": (in_bank("INSERT INTO child VALUES ('x424242')"), "DataError"),
     "swallowed": (swallow, "swallowed error in database 'bank_a': IntegrityError"),
     "went_on": (partial(swallow, partial(add, "default")), "swallowed error in database 'bank_a'"),
-    "recorded": (in_bank("NOTIFY orders"), "cannot PREPARE"),
+    "recorded": (notify_both, "cannot PREPARE"),
 }
 
 

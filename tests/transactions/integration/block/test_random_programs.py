@@ -102,7 +102,7 @@ def test_databases_of_an_explicit_block_behave_as_one(compare):
     compare(ExplicitRun, listed=(), without=programs.NEED_SETTING)
 
 
-@pytest.mark.parametrize("pair", [PAIRS["last_agent"]], ids=["last_agent"])
+@pytest.mark.parametrize("pair", [PAIRS["default_last"]], ids=["default_last"])
 @pytest.mark.parametrize("body", RARE.values(), ids=RARE)
 def test_rare_program(body, pair, single, settings):
     program = written("atomic", 0, *body)

@@ -47,15 +47,8 @@ def trips(monkeypatch):
     return trips
 
 
-@pytest.mark.parametrize(
-    ("has_message", "expected"),
-    [
-        # Inspect, prepare, decide, and commit the prepared database.
-        (False, [[*BOTH], [*BOTH], ["default"], ["bank_a"]]),
-        (True, [[*BOTH], [*BOTH], ["bank_a"], ["default"]]),
-    ],
-)
-def test_round_trips_of_a_checkout(has_message, expected, trips, monkeypatch):
+@pytest.mark.parametrize("has_message", [False, True])
+def test_round_trips_of_a_checkout(has_message, trips, monkeypatch):
     monkeypatch.setattr(pruning, "_looked_at", dict.fromkeys(BOTH, math.inf))
     emails = queue(secrets.token_hex(6), using="database")
     seen = []
@@ -72,13 +65,14 @@ def test_round_trips_of_a_checkout(has_message, expected, trips, monkeypatch):
             emails.publish("hello")
         trips[:] = [[]]
 
-    assert seen == expected
+    # Inspect, prepare, decide, and commit the prepared database.
+    assert seen == [[*BOTH], [*BOTH], ["bank_a"], ["default"]]
     assert_audited()
 
 
 def test_only_a_turn_to_another_database_adds_a_request(trips):
     with distributed_atomic(*BOTH):
         add("default", "default")
-        assert trips == [[]]
+        assert trips == [["default"], []]  # this request replaces psycopg's BEGIN
         add("bank_a", "bank_a", "default")
-        assert trips == [["bank_a"], ["default"], []]
+        assert trips == [["default"], ["bank_a"], ["default"], []]

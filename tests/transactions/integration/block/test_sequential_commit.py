@@ -87,8 +87,8 @@ def test_deferred_foreign_key_in_either_database_commits_nothing(block_on):
 
 @pytest.mark.parametrize("unprepared", ["sqlite"], indirect=True)
 def test_failure_after_the_first_commit_names_the_database(unprepared, block_on):
-    execute("second", "PRAGMA busy_timeout = 1")
-    reader = connections.create_connection("second")
+    execute("first", "PRAGMA busy_timeout = 1")
+    reader = connections.create_connection("first")
     try:
         reader.cursor().executescript("BEGIN; SELECT * FROM ledger")  # its lock blocks a commit
         with pytest.raises(OutcomeUnknown) as raised, block_on(*BOTH):
@@ -98,7 +98,7 @@ def test_failure_after_the_first_commit_names_the_database(unprepared, block_on)
         reader.close()
 
     assert isinstance(raised.value, DatabaseError)
-    assert (raised.value.store, visible(*BOTH)) == ("second", [101, 100])
+    assert (raised.value.store, visible(*BOTH)) == ("first", [100, 101])
     assert not atomic_blocks.open_aliases()
 
 

@@ -28,6 +28,7 @@ from tests.support.databases import (
     switch_database,
 )
 from tests.support.scratch_databases import migrated_template
+from tests.support.transactions.block.writes import committing_in_order
 from tests.support.transactions.ledger import execute
 
 pytestmark = WITH_LEDGERS
@@ -45,7 +46,7 @@ def crash(*_, **__):
 
 
 def commit(*aliases):
-    with distributed_atomic(*aliases) as tx:
+    with committing_in_order(*aliases) as tx:
         for using in aliases:
             execute(using, "INSERT INTO ledger VALUES (%s, 1)", next(IDS))
     return tx.gid

@@ -8,7 +8,6 @@ import pytest
 from coordination import distributed_atomic, queue
 from coordination.transactions.participants import registry
 from coordination.transactions.recovery import lost_transactions, orphans
-from coordination.transactions.stores.tables import Transaction
 from tests.support.transactions.block.callers import set_time_limit
 from tests.support.transactions.block.writes import (
     PAIRS,
@@ -146,7 +145,8 @@ def test_caller_reports_the_real_outcome_after_a_server_crash(form, commit, tmp_
 def test_lost_transaction_is_found_in_databases_without_participants(form, commit, tmp_path):
     registry._registry.clear()
     _come_to("branch.finish.before", signal.SIGKILL, commit, tmp_path)
-    Transaction.objects.all().delete()
+    # `delete()` would begin a block, and that would finish the commit.
+    execute("default", "DELETE FROM concord_branch; DELETE FROM concord_transaction")
     orphan, *others = orphans.all_prepared()
     for other in others:
         execute(other.using, f"COMMIT PREPARED '{other.branch_gid}'")

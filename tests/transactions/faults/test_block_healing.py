@@ -11,6 +11,7 @@ from django.db.transaction import atomic
 
 from coordination import StoreUnavailable, TransactionAborted, counter, queue
 from coordination.transactions.block import decided_commit, visibility
+from coordination.transactions.deciding import healing
 from tests.support.connections.pgbouncer import pool
 from tests.support.deadlines import within
 from tests.support.transactions.block.callers import (
@@ -150,7 +151,8 @@ def test_waiter_on_a_full_server_uses_its_own_session_and_repeats_its_statement(
     assert visible(*BOTH) == [101, 111]
 
 
-def test_block_that_gives_up_for_a_connection_commits_nothing(tmp_path):
+def test_block_that_gives_up_for_a_connection_commits_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr(healing, "SUSPECT_AGE_S", 0)  # without a suspect, it would wait a minute
     kill_at(UNDECIDED, checkout, tmp_path)
     for using in BOTH:
         amount(using)

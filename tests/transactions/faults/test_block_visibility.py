@@ -51,9 +51,9 @@ def read(*aliases):
 
 
 @atomic
-def with_message():
+def with_message(aliases=BOTH):
     queue("seen", using="database").publish("hello")
-    add(*BOTH)
+    add(*aliases)
 
 
 def with_participant():
@@ -84,13 +84,9 @@ def test_second_block_cannot_miss_a_paused_commit(work, step, order, tmp_path):
         assert read(*order) == [101, 101]
 
 
-@pytest.mark.core
-def test_block_waits_again_when_it_returns_to_a_database(tmp_path):
-    with paused_at(DECIDED, checkout, tmp_path):
-        assert read("bank_a", "default", "bank_a") == [100, 101, 101]
-
-
-def test_fetching_from_a_cursor_counts_as_a_turn(monkeypatch):
+@pytest.fixture
+def pause_a_checkout(monkeypatch):
+    """Return a function that leaves a thread's commit decided, until the test ends."""
     is_paused = threading.Event()
     may_finish = threading.Event()
     monkeypatch.setattr(
@@ -98,13 +94,31 @@ def test_fetching_from_a_cursor_counts_as_a_turn(monkeypatch):
         "hit",
         lambda step: step == DECIDED and (is_paused.set() or may_finish.wait(60)),
     )
-    with ThreadPoolExecutor(1) as thread, atomic(), connections["default"].chunked_cursor() as rows:
-        rows.execute("SELECT amount FROM ledger FOR UPDATE")
-        amount("bank_a")
+
+    def pause():
         thread.submit(closing, checkout)
         assert is_paused.wait(60)
-        seen = [*rows.fetchone(), amount("bank_a")]
+
+    with ThreadPoolExecutor(1) as thread:
+        yield pause
         may_finish.set()
+
+
+@pytest.mark.core
+def test_block_waits_again_when_it_returns_to_a_database(pause_a_checkout):
+    with atomic():
+        amount("bank_a")
+        pause_a_checkout()
+
+        assert read("bank_a", "default", "bank_a") == [100, 101, 101]
+
+
+def test_fetching_from_a_cursor_counts_as_a_turn(pause_a_checkout):
+    with atomic(), connections["default"].chunked_cursor() as rows:
+        rows.execute("SELECT amount FROM ledger FOR UPDATE")
+        amount("bank_a")
+        pause_a_checkout()
+        seen = [*rows.fetchone(), amount("bank_a")]
 
     assert seen == [101, 101]
 
@@ -149,11 +163,11 @@ def test_second_copy_of_an_applied_branch_is_not_committed():
 
 def test_block_fails_if_it_cannot_see_the_rest_of_a_commit(tmp_path, settings):
     set_time_limit(settings, 3)
-    kill_at(DECIDED, partial(checkout, ALIASES), tmp_path)
-    execute("bank_a", f"COMMIT PREPARED '{prepared('bank_a')[0]}'")
+    # `default` has the message, so it cannot commit before `bank_b`.
+    kill_at(DECIDED, partial(with_message, ALIASES), tmp_path)
 
-    with unreachable("default"), pytest.raises(OperationalError, match="'default' is unreachable"):
-        read(*BANKS)
+    with unreachable("bank_b"), pytest.raises(OperationalError, match="'bank_b' is unreachable"):
+        read("bank_a", "default")
 
 
 @pytest.mark.core

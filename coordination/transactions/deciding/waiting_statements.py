@@ -37,6 +37,7 @@ STANDSTILL_S = 10.0
 """How long a pooler's queue must stand still to be such a sign, for a repeatable statement."""
 LONG_STANDSTILL_S = 60.0
 """The same for a statement that cannot be repeated, and therefore fails."""
+NEIGHBORS_MAX = 2
 OWN_SESSION_AFTER_S = 1.9
 OWN_SESSION_EVERY_S = 0.2
 FALSE_ALARM_PAUSE_S = 10.0
@@ -140,7 +141,7 @@ def _must_give_up(statement: WatchedStatement, healer: Healer, raw: Any, started
         return False
     waited_s = clock.monotonic() - started
     if not healer.has_suspect and not _is_at_standstill(statement, healer.latest, waited_s):
-        _ask_neighbor(psycopg_patches.alias_of(raw))
+        _ask_neighbors(psycopg_patches.alias_of(raw))
         return False
     if statement.is_repeatable:
         return waited_s >= statement.repeat_after_s
@@ -149,18 +150,17 @@ def _must_give_up(statement: WatchedStatement, healer: Healer, raw: Any, started
 
 def _is_at_standstill(statement: WatchedStatement, check: HealingCheck, waited_s: float) -> bool:
     if check.sessions.was_refused:  # a full server has no queue that could move
-        return statement.is_repeatable or waited_s >= LONG_STANDSTILL_S
+        return statement.is_repeatable or waited_s >= STANDSTILL_S
     limit_s = STANDSTILL_S if statement.is_repeatable else LONG_STANDSTILL_S
     return min(waited_s, check.queued_s) >= limit_s
 
 
-def _ask_neighbor(using: str) -> None:
-    """Check another database at this address, which has its own pool and sees the whole server."""
-    address = _address(using)
-    for alias in connections.settings:
-        if alias != using and slow_waits.is_watched(alias) and _address(alias) == address:
-            healing.of(alias).request(every_s=OWN_SESSION_EVERY_S * 2)
-            return
+def _ask_neighbors(using: str) -> None:
+    """Check other databases at this address. Each has its own pool, and sees the whole server."""
+    watched = filter(slow_waits.is_watched, connections.settings)
+    neighbors = [each for each in watched if each != using and _address(each) == _address(using)]
+    for alias in neighbors[:NEIGHBORS_MAX]:
+        healing.of(alias).request(every_s=CHECK_EVERY_S / 2)
 
 
 def _address(alias: str) -> tuple[object, object]:

@@ -28,7 +28,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-NEXT = "0.6.0"
+NEXT = "0.7.0"
 """Until this is in `RELEASES`, the working tree writes its scenarios, so that they are tested."""
 VERSIONS = list(dict.fromkeys([*RELEASES, NEXT]))
 PHASES = ("write", "read", "overlap", "consume", "recover")
@@ -39,6 +39,11 @@ CIPHERTEXTS = (
     *("rabbitmq_messages", "outbox", "arguments", "argument_events", "then", "after_commit"),
     *("continuation", "on_timeout", "fenced", "task_arguments", "task_values", "task_errors"),
     *("notify_cache", "migrate_cache", "journal", "rejected_value", "rejected_reason"),
+)
+ABANDONED_COMMITS = (
+    *("finished", "three_partly_applied_message", "participant_undecided", "participant_decided"),
+    *("two_undecided", "two_decided", "two_undecided_message", "two_decided_message"),
+    *("three_undecided", "three_decided", "three_undecided_message", "three_decided_message"),
 )
 #: The oldest release that runs a scenario, its class and its variants, in the order of each phase.
 #: A change of settings closes the stores, so scenarios that write with other settings come first.
@@ -63,6 +68,7 @@ KINDS = (
     ("0.1.0", "Outbox", ("redis",)),
     ("0.1.0", "Receipt", QUEUES),
     ("0.1.0", "MessageOrder", QUEUES),
+    ("0.6.0", "DueMessage", QUEUES),
     ("0.1.0", "HeldLock", LOCKS),
     ("0.3.0", "Counter", ("prefixed_redis", "prefixed_zookeeper")),
     ("0.3.0", "HeldLock", ("prefixed_redis", "prefixed_zookeeper")),
@@ -77,12 +83,16 @@ KINDS = (
     ("0.1.0", "Fencing", ("all",)),
     ("0.1.0", "VersionedRow", ("postgresql",)),
     ("0.1.0", "CachedValues", ("default", "migrate")),
+    ("0.6.0", "UnflushedUpdate", ("back",)),
     ("0.1.0", "UnflushedWrite", ("back",)),
+    ("0.6.0", "PostponedTask", ("default",)),
     ("0.1.0", "TaskResults", ("default", "redis")),
     ("0.1.0", "Transaction", ("committed", "undecided", "decided", "dispatched", "saga")),
     ("0.2.0", "SignedBranches", ("prepare",)),
     ("0.2.0", "Ciphertext", CIPHERTEXTS),
     ("0.4.0", "BlockInDoubt", ("committed", "aborted")),
+    ("0.6.0", "CommitCounts", ("failed",)),
+    ("0.6.0", "AbandonedCommit", ABANDONED_COMMITS),
     ("0.4.0", "StepResult", ("reference", "compensation")),
     ("0.4.0", "Holds", ("committed", "aborted")),
     ("0.4.0", "QueueSpans", ("postgresql",)),
@@ -101,11 +111,13 @@ KINDS = (
     ("0.4.0", "PackedEvents", ("transaction",)),
     ("0.2.0", "Decryption", ("all",)),
 )
+#: The oldest release that no longer runs a scenario. `AbandonedCommit` replaces this one.
+RETIRED = {"BlockInDoubt": "0.6.0"}
 SCENARIOS = {
     version: [
         f"{kind}-{variant}"
         for since, kind, variants in KINDS
-        if VERSIONS.index(since) <= index
+        if VERSIONS.index(since) <= index and RETIRED.get(kind) not in VERSIONS[: index + 1]
         for variant in variants
     ]
     for index, version in enumerate(VERSIONS)
@@ -189,6 +201,8 @@ def upgrade(version, folder, rabbitmq_url, zookeeper_hosts):
             "zookeeper": stack.enter_context(zookeeper_root(zookeeper_hosts, node)),
             "rabbitmq": rabbitmq_url,
         }
+        if "AbandonedCommit-finished" in SCENARIOS[version]:
+            servers["archive"] = stack.enter_context(database(f"{node}_archive"))
         (project / "servers.json").write_text(json.dumps(servers))
 
         released = stack.enter_context(Version("released", RELEASED_PYTHON, release, project))

@@ -11,6 +11,7 @@ RELEASES = {
     "0.3.0": "5b93d6b7",
     "0.4.0": "3f024c0e",
     "0.5.0": "f4894f43",
+    "0.6.0": "26e65e61",
 }
 """The commit of each version, oldest first."""
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import crashes
 import django
+from django.db import connections
 
 import coordination
 
@@ -19,6 +20,7 @@ import coordination
 MODULES = (
     *("scenarios", "security", "monitoring", "failures"),
     *("open_transactions", "queued_work", "packed_history", "interrupted_work"),
+    *("shared_commits", "deferred_work"),
 )
 FENCE_TRIGGER = """
 from django.db import migrations
@@ -45,6 +47,14 @@ def run(phase, instances):
     Path("report").rename(f"{phase}.json")
 
 
+def copy_database(source, target):
+    connections.close_all()
+    template, name = (connections[alias].settings_dict["NAME"] for alias in (source, target))
+    with connections["default"].cursor() as cursor:
+        cursor.execute(f"DROP DATABASE {name}")
+        cursor.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
+
+
 def main(version):
     tree = os.environ["PYTHONPATH"].split(os.pathsep)[0]
     assert Path(coordination.__file__).parents[1] == Path(tree)
@@ -60,7 +70,10 @@ def main(version):
         scenarios.manage("makemigrations", "shop")
         Path("shop/migrations/0002_trigger.py").write_text(FENCE_TRIGGER)
     for alias in scenarios.settings.DATABASES:
-        scenarios.manage("migrate", "--database", alias)
+        if alias == "archive" and version == "released":
+            copy_database("shop", alias)  # This is much faster than migrating.
+        else:
+            scenarios.manage("migrate", "--database", alias)
     run("write" if version == "released" else "read", instances)
     input()
     if version == "released":

@@ -24,6 +24,8 @@ DATABASES = {
     "shop": SERVERS["shop"],
     "file": {"ENGINE": "django.db.backends.sqlite3", "NAME": FOLDER / "file.sqlite3"},
 }
+if "archive" in SERVERS:
+    DATABASES["archive"] = SERVERS["archive"]
 DATABASE_ROUTERS = ["coordination.routers.CoordinationRouter"]
 STORES = {
     "redis": {"BACKEND": "redis", "LOCATION": f"{SERVERS['redis']}/0"},

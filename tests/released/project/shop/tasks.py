@@ -2,6 +2,7 @@ import django
 from celery import shared_task
 from django.conf import settings
 
+import coordination
 from shop.models import Step
 
 if django.VERSION < (6, 0):
@@ -28,6 +29,11 @@ def echo(*args, **kwargs):
 @task
 def fail():
     raise ValueError("out of stock")
+
+
+@task
+def postpone(delay):
+    raise coordination.Postpone(delay)
 
 
 if settings.HAS_TASK_CONTROL:

@@ -22,7 +22,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-ALIASES = ("default", "bank")
+ALIASES = ("default", "bank", "archive")
 PROJECT = ROOT / "tests/released/live_site"
 PASSWORD = "only-for-tests"
 SET_UP = """
@@ -35,6 +35,14 @@ from coordination.django_tasks import pause_schedule
 pause_schedule("store.tasks.tick", actor="ada", reason="a test")"""
 PAUSED = "SELECT name FROM concord_schedule WHERE to_timestamp(next_run_us / 1e6) > now() + '1 day'"
 ABANDONED = "SELECT split_part(gid, ':', 2) FROM pg_prepared_xacts WHERE gid ^@ 'cd:' ORDER BY 1"
+UNDECIDED = "branch.commit.before"
+DECIDED = "branch.commit.after"
+PARTLY_APPLIED = "branch.finish.after"
+KILLS = (
+    (DECIDED, "alone"),
+    (UNDECIDED, "with a task"),
+    (PARTLY_APPLIED, "with a task"),
+)
 NEWER_INCIDENT = """
 INSERT INTO concord_incident (cause, subject, status, params, started_at, last_seen_at)
 VALUES ('module_skipped', 'planted', 'degraded', '{}', now(), now())"""
@@ -83,6 +91,12 @@ class LiveSite:
 
     def effects(self, kind, alias="default"):
         return self.sql(f"SELECT name FROM effect WHERE kind = '{kind}' ORDER BY name", alias)
+
+    def wait_for_prepared(self):
+        """Wait until the branches that are prepared now have been finished."""
+        prepared = "SELECT gid FROM pg_prepared_xacts"
+        branches = set(self.sql(prepared))
+        until(lambda: branches.isdisjoint(self.sql(prepared)), branches)
 
     def wait_for_audit(self):
         """Wait until the transactions so far are audited, and each verdict has been green since."""
@@ -143,12 +157,25 @@ class Deployment:
         self.traffic = self._site.start([self._python, "-m", "traffic"], self._tree, "web")
         self.serve()
 
-    def die_in_commit(self, failpoint, folder):
-        """Kill a process in the middle of an order that is named after the failpoint."""
+    def die_in_commit(self, failpoint, folder, name):
+        """Kill a process while it commits the effect `name` to every database."""
         (folder / f"{failpoint}.arm").write_text('{"action": "kill"}')
-        command = [self._python, "-m", "traffic", failpoint]
+        command = [self._python, "-m", "traffic", name]
         caller = self._site.start(command, self._tree, "web", CONCORD_FAILPOINTS_DIR=str(folder))
         assert caller.process.wait(120) == -signal.SIGKILL, caller.output
+
+    def abandon_commits(self, folder, label):
+        """Kill a process at each of `KILLS`, and check how the running ones finish its commit."""
+        site = self._site
+        for failpoint, kind in KILLS:
+            name = f"{label} {failpoint} {kind}"
+            self.die_in_commit(failpoint, folder, name)
+            site.wait_for_prepared()  # or the next process of this version could finish the commit
+
+            copies = {site.effects("killed", alias).count((name,)) for alias in ALIASES}
+            # Helping another commit also reaches the last failpoint, even before the own decision.
+            allowed = {UNDECIDED: [{0}], DECIDED: [{1}], PARTLY_APPLIED: [{0}, {1}]}[failpoint]
+            assert copies in allowed, name
 
     def totals(self):
         return [int(total) for total in re.findall(r"placed (\d+)\n", self.traffic.output)]
@@ -176,6 +203,36 @@ def site(tmp_path):
         yield LiveSite(servers.primary, tmp_path, stack)
 
 
+def test_upgrade_from_0_6_and_the_way_back_with_killed_commits(site, tmp_path):
+    site.coordination = {"ATOMIC_DATABASES": ALIASES, "FAILPOINTS": True}
+    old = site.install("0.6.0")
+    new = Deployment(site)
+    old.start_roles()
+    old.start_traffic()
+
+    new.migrate()
+    new.start_roles()
+    new.start_traffic()
+    site.wait_for_audit()
+    old.stop()
+    old.abandon_commits(tmp_path, "old")  # Only new processes can finish these.
+    new.serve()
+
+    old.start_roles()
+    old.start_traffic()
+    new.stop()
+    new.abandon_commits(tmp_path, "new")  # Only old processes can finish these.
+    new.migrate("coordination", "0079")
+    old.serve()
+
+    with_task = [(name,) for (name,) in site.effects("killed") if name.endswith("with a task")]
+    until(lambda: len(site.effects("notice")) >= len(with_task))
+    site.check_outcome(old)
+    assert site.effects("notice") == with_task
+    old.stop()
+
+
+@pytest.mark.soak
 def test_upgrade_from_0_5_and_the_way_back(site):
     old = site.install("0.5.0")
     new = Deployment(site)
@@ -200,6 +257,7 @@ def test_upgrade_from_0_5_and_the_way_back(site):
     old.stop()
 
 
+@pytest.mark.soak
 def test_way_back_to_0_5_finishes_the_commits_of_killed_processes(site, tmp_path):
     site.coordination = {"ATOMIC_DATABASES": ALIASES, "FAILPOINTS": True}
     old = site.install("0.5.0")
@@ -208,10 +266,10 @@ def test_way_back_to_0_5_finishes_the_commits_of_killed_processes(site, tmp_path
     old.start_traffic()
 
     new.migrate()
-    new.die_in_commit("branch.commit.before", tmp_path)
+    new.die_in_commit(UNDECIDED, tmp_path, "undecided")
     new.start_traffic()
     assert new.traffic.stop() == 0, new.traffic.output
-    new.die_in_commit("branch.commit.after", tmp_path)
+    new.die_in_commit(DECIDED, tmp_path, "decided")
     abandoned = site.sql(ABANDONED)
     finish(old.manage("concord", "sweep", "--once"))
     assert site.sql(ABANDONED) == abandoned != []
@@ -221,7 +279,7 @@ def test_way_back_to_0_5_finishes_the_commits_of_killed_processes(site, tmp_path
     old.serve()
 
     assert site.sql(ABANDONED) == []
-    assert site.effects("killed") == site.effects("killed", "bank") == [("branch.commit.after",)]
+    assert site.effects("killed") == site.effects("killed", "bank") == [("decided",)]
     for (gid,) in abandoned:
         assert site.sql(f"SELECT 1 FROM concord_transaction WHERE gid = '{gid}'")
     site.check_outcome(old)

@@ -1,4 +1,4 @@
-"""A site with two PostgreSQL databases, which runs on a release and on the working tree."""
+"""A site with several PostgreSQL databases, which runs on a release and on the working tree."""
 
 import gc
 import json

@@ -36,11 +36,13 @@ def place_order(order):
 
 
 def commit_until_killed(name):
-    from store.tasks import record
+    from store.tasks import record, send_notice
 
     with block():
-        record("killed", name)
-        record("killed", name, "bank")
+        for alias in settings.DATABASES:
+            record("killed", name, alias)
+        if name.endswith("with a task"):
+            send_notice.enqueue(name)
     sys.exit("no failpoint has killed this process")
 
 

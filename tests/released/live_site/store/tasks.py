@@ -15,6 +15,11 @@ def send_receipt(order):
 
 
 @task
+def send_notice(name):
+    record("notice", name)
+
+
+@task
 def tick():
     record("tick", "")
 

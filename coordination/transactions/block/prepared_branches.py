@@ -20,12 +20,17 @@ from coordination.transactions.core.branch_names import BLOCK_MARK
 from coordination.transactions.core.visibility import Seen
 
 _IS_READ_COMMITTED = "current_setting('transaction_isolation') LIKE 'read %'"
-_PREPARED = f"""
-SELECT gid, extract(epoch FROM clock_timestamp() - prepared), starts_with(gid, 'cc:') AND CASE
-    WHEN pg_try_advisory_lock_shared(hashtextextended(gid, {BLOCK_MARK}))
-    THEN NOT pg_advisory_unlock_shared(hashtextextended(gid, {BLOCK_MARK})) ELSE true END
-FROM pg_prepared_xact()
-WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())"""  # noqa: S608
+# Every block sends one of these two, and the server plans it each time. A subquery or an operator
+# would double that cost. The path of pg_class contains the oid of this database.
+_ANY_PREPARED = "SELECT pg_prepared_xact()"
+_PREPARED = """
+SELECT gid, date_part('epoch', timestamptz_mi(statement_timestamp(), prepared)), dbid,
+    pg_relation_filepath(1259), current_setting('transaction_isolation')
+FROM pg_prepared_xact()"""
+_MARKED = f"""
+SELECT name FROM unnest(ARRAY[{{names}}]) name, hashtextextended(name, {BLOCK_MARK}) mark
+WHERE CASE WHEN pg_try_advisory_lock_shared(mark) THEN NOT pg_advisory_unlock_shared(mark)
+    ELSE true END"""  # noqa: S608
 # A prepared branch holds the advisory lock of its name. The exception undoes the locks and the
 # setting, and leaves the project's transaction intact.
 _WAIT = """
@@ -55,6 +60,12 @@ _WITNESSES = """
 SELECT FROM concord_witness WHERE branch_gid LIKE '{key}' AND kind = 'W'
 UNION ALL SELECT FROM concord_barrier WHERE branch_gid LIKE '{key}' AND op = 'confirm'"""
 _SQLITE_BARRIERS = "SELECT 1 FROM concord_barrier WHERE branch_gid GLOB ? AND op = 'confirm'"
+MARKS_MAX = 1_000
+
+_busy_aliases: set[str] = set()
+"""The databases whose servers had prepared transactions at the last look."""
+_is_marked: dict[str, bool] = {}
+"""Whether the coordinator's recent branches are those of blocks, by their names."""
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -84,9 +95,34 @@ class Waiter:
 
     def prepared(self) -> list[OtherBranch]:
         """Return the branches that are prepared in this database."""
-        # With one snapshot for the whole transaction, waiting would change nothing.
-        rows = self._query(_PREPARED if self.is_fresh else f"{_PREPARED} AND {_IS_READ_COMMITTED}")
-        return [branch for row in rows if (branch := _parse(*row)) is not None]
+        alias = self.connection.alias
+        if alias not in _busy_aliases and not self._query(_ANY_PREPARED):
+            return []
+        rows = self._query(_PREPARED)
+        if not rows:
+            _busy_aliases.discard(alias)
+            return []
+        _busy_aliases.add(alias)
+        *_, path, isolation = rows[0]
+        if not self.is_fresh and not isolation.startswith("read"):
+            return []  # with one snapshot for the whole transaction, waiting would change nothing
+        own_oid = path.split("/")[-2]
+        parsed = [_parse(name, age_s) for name, age_s, oid, _, _ in rows if oid == own_oid]
+        branches = [branch for branch in parsed if branch is not None]
+        self._read_marks([branch for branch in branches if branch.is_coordinated])
+        node = conf.current().node
+        return [each for each in branches if each.is_of_block or node_of(each.gid) == node]
+
+    def _read_marks(self, branches: list[OtherBranch]) -> None:
+        marks = {branch.name: _is_marked.get(branch.name) for branch in branches}
+        if unknown := [name for name, is_marked in marks.items() if is_marked is None]:
+            marked = self._query(_MARKED.format(names=",".join(f"'{name}'" for name in unknown)))
+            if len(_is_marked) > MARKS_MAX:
+                _is_marked.clear()
+            for name in unknown:
+                marks[name] = _is_marked[name] = (name,) in marked
+        for branch in branches:
+            branch.is_of_block = bool(marks[branch.name])
 
     def wait(self, branches: list[OtherBranch], *, since: str, ms: int) -> list[OtherBranch]:
         """Wait until `ms` after the SQL expression `since`. Return the branches that are left."""
@@ -115,7 +151,7 @@ class Waiter:
         return []
 
 
-def _parse(name: str, age_s: str, is_marked: str) -> OtherBranch | None:
+def _parse(name: str, age_s: str) -> OtherBranch | None:
     node = conf.current().node
     if (decided := branch_names.parse(name)) is not None:
         return OtherBranch(
@@ -127,12 +163,10 @@ def _parse(name: str, age_s: str, is_marked: str) -> OtherBranch | None:
             has_readers=decided.has_readers,
             decider_tag=decided.tags[0] if node_of(decided.gid) == node else None,
         )
-    parsed = parse_branch_gid(name)
-    is_of_block = is_marked == "t"
-    if parsed is None or not (is_of_block or node_of(parsed[0]) == node):
+    if (parsed := parse_branch_gid(name)) is None:
         return None
     return OtherBranch(
-        name=name, gid=parsed[0], age_s=float(age_s), is_coordinated=True, is_of_block=is_of_block
+        name=name, gid=parsed[0], age_s=float(age_s), is_coordinated=True, is_of_block=False
     )
 
 

@@ -128,7 +128,7 @@ class Visibility:
             branch.seen = visibility.has_seen(
                 by_tag.values(), decider=decider, has_readers=branch.has_readers
             )
-            may_have_heard = is_fresh and branch.is_of_block and branch.age_s >= age_s
+            may_have_heard = is_fresh and branch.is_of_block and max(branch.age_s, 0) >= age_s
             if branch.seen is Seen.NO and decider is None and may_have_heard:
                 branch.seen = Seen.MAYBE
                 branch.is_hearsay = True

@@ -2,6 +2,7 @@
 
 import select
 from collections.abc import Iterable
+from typing import Any
 
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
@@ -83,7 +84,14 @@ def _connect_upcalls() -> None:
     upcalls.lock_replay_record.connect(_lock_replay_record)
     upcalls.ping_store.connect(_ping_store)
     upcalls.read_schedules.connect(_read_schedules)
+    upcalls.record_refused_commit.connect(_record_refused_commit)
     upcalls.value_locations.connect(_value_locations)
+
+
+def _record_refused_commit(grant: Any) -> None:
+    from coordination.locks.observe.stale_writes import record_refused_commit
+
+    record_refused_commit(grant)
 
 
 def _lock_replay_record(message_id: str, ttl_ms: int) -> object:

@@ -53,6 +53,7 @@ class LockFunction:
         owner: Name | None = None,
         metadata: Mapping[str, Any] | None = None,
         reentrant: bool = False,
+        guard_commits: bool = True,
         **unknown: Never,
     ) -> Lock:
         r"""Return a distributed lock. The store is not contacted until the lock is acquired.
@@ -74,6 +75,8 @@ class LockFunction:
             metadata: JSON data to display next to the owner.
             reentrant: Let the thread, greenlet or asyncio task that holds the lock acquire it
                 again. It keeps one token, and the last release frees the lock.
+            guard_commits: Roll back a transaction that ran under the lock's `with` block, with
+                LockLost, if the lock is lost before the commit.
 
         Raises InvalidName, InvalidArgument or NotSupportedByStore.
         """
@@ -88,6 +91,7 @@ class LockFunction:
             "owner": owner,
             "metadata": metadata,
             "reentrant": reentrant,
+            "guard_commits": guard_commits,
             **unknown,
         }
         validated = validate_options(resource, options, known=NESTING_LOCK_OPTIONS)

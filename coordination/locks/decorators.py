@@ -81,6 +81,7 @@ def locked(
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
     reentrant: bool = False,
+    guard_commits: bool = True,
     **unknown: Never,
 ) -> Callable[[Callable[P, R]], Callable[P, R]]: ...
 @overload
@@ -98,6 +99,7 @@ def locked(
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
     reentrant: bool = False,
+    guard_commits: bool = True,
     **unknown: Never,
 ) -> SkippingDecorator: ...
 def locked(  # noqa: PLR0913
@@ -114,6 +116,7 @@ def locked(  # noqa: PLR0913
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
     reentrant: bool = False,
+    guard_commits: bool = True,
     **unknown: Never,
 ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
     """Decorate a function, sync or async, so that it runs only while it holds a lock.
@@ -148,6 +151,7 @@ def locked(  # noqa: PLR0913
         "owner": owner,
         "metadata": metadata,
         "reentrant": reentrant,
+        "guard_commits": guard_commits,
         **unknown,
     }
     validate_options(Resource(ResourceKind.LOCK, "checked"), options, known=NESTING_LOCK_OPTIONS)

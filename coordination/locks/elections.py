@@ -17,6 +17,7 @@ from coordination.kernel.callables import require_eager_result, require_sync_fun
 from coordination.kernel.names import Name
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.grant import Grant
+from coordination.locks.client.lock_guard import guarding
 from coordination.locks.client.options import (
     Seconds,
     reject_unknown_options,
@@ -30,7 +31,7 @@ from coordination.runtime.retry import pause_ms
 
 logger = logging.getLogger(__name__)
 
-OPTIONS = ("ttl", "using", "owner", "metadata")
+OPTIONS = ("ttl", "using", "owner", "metadata", "guard_commits")
 
 T = TypeVar("T")
 
@@ -110,9 +111,10 @@ class Election(BaseLock):
         if on_deposed is not None:
             term.when_lost(lambda reason: on_deposed(term, reason))
         try:
-            if on_elected is not None:
-                on_elected(term)
-            return True, require_eager_result(work(term), what="work")
+            with guarding(term, is_enabled=self._options.guard_commits):
+                if on_elected is not None:
+                    on_elected(term)
+                return True, require_eager_result(work(term), what="work")
         except LockLost:
             if term.lost is None:
                 raise  # a different lock was lost
@@ -135,6 +137,7 @@ def election(
     using: str | None = None,
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
+    guard_commits: bool = True,
     **unknown: Never,
 ) -> Election:
     """Return a candidate for a leader election. The store is not contacted until `run()`.
@@ -148,7 +151,14 @@ def election(
     The other options are those of `lock()`. Raises InvalidName, InvalidArgument or
     NotSupportedByStore.
     """
-    options = {"ttl": ttl, "using": using, "owner": owner, "metadata": metadata, **unknown}
+    options = {
+        "ttl": ttl,
+        "using": using,
+        "owner": owner,
+        "metadata": metadata,
+        "guard_commits": guard_commits,
+        **unknown,
+    }
     resource = validate_resource(ResourceKind.ELECTION, name)
     reject_unknown_options(ResourceKind.ELECTION, options, OPTIONS)
     validated = validate_options(

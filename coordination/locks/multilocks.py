@@ -19,6 +19,7 @@ from coordination.kernel.names import Name
 from coordination.locks.api import Lock
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
+from coordination.locks.client.lock_guard import BlockGuards
 from coordination.locks.client.options import (
     DEFAULT,
     Seconds,
@@ -112,6 +113,7 @@ class MultiLock:
         self._wait_s = checked[0][1].wait_s
         self._locks = [Lock(resource, lock_options) for resource, lock_options in checked]
         self._grant: MultiGrant | None = None
+        self._guards = BlockGuards(is_enabled=checked[0][1].guard_commits)
 
     def acquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> MultiGrant | None:
         """Acquire all locks, or return None if one is still busy after `wait` seconds in total."""
@@ -159,6 +161,11 @@ class MultiLock:
         if (grant := self._acquire(self._wait_s, is_block=True)) is None:
             raise self._timeout_error()
         self._grant = grant
+        try:
+            self._guards.enter(grant.grants)
+        except BaseException:  # from a signal handler
+            self._release_block(has_failed=True)
+            raise
         return grant
 
     def __exit__(
@@ -167,13 +174,21 @@ class MultiLock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        try:
+            self._guards.exit(has_failed=kind is not None)
+        except BaseException:
+            self._release_block(has_failed=True)
+            raise
+        self._release_block(has_failed=kind is not None)
+
+    def _release_block(self, *, has_failed: bool) -> None:
         held, self._grant = self._grant, None
         if held is None:
             raise _not_held_error()
         try:
             release_each(held.grants, release_after_commit)
         except CoordinationError:
-            if kind is None:
+            if not has_failed:
                 raise
         except BaseException as interruption:
             again = partial(release_each, held.grants, release_after_commit)
@@ -185,6 +200,7 @@ class MultiLock:
         if (grant := await self.aacquire()) is None:
             raise self._timeout_error()
         self._grant = grant
+        self._guards.enter(grant.grants)
         return grant
 
     async def __aexit__(
@@ -193,6 +209,7 @@ class MultiLock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._guards.exit_at_once()
         held, self._grant = self._grant, None
         if held is None:
             raise _not_held_error()
@@ -243,7 +260,7 @@ def _seconds_left(until: float | None) -> float | None:
     return None if until is None else max(0.0, until - clock.monotonic())
 
 
-def multilock(
+def multilock(  # noqa: PLR0913
     *names: Name,
     ttl: Seconds | None = None,
     wait: Seconds | None = DEFAULT,
@@ -253,6 +270,7 @@ def multilock(
     using: str | None = None,
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
+    guard_commits: bool = True,
     **unknown: Never,
 ) -> MultiLock:
     """Return a lock on several names. They are acquired in sorted order, all or none.
@@ -273,6 +291,7 @@ def multilock(
         "using": using,
         "owner": owner,
         "metadata": metadata,
+        "guard_commits": guard_commits,
         **unknown,
     }
     return MultiLock(names, options)

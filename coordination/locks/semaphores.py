@@ -33,6 +33,7 @@ def semaphore(  # noqa: PLR0913
     using: str | None = None,
     owner: Name | None = None,
     metadata: Mapping[str, Any] | None = None,
+    guard_commits: bool = True,
     **unknown: Never,
 ) -> Semaphore:
     """Return a distributed semaphore. The store is not contacted until a permit is acquired.
@@ -55,6 +56,7 @@ def semaphore(  # noqa: PLR0913
         "using": using,
         "owner": owner,
         "metadata": metadata,
+        "guard_commits": guard_commits,
         **unknown,
     }
     resource = validate_resource(ResourceKind.SEMAPHORE, name)

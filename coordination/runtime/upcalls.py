@@ -42,6 +42,9 @@ ping_store: Upcall[[str, str], None] = Upcall()
 read_schedules: Upcall[[str, int], Iterable[Any]] = Upcall()
 """Returns the `ScheduleFacts` of a task backend, within a deadline in milliseconds."""
 
+record_refused_commit: Upcall[[Any], None] = Upcall()
+"""Shows on the page of a grant's lock that a transaction could not commit. It never raises."""
+
 report_stalls: Upcall[[str, Callable[[], Sequence[Any]], Event], None] = Upcall()
 """Reports each `QueueStall` of a queue to health, until there are none or the event is set."""
 

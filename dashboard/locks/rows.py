@@ -17,7 +17,7 @@ from django.utils.translation import pgettext_lazy
 
 from coordination.locks.core.types import ResourceKind
 from coordination.locks.observe.record_state import WaiterTimeouts
-from coordination.locks.observe.records import LockGrant, LockRefusal
+from coordination.locks.observe.records import REFUSED_COMMIT, LockGrant, LockRefusal
 from coordination.security.redaction import redact
 from coordination.translatable import Text
 
@@ -448,7 +448,9 @@ class LockRefusalRow:
 
     @property
     def verb(self) -> str:
-        """The type of the rejected operation: `release`, `renewal` or `write`."""
+        """The type of the rejected operation: `commit`, `release`, `renewal` or `write`."""
+        if self.what.startswith(REFUSED_COMMIT):
+            return "commit"
         return {"release": "release", "renewal": "renewal", "renew": "renewal"}.get(
             self.what, "write"
         )

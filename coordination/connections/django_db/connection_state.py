@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
     from coordination.connections.django_db.cancelling import CancelRequest
+    from coordination.connections.django_db.commit_guards import PinnedCommit
     from coordination.connections.django_db.deadlines import Limit
     from coordination.connections.django_db.lazy_transaction import LazyTransaction
     from coordination.connections.django_db.pipeline import Pipeline
@@ -37,7 +38,7 @@ HOOKS: Final[dict[str, tuple[str, ...]]] = {
     "get_autocommit": ("waiting.get_autocommit",),
     "set_autocommit": ("events.set_autocommit", "waiting.set_autocommit", "start.record"),
     "commit": ("events.commit",),
-    "_commit": ("own_commit.replace", "lazy.end"),
+    "_commit": ("own_commit.replace", "lazy.end", "pinned.commit"),
     "rollback": ("events.rollback",),
     "_rollback": ("lazy.end",),
     "get_rollback": ("levels.get_rollback",),
@@ -168,6 +169,8 @@ class ConnectionState:
     """The same as `lazy`, until the first use."""
     lazy: LazyTransaction | None = None
     """Set while a block postpones its statements, and until that block ends."""
+    pinned: PinnedCommit | None = None
+    """Set while a transaction that has run under locks commits."""
     loan: LoanLayer | None = None
     """Set while the connection may borrow a session that threads share."""
     start: TransactionStart | None = None

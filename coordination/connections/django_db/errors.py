@@ -12,6 +12,7 @@ from coordination.connections.django_db import patches
 from coordination.connections.read_only_sessions import is_read_only
 from coordination.exceptions import (
     CoordinationError,
+    LockLost,
     NotSupportedByStore,
     OutcomeUnknown,
     StoreUnavailable,
@@ -43,7 +44,12 @@ class DatabaseNotSupported(NotSupportedByStore, NotSupportedError):
     """The databases of an `atomic()` block cannot share a commit."""
 
 
+class DatabaseLockLost(LockLost, DatabaseError):
+    """A transaction was not committed, because a lock that it ran under was lost."""
+
+
 _DATABASE_ERRORS: dict[type[CoordinationError], type[CoordinationError]] = {
+    LockLost: DatabaseLockLost,
     OutcomeUnknown: DatabaseOutcomeUnknown,
     StoreUnavailable: DatabaseUnavailable,
     TransactionAborted: DatabaseTransactionAborted,

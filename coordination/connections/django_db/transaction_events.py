@@ -6,16 +6,20 @@ management. `TransactionEvents` is therefore a layer of the connection's hooks.
 """
 
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+import django.db
+from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.pq import TransactionStatus
 
-from coordination.connections.django_db import lazy_transaction, patches
+from coordination.connections.django_db import commit_guards, lazy_transaction, patches
+from coordination.connections.django_db.commit_guards import CommitGuard, PinnedCommit
 from coordination.connections.django_db.connection_state import Proceed
+from coordination.exceptions import LockLost
 
 logger = logging.getLogger("django.db.backends.base")  # where Django reports a failed hook
 
@@ -50,6 +54,8 @@ class CommitGroup(Protocol):
 
     def add_outbox_write(self, write: OutboxWrite) -> None: ...
 
+    def note_acquisition(self, store: str) -> None: ...
+
     def set_name(self, function_name: str) -> None: ...
 
     def call_on_join(self, callback: Callable[[Any], None]) -> None: ...
@@ -62,8 +68,15 @@ class CommitGroup(Protocol):
 class EndCallback:
     """A callback that runs to its end only once, and the savepoints that it was registered in."""
 
-    def __init__(self, call: Callable[[], object], connection: BaseDatabaseWrapper) -> None:
-        self._call: Callable[[], object] | None = call
+    def __init__(
+        self,
+        call: Callable[[], object] | None,
+        connection: BaseDatabaseWrapper,
+        guard: CommitGuard | None = None,
+    ) -> None:
+        self._call = call
+        self.guard = guard
+        """A lock that the work of those savepoints needs until it is committed."""
         self.savepoints = set(connection.savepoint_ids)
         self.has_left_thread = False
         """Whether the thread has gone on to other work, although the transaction has not ended."""
@@ -86,6 +99,8 @@ class TransactionEvents:
     """Whether only ATOMIC_DATABASES has put the connection into `group`."""
     rejects_hooks: bool = False
     """Whether another process may commit the transaction, so that no `on_commit` hook can run."""
+    next_guards: Sequence[CommitGuard] | None = None
+    """The guards of the next commit. None stands for the context's and the transaction's own."""
 
     def take_tracker(self) -> WriteTracker | None:
         """Unsubscribe the tracker and return it."""
@@ -110,13 +125,29 @@ class TransactionEvents:
         try:
             announce_commit(connection)
             will_roll_back = self.tracker is not None and has_failed(connection)
-            proceed()
+            self._commit_guarded(proceed, connection)
             committed = not will_roll_back
         finally:
             # An unknown outcome counts as a rollback. At worst, the next save raises a needless
             # conflict.
             self._finish_tracker(committed=committed)
         self._end_if_manual(connection)
+
+    def _commit_guarded(self, proceed: Proceed, connection: Any) -> None:
+        guards = self.next_guards
+        self.next_guards = None
+        if guards is None:
+            guards = commit_guards.of_context() + guards_among(self.end_callbacks)
+        if not guards:
+            proceed()
+            return
+        try:
+            with pinning(connection, guards):
+                proceed()
+        except LockLost:
+            with suppress(django.db.Error):  # the caller of a manual `commit()` would not
+                connection.rollback()
+            raise
 
     def rollback(self, proceed: Proceed, connection: Any) -> None:
         """Report the rollback to the tracker."""
@@ -204,6 +235,50 @@ def on_transaction_end(connection: BaseDatabaseWrapper, call: Callable[[], objec
     of(connection).end_callbacks.append(callback)
     connection.on_commit(callback)
     return callback
+
+
+def with_open_blocks() -> list[BaseDatabaseWrapper]:
+    """Return this thread's connections that are inside `atomic()`, apart from a `TestCase`'s."""
+    # Only initialized connections: the driver of an unused alias may not be installed.
+    return [each for each in connections.all(initialized_only=True) if _has_open_block(each)]
+
+
+def _has_open_block(connection: BaseDatabaseWrapper) -> bool:
+    is_open = not connection.closed_in_transaction and any(
+        not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks
+    )
+    # A test captures the hooks of the database that its atomic() names.
+    return is_open and not of(connection).is_follower
+
+
+def guard_transaction(connection: BaseDatabaseWrapper, guard: CommitGuard) -> None:
+    """Let the work of the current `atomic()` block commit only if the guard allows it."""
+    of(connection).end_callbacks.append(EndCallback(None, connection, guard))
+
+
+def guards_among(callbacks: Iterable[EndCallback]) -> list[CommitGuard]:
+    """Return the guards that `guard_transaction` has added, and that still apply."""
+    return [each.guard for each in callbacks if each.guard is not None and each.guard.applies]
+
+
+def listen_to_manual_commits() -> None:
+    """Hook this thread's connections, so that a `commit()` outside `atomic()` meets its guards."""
+    for connection in connections.all(initialized_only=True):
+        of(connection)
+
+
+@contextmanager
+def pinning(connection: Any, guards: Sequence[CommitGuard]) -> Iterator[None]:
+    """Raise LockLost if a lock is lost. Otherwise let the COMMIT inside the block pin them."""
+    commit_guards.require_held(guards)
+    state = patches.state_of(connection)
+    raw = patches.session_of(connection) if connection.vendor == "postgresql" else None
+    try:
+        if raw is not None and raw.pgconn.transaction_status == TransactionStatus.INTRANS:
+            state.pinned = PinnedCommit(guards)
+        yield
+    finally:
+        state.pinned = None
 
 
 def accepts_hooks(connection: BaseDatabaseWrapper) -> bool:

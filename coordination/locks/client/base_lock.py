@@ -11,6 +11,7 @@ from coordination.exceptions import CoordinationError, InvalidArgument, LockTime
 from coordination.locks.client import acquisition, async_acquisition
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
+from coordination.locks.client.lock_guard import BlockGuards
 from coordination.locks.client.options import (
     DEFAULT,
     LockOptions,
@@ -23,8 +24,10 @@ from coordination.locks.client.release import (
     reenter,
     release_after_commit,
     release_unused,
+    upgradable,
 )
 from coordination.locks.client.request_builder import build_request
+from coordination.locks.client.upgrade import upgrade
 from coordination.locks.client.waiter import never_cancelled
 from coordination.locks.core.types import (
     AcquiredLease,
@@ -50,6 +53,7 @@ class BaseLock:
         """The current grant, or None."""
         self._options = options
         self._locks = lock_store(self.store)
+        self._guards = BlockGuards(is_enabled=options.guard_commits)
         self._acquiring: dict[str, LockRequest] = {}
         """The requests in progress, by id. Unlike a mutex, a signal handler cannot leak one."""
 
@@ -80,8 +84,8 @@ class BaseLock:
     ) -> Grant | None:
         """Acquire the lock and return the grant, or None if it is still busy after `wait_s`.
 
-        Inside `atomic()`, a `with` block keeps its lock until the commit. With `is_block`, reuse
-        such a grant from an earlier block in this thread instead of waiting for it.
+        Inside `atomic()`, a `with` block keeps its lock until the commit. Such a grant from an
+        earlier block in this thread is reused or upgraded, instead of being waited for.
         """
         require_no_event_loop("acquire", "aacquire")
         requested_at = clock.monotonic()
@@ -90,20 +94,29 @@ class BaseLock:
         self._acquiring[request.id] = request
         try:
             self._check_unused()
-            if is_block:
-                reused = reenter(self._locks, self.resource, self._options)
+            # `acquire(wait=0)` only asks whether the lock is free.
+            may_reuse = is_block or (self.resource.kind is ResourceKind.LOCK and wait_s != 0)
+            if may_reuse:
+                reused = reenter(self._locks, self.resource, self._options, is_block=is_block)
                 if reused is not None:
                     self.grant = reused
                     return reused
-            acquired = acquisition.acquire(
-                self._locks,
-                request,
-                wait_s=wait_s,
-                is_cancelled=is_cancelled,
-                auto_renew=self._options.renew,
-            )
+            shared = upgradable(self._locks, request) if is_block else None
+            if shared is not None:
+                acquired = upgrade(self._locks, request, shared.grant, wait_s=wait_s)
+            else:
+                acquired = acquisition.acquire(
+                    self._locks,
+                    request,
+                    wait_s=wait_s,
+                    is_cancelled=is_cancelled,
+                    auto_renew=self._options.renew,
+                )
             try:
-                return self._hold(request, acquired, requested_at=requested_at)
+                grant = self._hold(request, acquired, requested_at=requested_at)
+                if shared is not None and grant is not None:
+                    shared.replace_grant(grant)
+                return grant  # noqa: TRY300
             except BaseException as error:
                 if self.grant is None or self.grant.request is not request:
                     acquisition.cancel_request(self._locks, request, error)
@@ -175,6 +188,11 @@ class BaseLock:
     def __enter__(self) -> Grant:
         if (grant := self._acquire(self._options.wait_s, is_block=True)) is None:
             raise self._timeout_error()
+        try:
+            self._guards.enter([grant])
+        except BaseException:  # from a signal handler
+            self._release_block(has_failed=True)
+            raise
         return grant
 
     def __exit__(
@@ -183,6 +201,14 @@ class BaseLock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        try:
+            self._guards.exit(has_failed=kind is not None)
+        except BaseException:
+            self._release_block(has_failed=True)
+            raise
+        self._release_block(has_failed=kind is not None)
+
+    def _release_block(self, *, has_failed: bool) -> None:
         grant, self.grant = self.grant, None
         if grant is None:
             return  # already released inside the block
@@ -190,7 +216,7 @@ class BaseLock:
             release_after_commit(grant)
         except CoordinationError:
             # An exception from the block is more informative than the loss of the lock.
-            if kind is None:
+            if not has_failed:
                 raise
         except BaseException as interruption:
             clean_up_if_interrupted(interruption, partial(release_after_commit, grant))
@@ -199,6 +225,7 @@ class BaseLock:
     async def __aenter__(self) -> Grant:
         if (grant := await self.aacquire()) is None:
             raise self._timeout_error()
+        self._guards.enter([grant])
         return grant
 
     async def __aexit__(
@@ -207,13 +234,17 @@ class BaseLock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._guards.exit_at_once()
+        await self._arelease_block(has_failed=kind is not None)
+
+    async def _arelease_block(self, *, has_failed: bool) -> None:
         grant, self.grant = self.grant, None
         if grant is None:
             return
         try:
             await arelease_grants([grant])
         except CoordinationError:
-            if kind is None:
+            if not has_failed:
                 raise
 
     def _check_unused(self) -> None:

@@ -43,8 +43,10 @@ class HeldScope:
         self._lock, self._result = lock, result
         self.release = weakref.finalize(self, _release, lock, GeneratorExit)
         self.release.atexit = False
+        lock._guards.suspend()
 
     def __enter__(self) -> Any:
+        self._lock._guards.resume()
         return self._result
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -52,6 +54,7 @@ class HeldScope:
             _release(self._lock, kind)
 
     async def __aenter__(self) -> Any:
+        self._lock._guards.resume()
         return self._result
 
     async def __aexit__(
@@ -68,6 +71,7 @@ def _release(lock: BaseLock, kind: type[BaseException] | None) -> None:
     if asyncio._get_running_loop() is None:
         lock.__exit__(kind, None, None)
     elif lock.grant is not None:
+        lock._guards.exit_at_once()
         # A synchronous release would block the event loop.
         lease_renewer.release_later(lock.grant)
 

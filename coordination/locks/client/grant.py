@@ -90,6 +90,10 @@ class Grant:
         """
         self._pid = os.getpid()
         self._released = False
+        self._is_given_up = False
+        """Whether the holder has called `release()`, whatever its result."""
+        self._successor: Grant | None = None
+        """The exclusive grant that has replaced this shared one."""
         held, sent_at, self._confirmation = acquired
         self._hold_until = _hold_deadline(max_hold_ms, since=sent_at)
         self._extend(held, sent_at)
@@ -98,6 +102,11 @@ class Grant:
             lost_at, reason = _session_losses.get(store, (-math.inf, ""))
             if sent_at <= lost_at:  # the session was lost after the store granted the lock
                 self.mark_lost(reason)
+
+    @property
+    def _stored(self) -> "Grant":
+        """The grant that the store knows, which a nested acquisition shares."""
+        return self
 
     @property
     def resource(self) -> Resource:
@@ -214,11 +223,15 @@ class Grant:
         the store does not respond; it is then safe to call this again.
         """
         require_no_event_loop("release", "arelease")
+        self._give_up()
         try:
             self._release()
         except BaseException as error:
             clean_up_if_interrupted(error, self._release)
             raise
+
+    def _give_up(self) -> None:
+        self._is_given_up = True
 
     def _release(self, *, deadline_ms: int | None = None) -> None:
         if self._released:
@@ -248,6 +261,7 @@ class Grant:
 
     async def arelease(self) -> None:
         """Async version of `release()`. A cancellation does not stop it."""
+        self._give_up()
         await thread_pool.in_thread(self._release, store=self._store, is_cleanup=True)
 
     def when_lost(self, call: Callable[[str], None]) -> None:

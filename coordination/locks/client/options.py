@@ -16,7 +16,17 @@ from coordination.locks.core.types import LockMode, Resource, ResourceKind
 METADATA_BYTES_MAX = 4_096
 TTL_MS_MAX = 24 * 3_600_000
 COUNT_MAX = 10_000
-LOCK_OPTIONS = ("ttl", "wait", "shared", "renew", "max_hold", "using", "owner", "metadata")
+LOCK_OPTIONS = (
+    "ttl",
+    "wait",
+    "shared",
+    "renew",
+    "max_hold",
+    "using",
+    "owner",
+    "metadata",
+    "guard_commits",
+)
 NESTING_LOCK_OPTIONS = (*LOCK_OPTIONS, "reentrant")
 """The options of `lock()` and `@locked`."""
 
@@ -36,6 +46,7 @@ class LockOptions:
     mode: LockMode
     limit: int
     renew: bool
+    guard_commits: bool
     max_hold_ms: int | None
     """How long after the grant the lease stops being renewed. None renews it forever."""
     using: str | None
@@ -87,6 +98,7 @@ def _validate_cached(
         wait_s=wait_seconds(given.get("wait", DEFAULT), default=_in_s(defaults.wait_ms)),
         mode=LockMode.SHARED if _flag(given, "shared", default=False) else mode,
         limit=limit,
+        guard_commits=_flag(given, "guard_commits", default=True),
         renew=_flag(given, "renew", default=True),
         max_hold_ms=_max_hold_ms(max_hold, default=defaults.max_hold_ms),
         using=given.get("using"),

@@ -7,7 +7,6 @@ released releases the grant, so a repeated `release()` cannot unlock an outer bl
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from types import TracebackType
 from typing import Final, Never
 
 from coordination.connections.thread_pools import require_no_event_loop
@@ -32,6 +31,10 @@ class GrantEntry(Grant):
     def __init__(self, grant: Grant, context: str) -> None:
         self.__dict__ = grant.__dict__
         self.outermost, self.context, self._key = grant, context, object()
+
+    @property
+    def _stored(self) -> Grant:
+        return self.outermost._stored
 
     @property
     def released(self) -> bool:
@@ -95,15 +98,10 @@ class Reentrancy(BaseLock):
         grant = grant or await super().aacquire(wait, **unknown)
         return grant and self._enter(grant, context, is_block=False)
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def _release_block(self, *, has_failed: bool) -> None:
         try:
-            self._leave_block(has_failed=kind is not None)
-            super().__exit__(kind, error, trace)
+            self._leave_block(has_failed=has_failed)
+            super()._release_block(has_failed=has_failed)
         finally:
             self._show_innermost()
 
@@ -112,15 +110,10 @@ class Reentrancy(BaseLock):
         self._blocks.append(self._entries[-1])
         return grant
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def _arelease_block(self, *, has_failed: bool) -> None:
         try:
-            self._leave_block(has_failed=kind is not None)
-            await super().__aexit__(kind, error, trace)
+            self._leave_block(has_failed=has_failed)
+            await super()._arelease_block(has_failed=has_failed)
         finally:
             self._show_innermost()
 

@@ -15,7 +15,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
@@ -32,7 +31,7 @@ from coordination.locks.client import thread_pool
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.options import LockOptions
-from coordination.locks.core.types import LockMode, Resource
+from coordination.locks.core.types import LockMode, LockRequest, Resource
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock, deadlines
 
@@ -46,11 +45,9 @@ def release_after_commit(grant: Grant, *, did_work: bool = True) -> None:
     an earlier `with` block used the same grant in a transaction that is still open.
 
     Raises LockLost if the grant is released now and the lock was lost. A delayed release raises
-    nothing: a loss noticed after the commit is logged and available as `grant.lost`.
+    nothing, because the commit checks the lock itself; see `lock_guard`.
     """
-    # Check only initialized connections: the driver of an unused alias may not be installed.
-    used = connections.all(initialized_only=True) if did_work else ()
-    open_blocks = [connection for connection in used if _has_open_block(connection)]
+    open_blocks = transaction_events.with_open_blocks() if did_work else []
     pending = _pending_releases.by_key.get(_release_key(grant))
     if pending is None or pending.grant is not grant:
         if not open_blocks:
@@ -62,16 +59,21 @@ def release_after_commit(grant: Grant, *, did_work: bool = True) -> None:
         release_grant(grant)
 
 
-def reenter(store: LockStore, resource: Resource, options: LockOptions) -> Grant | None:
+def reenter(
+    store: LockStore, resource: Resource, options: LockOptions, *, is_block: bool
+) -> Grant | None:
     """Return this thread's grant of the lock for reuse, if its release is waiting for a commit.
 
     This lets a thread enter the same lock twice in one transaction without waiting for itself.
-    Return None if there is no such grant.
+    An exclusive grant also serves a shared request. Return None if there is no such grant.
 
     The grant is extended to last as long as a new grant would. Raises StoreUnavailable or
     OutcomeUnknown if that extension fails.
     """
-    pending = _pending_releases.by_key.get((store, resource, options.mode, options.limit))
+    by_key = _pending_releases.by_key
+    pending = by_key.get((store, resource, options.mode, options.limit))
+    if options.mode is LockMode.SHARED and (pending is None or not pending.can_enter()):
+        pending = by_key.get((store, resource, LockMode.EXCLUSIVE, options.limit))
     if pending is None or not pending.can_enter():
         return None
     grant = pending.grant
@@ -82,22 +84,21 @@ def reenter(store: LockStore, resource: Resource, options: LockOptions) -> Grant
             max_hold_ms=options.max_hold_ms,
             renewals=lease_renewer if options.renew else None,
         )
+        return grant if is_block else _BorrowedGrant(pending)
     except BaseException as error:
         if pending.finish(WITH_BLOCK):
             lease_renewer.release_later(grant)
         if isinstance(error, LockLost):
             return None
         raise
-    return grant
 
 
-def _has_open_block(connection: BaseDatabaseWrapper) -> bool:
-    """Return whether an `atomic()` block is open, ignoring those that Django's `TestCase` opens."""
-    is_open = not connection.closed_in_transaction and any(
-        not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks
-    )
-    # A test captures the hooks of the database that its atomic() names.
-    return is_open and not transaction_events.of(connection).is_follower
+def upgradable(store: LockStore, request: LockRequest) -> "_PendingRelease | None":
+    """Return this thread's delayed release of a shared grant, if `request` would wait for it."""
+    if request.mode is not LockMode.EXCLUSIVE:
+        return None
+    pending = _pending_releases.by_key.get((store, request.resource, LockMode.SHARED, 1))
+    return pending if pending is not None and pending.can_enter() else None
 
 
 def release_grant(grant: Grant) -> None:
@@ -197,6 +198,14 @@ class _PendingRelease:
         """Reuse the grant in a new `with` block, and delay its release until that block ends."""
         self._open.add(WITH_BLOCK)
 
+    def replace_grant(self, exclusive: Grant) -> None:
+        """Keep an upgraded grant as long as the shared one, and enter it."""
+        self.grant._successor = exclusive
+        del _pending_releases.by_key[_release_key(self.grant)]
+        self.grant = exclusive
+        _pending_releases.by_key[_release_key(exclusive)] = self
+        self.enter()
+
     def wait_for(self, used: Iterable[BaseDatabaseWrapper]) -> None:
         """Delay the release until the current transactions of these connections finish."""
         for connection in used:
@@ -221,6 +230,32 @@ class _PendingRelease:
             except CoordinationError as error:
                 # The commit cannot be undone, and the remaining on_commit callbacks must still run.
                 logger.warning("Could not release %r after its transaction: %s", self.grant, error)
+
+
+class _BorrowedGrant(Grant):
+    """What `acquire()` returns for a lock that the transaction already holds until its end."""
+
+    __slots__ = ("_is_returned", "_pending")
+
+    def __init__(self, pending: _PendingRelease) -> None:
+        self.__dict__ = pending.grant.__dict__
+        self._pending = pending
+        self._is_returned = False
+
+    @property
+    def released(self) -> bool:
+        """Whether this acquisition was released. The transaction may still hold the lock."""
+        return self._released or self._is_returned
+
+    def _give_up(self) -> None:
+        """Leave the grant to the transaction, which still needs it."""
+
+    def _release(self, *, deadline_ms: int | None = None) -> None:
+        if self._is_returned:
+            raise self._not_owner_error("was already released")
+        if self._pending.finish(WITH_BLOCK):
+            self._pending.grant._release(deadline_ms=deadline_ms)
+        self._is_returned = True
 
 
 class _ThreadReleases:

@@ -28,6 +28,7 @@ from coordination.exceptions import (
 )
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
+from coordination.locks.client.lock_guard import guarding
 from coordination.locks.client.release import release_grant
 from coordination.locks.continuations import repository
 from coordination.locks.continuations.tables import Continuation
@@ -203,7 +204,8 @@ def _call(signature: "Signature[Any]", row: Continuation, grant: Grant) -> None:
         retries=0,
     )
     try:
-        result = task.run(*args, **kwargs)
+        with guarding(grant):
+            result = task.run(*args, **kwargs)
     except Retry as error:
         raise InvalidArgument(
             f"{task.name} called retry() under run_locked, but the retry would run without the "

@@ -176,6 +176,10 @@ class LockGrant(PackableRecord):
         return f"{self.key} {self.token}"
 
 
+REFUSED_COMMIT = "commit #"
+"""The start of `LockRefusal.what` for a transaction that was rolled back."""
+
+
 class LockRefusal(models.Model):
     """A release or write that was rejected because the caller no longer held the lock.
 

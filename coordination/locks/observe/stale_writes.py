@@ -9,12 +9,15 @@ written within `DEADLINE_MS`.
 import logging
 from dataclasses import dataclass
 from functools import cache
+from itertools import count
 
 from django.db import connections
 
 from coordination import conf, runtime
 from coordination.connections.postgresql.pool import PostgreSQLPool
-from coordination.locks.observe.records import LockGrant
+from coordination.locks.client.grant import Grant
+from coordination.locks.observe.projection import key_of
+from coordination.locks.observe.records import REFUSED_COMMIT, LockGrant
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -37,6 +40,8 @@ Otherwise each further StaleToken exception could be delayed by another failing 
 """
 REMEMBERED_MAX = 1_000
 WHAT_CHARS_MAX = 200
+
+_commits = count(1)
 
 _GRANTS_NEAR_TOKEN = LockGrant.packing.select_all(
     ("key", "owner", "token", "granted_at"),
@@ -132,6 +137,15 @@ def record_stale_write(write: StaleWrite) -> None:
     except Exception as error:  # noqa: BLE001 - must not hide the caller's StaleToken
         _throttle.failed(write, _now())
         logger.warning("Could not record the rejected stale write to %s: %s", write.what, error)
+
+
+def record_refused_commit(grant: Grant) -> None:
+    """Like `record_stale_write`, for a transaction that ran under a lost lock."""
+    key = key_of(grant.store, grant.resource.kind, grant.name)
+    what = f"{REFUSED_COMMIT}{next(_commits)}"  # the number keeps it from counting as a duplicate
+    record_stale_write(
+        StaleWrite(what=what, token=grant.token, newer=None, key=key, owner=grant.owner)
+    )
 
 
 def _write(using: str, write: StaleWrite) -> None:

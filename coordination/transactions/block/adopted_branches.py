@@ -4,7 +4,12 @@ from collections.abc import Sequence
 
 import django.db
 
-from coordination.connections.django_db import lost_sessions, patches
+from coordination.connections.django_db import (
+    commit_guards,
+    lost_sessions,
+    patches,
+    transaction_events,
+)
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import is_connection_error
@@ -54,11 +59,13 @@ class AdoptedAttempt(XaAttempt):
         self.ran = True
 
     def _before_seal(self) -> Sequence[Statement]:
+        commit_guards.require_held(self._member.guards)
         self._member.may_be_durable = True
+        pins = [Statement(pin)] if (pin := self._member.pin_sql()) else []
         params = (*self._timeouts(), self._attempt_id, self.branch_gid, self.branch_gid)
         if self._member.has_messages:
-            return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, (*params, self.branch_gid))]
-        return [Statement(_LOCK_BRANCH, params)]
+            return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, (*params, self.branch_gid)), *pins]
+        return [Statement(_LOCK_BRANCH, params), *pins]
 
     def _handle_failure(self, error: Exception) -> None:
         # A tombstone shows that the transaction was aborted, for a reason of its own.
@@ -99,8 +106,9 @@ def _commit_with_barrier(work: BranchWork, member: BlockDatabase) -> BranchBallo
                 raise MustRollBack("the deadline passed before the block could commit")
             rows.insert(CONFIRM, CONFIRM)  # shows the outcome if the coordinator loses its rows
             hit("branch.commit.before")
-            member.may_be_durable = True
-            member.end_transaction()
+            with transaction_events.pinning(member.connection, member.guards):
+                member.may_be_durable = True
+                member.end_transaction()
     except django.db.Error as error:
         member.discard()
         if not isinstance(error, MustRollBack) and not is_connection_error(error):

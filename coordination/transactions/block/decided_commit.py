@@ -16,11 +16,13 @@ from coordination.connections.database_errors import (
     DATABASE_ERRORS,
     ErrorKind,
     classify,
+    sqlstate_of,
 )
-from coordination.connections.django_db import held_session
+from coordination.connections.django_db import commit_guards, held_session
 from coordination.connections.django_db.errors import DatabaseUnavailable
 from coordination.connections.django_db.pending_query import ascii_literal
 from coordination.connections.django_db.transaction_events import DetachedCallbacks
+from coordination.exceptions import LockLost
 from coordination.failpoints import hit
 from coordination.runtime import clock, deadlines
 from coordination.runtime.process_identity import identity
@@ -151,15 +153,20 @@ class DecidedCommit:
         statements = {}
         for seq, name in self._names.items():
             # Other blocks wait for this lock; see `visibility`.
-            statements[seq] = (
+            statements[seq] = self._pinned(
+                seq,
                 f"{records.insert_sql(self.gid, seq, details)} "
                 f"RETURNING pg_advisory_xact_lock(hashtextextended('{name}', 0)); "
-                f"PREPARE TRANSACTION '{name}'"
+                f"PREPARE TRANSACTION '{name}'",
             )
             if self._written[self._databases[seq]].session_pid is None:
                 statements[seq] += f"; {held_session.HOLD}"
         statements[DECIDER_SEQ] = records.insert_sql(self.gid, DECIDER_SEQ, details)
         return self._run("concord.prepare", statements, until=self._due)
+
+    def _pinned(self, seq: int, sql: str) -> str:
+        pin = self._databases[seq].pin_sql()
+        return f"{pin}; {sql}" if pin else sql
 
     def _decide(self, *, unprepared: Mapping[int, Exception]) -> None:
         if not unprepared:
@@ -170,8 +177,10 @@ class DecidedCommit:
         if not deciding.may_decide_commit(unprepared=len(unprepared), is_late=is_late):
             self._raise_first(unprepared)
             raise django.db.OperationalError(self._late_reason())
+        commit_guards.require_held(self.decider.guards)
+        statements = {DECIDER_SEQ: self._pinned(DECIDER_SEQ, "COMMIT")}
         self._may_have_sent_commit = True
-        self._raise_first(self._run("concord.finish", {DECIDER_SEQ: "COMMIT"}, until=self._due))
+        self._raise_first(self._run("concord.finish", statements, until=self._due))
         self._progress.states = dict.fromkeys(self._names, BranchState.PREPARED)
         self._progress.outcome = Outcome.COMMITTED
         spans.record_decision(self.gid, Outcome.COMMITTED, "")
@@ -300,6 +309,8 @@ class DecidedCommit:
         return f"{reason} in database {self._failed_alias!r}" if self._failed_alias else reason
 
     def _reason_of(self, error: Exception) -> str:
+        if isinstance(error, LockLost) or sqlstate_of(error) == commit_guards.LEASE_IS_GONE:
+            return "a lock that it ran under was lost"
         first_line = str(error).partition("\n")[0]
         return f"database {self._failed_alias!r} failed: {first_line}"
 
@@ -308,6 +319,8 @@ class DecidedCommit:
             return
         if self._progress.outcome is None:
             raise unknown_outcome_error(self.name, self.gid, reason) from error
+        if isinstance(error, LockLost):
+            raise error
         if is_late:
             raise aborted_error(self.name, reason, gid=self.gid) from error
         if classify(error) is not ErrorKind.UNREACHABLE:

@@ -16,7 +16,9 @@ import django.db
 from django.db.transaction import TransactionManagementError
 
 from coordination import conf
-from coordination.connections.django_db import database, patches, transaction_events
+from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.django_db import commit_guards, database, patches, transaction_events
+from coordination.connections.django_db.commit_guards import CommitGuard
 from coordination.connections.django_db.deadlines import clear_block_limit
 from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, is_connection_error
 from coordination.connections.django_db.transaction_events import (
@@ -75,6 +77,7 @@ class BlockEnding:
         self._shared: BlockTransaction | None = None
         self._failed_reader: tuple[str, django.db.Error] | None = None
         self._decided: DecidedCommit | None = None
+        self._guards: list[CommitGuard] = []
         self._started = clock.monotonic()
         self.is_committed = False
         self.is_shared: bool | None = None
@@ -101,11 +104,38 @@ class BlockEnding:
                 "The block was rolled back, because an inner atomic() was interrupted while it "
                 "began or ended. Do not catch a signal handler's exception inside the block."
             )
+        self._guards = commit_guards.of_context()
+        for member in self._members:
+            if member.events.end_callbacks:
+                self._guards += transaction_events.guards_among(member.events.end_callbacks)
+        if not self._guards:
+            self._commit(enlistments, created)
+            return
+        commit_guards.require_held(self._guards)
+        try:
+            self._commit(enlistments, created)
+        except DATABASE_ERRORS as error:
+            for member in self._members:
+                if refusal := commit_guards.refusal_in(error, member.guards, member.alias):
+                    raise refusal from None
+            raise
+
+    def _commit(
+        self, enlistments: Callable[[], Enlistments], created: BlockTransaction | None
+    ) -> None:
         has_branches = created is not None and created.has_branches
         used = [member for member in self._members if member.state is JOINED and member.is_used]
         announced = self._announcement(created) if len(used) > 1 and not has_branches else None
         self.is_shared = len(used) > 1 or has_branches  # in case a deferred constraint fails
-        written = _find_written(used, announced, has_branches=has_branches)
+        stores = [member for member in used if self._guards and self._stores_a_lock(member)]
+        inspects_all = has_branches or (bool(stores) and len(used) > 1)
+        statuses = _inspect(used, announced, inspects_all=inspects_all)
+        written = {member: status for member, status in statuses.items() if status.is_written}
+        if inspects_all and (written or has_branches):
+            for member in stores:
+                written = _with_lock_store(written, member, statuses[member])
+        for member in written:
+            member.guards = self._guards
         kind = choose_commit(
             written=len(written),
             has_branches=has_branches,
@@ -113,6 +143,7 @@ class BlockEnding:
             can_record=announced is not None and all(each.identity for each in written.values()),
         )
         self.is_shared = kind.is_shared
+        commit_guards.require_held(self._guards)  # deferred triggers may have taken long
         if kind is not CommitKind.PLAIN:
             self._messages.gather(written)
         for member in written:
@@ -127,7 +158,7 @@ class BlockEnding:
                 self._leave(self._members[0])
             case CommitKind.DECIDED:
                 assert announced is not None
-                has_readers = len(used) > len(written)
+                has_readers = len(used) > len(written) or bool(stores)
                 self._commit_decided(enlistments(), announced, written, has_readers=has_readers)
             case CommitKind.COORDINATED:
                 self._shared = enlistments().transaction()
@@ -148,6 +179,9 @@ class BlockEnding:
             self._finish_trackers()
             # No lock may be released before every database has rolled back.
             self._callbacks.run(committed=False)
+
+    def _stores_a_lock(self, member: BlockDatabase) -> bool:
+        return any(guard.lease_in(member.alias) for guard in self._guards)
 
     def _announcement(self, created: BlockTransaction | None) -> Announcement | None:
         settings = conf.current()
@@ -223,6 +257,7 @@ class BlockEnding:
                 raise
         else:
             if isinstance(transaction, DecidedCommit) and transaction.is_clean:
+                transaction.decider.guards = ()
                 self._leave(transaction.decider)  # Django's commit of an idle session sends nothing
             else:
                 self._settle(transaction)
@@ -375,38 +410,54 @@ class BlockEnding:
             self._trackers.pop().finish(committed=self.is_committed)
 
 
-def _find_written(
-    members: Sequence[BlockDatabase], announced: Announcement | None, *, has_branches: bool
+def _inspect(
+    members: Sequence[BlockDatabase], announced: Announcement | None, *, inspects_all: bool
 ) -> dict[BlockDatabase, WriteStatus]:
-    """Return the used databases that take part. The only possible one needs no inspection."""
+    """Return the status of the used databases. The only possible writer needs no inspection."""
     used = sorted(members, key=attrgetter("has_seen_write"))
-    written: dict[BlockDatabase, WriteStatus] = {}
+    statuses: dict[BlockDatabase, WriteStatus] = {}
     has_one_writer = len(used) <= 1 or (used[-1].has_seen_write and not used[-2].has_seen_write)
-    inspects_all = has_branches or not has_one_writer
+    inspects_all = inspects_all or not has_one_writer
     try:
         for member in used if inspects_all else used[:-1]:
             member.statement_started = clock.monotonic()  # its idle timeout may change
             member.inspector.start(announced)
         for member in used:
-            if member is used[-1] and not written and not inspects_all:
+            is_alone = member is used[-1] and not any(s.is_written for s in statuses.values())
+            if is_alone and not inspects_all:
                 return {member: _ASSUMED_WRITTEN}
-            status = member.inspector.inspect(announced)
-            if status.is_written:
-                written[member] = status
+            statuses[member] = member.inspector.inspect(announced)
     except BaseException:
         # Only the time for clean-up, also in a block that has no deadline.
         deadlines.run(partial(_stop_inspections, used), until=clock.monotonic())
         raise
+    return statuses
+
+
+def _with_lock_store(
+    written: dict[BlockDatabase, WriteStatus], store: BlockDatabase, status: WriteStatus
+) -> dict[BlockDatabase, WriteStatus]:
+    """Let a database that was only read take part, so that its pin lasts as long as the commit."""
+    if store in written or not status.is_read_committed or status.is_read_only:
+        return written
+    widened = {**written, store: status}
+    has_records = all(each.has_tables for each in widened.values())
+    if has_records and refusals.can_share_commit(widened) and not store.inspector.is_reluctant():
+        return widened
     return written
 
 
 def _exit_with_commit(member: BlockDatabase, instead_of_hooks: Callable[[], None]) -> None:
+    guards = () if member.was_ended else member.guards
     member.reopen()
     connection = member.connection
+    events = transaction_events.of(connection)
     try:
+        events.next_guards = guards
         patches.intercept_commit_hooks(connection, instead_of_hooks)
         member.exit(None)
     finally:
+        events.next_guards = None
         patches.restore_commit_hooks(connection)
 
 

@@ -35,12 +35,13 @@ SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('max_prepared_transactions') <> '0',
     current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
     EXISTS (SELECT FROM pg_foreign_table), pg_my_temp_schema() <> 0, pg_backend_pid(),
-    (SELECT max(oid) FROM pg_trigger),
+    (SELECT max(oid) FROM pg_trigger), current_setting('transaction_read_only'),
     {REACH_TABLES},
     CASE WHEN {{resets_role}}
         OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
         THEN set_config('role', {{role}}, true) END,
-    current_setting('synchronous_commit') = 'off' AND {records.HAS_STANDBYS}, {MAKE_DURABLE}"""  # noqa: S608
+    current_setting('synchronous_commit') = 'off' AND {records.HAS_STANDBYS}, {MAKE_DURABLE},
+    to_regclass('concord_witness')"""  # noqa: S608
 # For a commit that one of the databases decides. The server ends the session of a frozen caller.
 _ANNOUNCE = """,
     {can_record},
@@ -81,6 +82,9 @@ class WriteStatus:
     is_written: bool
     can_prepare: bool = False
     is_read_committed: bool = False
+    is_read_only: bool = False
+    has_tables: bool = False
+    """Whether the database has the tables of a shared commit."""
     foreign_table: str | None = None
     """A foreign table that the transaction has written to."""
     session_pid: int | None = None
@@ -169,9 +173,11 @@ class Inspector:
             is_written=is_written or bool(found),
             can_prepare=can_prepare and self._may_prepare(),
             is_read_committed=is_read_committed,
+            is_read_only=row[7] == "on",
+            has_tables=bool(row[12]),
             foreign_table=found[0] if found else None,
             session_pid=pid if is_direct else None,
-            skips_standbys=row[9] == "t",
+            skips_standbys=row[10] == "t",
             identity=identity,
         )
 

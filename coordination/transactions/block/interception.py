@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination import conf
-from coordination.connections.django_db import patches, transaction_events
+from coordination.connections.django_db import commit_guards, patches, transaction_events
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.django_db.patches import AtomicMethods
 from coordination.transactions.block import listed_databases
@@ -50,11 +50,24 @@ def _exit(
     connection = connections[atomic.using or DEFAULT_DB_ALIAS]
     block: Any = transaction_events.group_of(connection)
     if block is None:
-        inner.exit(atomic, kind, error, trace)
+        if commit_guards.of_context():
+            _exit_under_lock(inner, atomic, connection, kind, error, trace)
+        else:
+            inner.exit(atomic, kind, error, trace)
         return
     if kind is not None and not isinstance(error, BaseException):
         error = Exception(kind)  # Django reads only the class, so some callers pass no instance
     block.exit_atomic(atomic, connection, inner, error)
+
+
+def _exit_under_lock(inner: AtomicMethods, atomic: Any, connection: Any, *exception: Any) -> None:
+    events = transaction_events.of(connection)  # whose hook applies the guards
+    try:
+        if isinstance(atomic, OwnAtomic):  # the record of a failure must be saved
+            events.next_guards = transaction_events.guards_among(events.end_callbacks)
+        inner.exit(atomic, *exception)
+    finally:
+        events.next_guards = None
 
 
 @cache

@@ -147,6 +147,11 @@ class OpenBlock:
         """Note outbox rows, which the commit may move to another database."""
         self._messages.outbox_writes.append(write)
 
+    def note_acquisition(self, store: str) -> None:
+        """Note that the block has acquired a lock that is stored in this database."""
+        if store in self.databases:
+            self._visibility.note_acquisition(store)
+
     def nested_durable_error(self) -> RuntimeError:
         """Return Django's error for `durable=True` inside this block, with the reason."""
         message = "A durable atomic block cannot be nested within another atomic block."

@@ -10,7 +10,7 @@ import math
 from functools import partial
 
 from coordination import conf
-from coordination.connections.django_db import atomic_blocks, held_session, patches
+from coordination.connections.django_db import atomic_blocks, commit_guards, held_session, patches
 from coordination.connections.django_db.connection_state import OWN_SQL
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
@@ -42,6 +42,13 @@ class Visibility:
         self._up_to_date: BlockDatabase | None = None
         self._is_waiting = False
         self._first_turn_at = math.inf
+        self._has_acquired = False
+
+    def note_acquisition(self, store: str) -> None:
+        """Note a lock in the database `store`, whose last holder may be in mid-commit elsewhere."""
+        self._has_acquired = True
+        if self._up_to_date is not None and self._up_to_date.alias != store:
+            self._up_to_date = None
 
     def note_request(self, member: BlockDatabase) -> None:
         """Note that the block may learn something from this database, as by fetching rows."""
@@ -82,7 +89,7 @@ class Visibility:
             can_query = may_query and atomic_blocks.is_idle_in_transaction(connection)
             if not member.has_joined or not (is_fresh or can_query):
                 return []
-            if is_fresh or len(self._may_query) > 1:
+            if is_fresh or len(self._may_query) > 1 or self._has_acquired:
                 try:
                     self._is_waiting = True
                     stuck = self._wait(Waiter(connection, is_fresh=is_fresh), member)
@@ -122,16 +129,20 @@ class Visibility:
                     if may_query is False
                     else prepared_branches.shown_in(other.connection, branches)
                 )
+        has_locks = bool(answers) or self._is_under_lock()
         for number, branch in enumerate(branches):
             by_tag = {tag: column[number] for tag, column in answers.items()}
             decider = by_tag.get(branch.decider_tag or "")
             branch.seen = visibility.has_seen(
-                by_tag.values(), decider=decider, has_readers=branch.has_readers
+                by_tag.values(), decider=decider, may_share_lock=branch.has_readers and has_locks
             )
             may_have_heard = is_fresh and branch.is_of_block and max(branch.age_s, 0) >= age_s
             if branch.seen is Seen.NO and decider is None and may_have_heard:
                 branch.seen = Seen.MAYBE
                 branch.is_hearsay = True
+
+    def _is_under_lock(self) -> bool:
+        return self._has_acquired or bool(commit_guards.of_context())
 
     def _wait_for_recovery(
         self, waiter: Waiter, branches: list[OtherBranch], started: float

@@ -25,6 +25,7 @@ from coordination.connections import sqlstates, tracing
 from coordination.connections.database_errors import driver_error, sqlstate_of
 from coordination.connections.django_db import (
     atomic_blocks,
+    commit_guards,
     database,
     isolation,
     patches,
@@ -455,6 +456,8 @@ class XaAttempt:
 
     def _before_seal(self) -> Sequence[Statement]:
         """Take over the body's hooks, and return the statements that precede the seal."""
+        events = transaction_events.of(connections[self.work.using])
+        commit_guards.require_held(transaction_events.guards_among(events.end_callbacks))
         if self._hooks is not None:
             callbacks = transaction_events.DetachedCallbacks()
             callbacks.take_from(connections[self.work.using])

@@ -40,7 +40,7 @@ class BranchName:
     limit_ms: int
     has_messages: bool
     has_readers: bool
-    """Whether the block also used a database without writing, as for an advisory lock."""
+    """Whether a lock of the block may end before its commit, as in a database that it only read."""
     tags: tuple[str, ...]
     """The written databases in the order of their `seq`, as far as they fit. The first decides."""
     label: str

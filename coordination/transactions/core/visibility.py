@@ -22,19 +22,19 @@ class Finding(Enum):
     NO_CONNECTION = auto()
 
 
-def has_seen(answers: Collection[Seen], *, decider: Seen | None, has_readers: bool) -> Seen:
+def has_seen(answers: Collection[Seen], *, decider: Seen | None, may_share_lock: bool) -> Seen:
     """Combine what the block's other databases show of a commit.
 
     Args:
         answers: whether each of them has committed its part.
         decider: the answer of the commit's decider, if it is among them.
-        has_readers: the commit also used a database without writing. A lock there leaves no record.
+        may_share_lock: the block may have got a lock of the commit's, which leaves no record.
     """
     if Seen.YES in answers:
         return Seen.YES
     if decider is Seen.NO:
         return Seen.NO
-    return Seen.MAYBE if Seen.MAYBE in answers or (has_readers and answers) else Seen.NO
+    return Seen.MAYBE if Seen.MAYBE in answers or may_share_lock else Seen.NO
 
 
 def must_wait(seen: Seen, finding: Finding) -> bool:

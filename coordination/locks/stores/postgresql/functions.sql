@@ -21,6 +21,8 @@
 -- Names (../tables.py describes the columns):
 --   claim      a request that holds the lock or waits for it. Its state is 'waiting', 'held', or
 --              'handed': granted to a waiter that has not yet confirmed the grant.
+--   pinned     a claim on which a committing transaction has a row lock. It stays a holder until
+--              that transaction ends, even after its lease has expired.
 --   call       the request's id, which stays the same for its retries, renewals and release
 --   answer     a result. concord_lock_answer saves those of finished requests, in the column
 --              `said`.
@@ -191,7 +193,7 @@ BEGIN
         r := concord_lock_tell(r, 'lock.released', p_node,
             jsonb_build_object('id', p_call, 'token', mine.token, 'owner', mine.owner) || p_said);
     ELSE
-        -- There is no live claim. A retry gets the result of 0.1.0.
+        -- There is no live claim. A retry gets the result of the first release.
         r := concord_lock_clear(r, v_now, p_node);
         SELECT a.said INTO v_remembered FROM concord_lock_answer a
             WHERE a.lock_id = r.id AND a.call = p_call AND a.until_us + 0 > v_now;
@@ -206,7 +208,7 @@ BEGIN
         -- A delayed duplicate of the acquire call must not be granted.
         PERFORM concord_lock_remember(r.id, p_call, v_answer, v_now + p_kept_ms * 1000);
     END IF;
-    IF r.sole = p_call THEN
+    IF r.sole = p_call AND mine.call IS NOT NULL THEN
         PERFORM concord_lock_save(r, '', v_now);
     ELSE
         r := concord_lock_serve(r, v_now, NULL, 0, p_node);
@@ -252,7 +254,8 @@ BEGIN
             r := concord_lock_serve(r, now_us, NULL, 0, p_node);
         END IF;
         SELECT * INTO c FROM concord_lock_claim y
-            WHERE y.lock_id = r.id AND y.call = x.call AND y.state <> 'waiting';
+            WHERE y.lock_id = r.id AND y.call = x.call AND y.state <> 'waiting'
+                AND y.until_us > now_us;
         IF FOUND THEN
             IF c.revoked_at_us IS NULL OR now_us < c.revoked_at_us THEN
                 -- Never shorten a lease, because the holder may not receive this reply.
@@ -340,7 +343,8 @@ END $$;
 
 
 -- Remove all holders on an operator's request, and hand the lock to the next waiters. p_call is the
--- id of this operation, so that a retry does not remove the next holder too.
+-- id of this operation, so that a retry does not remove the next holder too. A pinned claim loses
+-- its lease instead, and is removed once its transaction has ended.
 -- Called by LockStore.force_release().
 --
 -- Returns the fencing tokens of the removed holders. Every later token is greater.
@@ -362,11 +366,22 @@ BEGIN
     IF FOUND THEN RETURN v_remembered::bigint[]; END IF;
     r := concord_lock_clear(r, v_now, p_node);
     FOR c IN DELETE FROM concord_lock_claim x
-        WHERE x.lock_id = r.id AND x.state <> 'waiting' RETURNING x.* LOOP
+        WHERE x.lock_id = r.id AND x.call = ANY (ARRAY(SELECT y.call FROM concord_lock_claim y
+            WHERE y.lock_id = r.id AND y.state <> 'waiting' FOR UPDATE SKIP LOCKED))
+        RETURNING x.* LOOP
         PERFORM concord_lock_remember(r.id, c.call, 'lost', v_now + p_kept_ms * 1000)
             WHERE c.state = 'held';
         r := concord_lock_tell(r, 'lock.forced', p_node, jsonb_build_object('id', c.call, 'token',
             c.token, 'owner', c.owner, 'actor', p_actor, 'reason', p_reason));
+        v_tokens := v_tokens || c.token;
+    END LOOP;
+    FOR c IN UPDATE concord_lock_claim x SET until_us = v_now, revoked_at_us = v_now
+        WHERE x.lock_id = r.id AND x.state <> 'waiting' AND x.until_us > v_now RETURNING x.* LOOP
+        r := concord_lock_tell(r, 'lock.revoke_asked', p_node, jsonb_build_object('id', c.call,
+            'token', c.token, 'owner', c.owner, 'at_latest', v_now, 'actor', p_actor,
+            'reason', p_reason));
+        r := concord_lock_tell(r, 'lock.renewed', p_node, jsonb_build_object('id', c.call,
+            'token', c.token, 'owner', c.owner, 'until', v_now));
         v_tokens := v_tokens || c.token;
     END LOOP;
     PERFORM concord_lock_remember(r.id, p_call, v_tokens::text, v_now + p_kept_ms * 1000);
@@ -404,6 +419,37 @@ BEGIN
     r := concord_lock_serve(r, v_now, NULL, 0, p_node);
     PERFORM concord_lock_settle(r, v_now);
     RETURN v_count;
+END $$;
+
+
+-- Pin the leases p_leases, which is [[kind, name, call]], until the caller's own transaction ends.
+-- Renewals do not conflict with this row lock. An older snapshot could miss a lease or its renewal,
+-- so nothing is pinned above READ COMMITTED. p_is_written says that the transaction is part of a
+-- commit that writes.
+-- Called with the COMMIT or PREPARE TRANSACTION of a transaction that has run under these locks.
+--
+-- Raises CL004 if a lease has ended. The message names its call.
+CREATE OR REPLACE FUNCTION concord_lock_pin(p_leases jsonb, p_is_written boolean) RETURNS void
+LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    v_lease jsonb;
+BEGIN
+    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable')
+        OR current_setting('transaction_read_only') = 'on'
+        OR NOT p_is_written AND pg_current_xact_id_if_assigned() IS NULL THEN
+        RETURN;
+    END IF;
+    FOR n IN 0 .. jsonb_array_length(p_leases) - 1 LOOP
+        v_lease := p_leases -> n;
+        PERFORM FROM concord_lock_claim c
+        WHERE c.lock_id = (SELECT l.id FROM concord_lock l
+                WHERE l.kind = v_lease ->> 0 AND l.name = v_lease ->> 1)
+            AND c.call = v_lease ->> 2 AND c.until_us > concord_now_us() FOR KEY SHARE;
+        IF NOT FOUND THEN
+            RAISE EXCEPTION 'the lease of call % has ended', v_lease ->> 2 USING ERRCODE = 'CL004';
+        END IF;
+    END LOOP;
 END $$;
 
 
@@ -510,13 +556,13 @@ DECLARE
     v_expiry bigint;
     v_place int;
 BEGIN
-    LOOP
+    FOR pass IN 1..2 LOOP
         -- Count the holders, and count again if expired ones had to be removed.
         SELECT count(*), coalesce(bool_and(h.mode = 'shared'), true), min(h.until_us)
         INTO v_holders, v_all_shared, v_expiry FROM (
             SELECT c.mode, c.until_us FROM concord_lock_claim c
             WHERE c.lock_id = r.id AND c.token IS NOT NULL ORDER BY c.token) h;
-        EXIT WHEN v_holders = 0 OR v_expiry > p_now;
+        EXIT WHEN v_holders = 0 OR v_expiry > p_now OR pass = 2;
         r := concord_lock_clear(r, p_now, p_node);
     END LOOP;
     LOOP
@@ -574,7 +620,8 @@ BEGIN
 END $$;
 
 
--- Remove a lock's expired claims, both holders and waiters, and emit an event for each.
+-- Remove a lock's expired claims, both holders and waiters, and emit an event for each. Pinned
+-- claims stay.
 -- Called by concord_lock_serve, concord_lock_tidy and the operations that read claims.
 CREATE OR REPLACE FUNCTION concord_lock_clear(INOUT r concord_lock, p_now bigint, p_node text)
 LANGUAGE plpgsql AS $$
@@ -582,7 +629,10 @@ DECLARE
     c concord_lock_claim;
 BEGIN
     FOR c IN DELETE FROM concord_lock_claim x
-        WHERE x.lock_id = r.id AND x.until_us <= p_now RETURNING x.* LOOP
+        WHERE x.lock_id = r.id AND x.until_us <= p_now AND (x.state <> 'held'
+            OR x.call = ANY (ARRAY(SELECT y.call FROM concord_lock_claim y WHERE y.lock_id = r.id
+                AND y.state = 'held' AND y.until_us <= p_now FOR UPDATE SKIP LOCKED)))
+        RETURNING x.* LOOP
         IF c.state = 'waiting' THEN
             r := concord_lock_tell(r, 'lock.gave_up', p_node,
                 jsonb_build_object('id', c.call, 'owner', c.owner));

@@ -7,12 +7,14 @@ gets a NOTIFY.
 """
 
 import json
+import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import groupby
 from types import MappingProxyType
 from typing import Any
 
+from coordination.connections.django_db import slow_waits
 from coordination.connections.django_db.errors import StatementError
 from coordination.connections.postgresql import listener
 from coordination.connections.postgresql.pool import (
@@ -55,10 +57,15 @@ NO_LEASE_RETRY_MS = 60_000
 
 Normally the delay is the time until the current lease expires.
 """
+EXPIRED_RETRY_MS = 50
+"""The retry delay behind an expired lease, which a committing transaction may have pinned."""
 NO_LISTEN_POLL_MS = 500
 """The time between heartbeats while LISTEN is not delivering notifications."""
 
-ACQUIRE = "SELECT * FROM concord_lock_acquire(%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s)"
+# A project may run `migrate` under a lock, so the function that pins may not exist yet.
+ACQUIRE = """
+SELECT to_regproc('concord_lock_pin') IS NOT NULL, *
+FROM concord_lock_acquire(%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s)"""
 RELEASE = "SELECT concord_lock_release(%s,%s,%s,%s,%s,%s)"
 RENEW = "SELECT * FROM concord_lock_renew(%s,%s)"
 HEARTBEAT = "SELECT * FROM concord_lock_heartbeat(%s,%s)"
@@ -97,6 +104,8 @@ class PostgresLocks:
         self.alias = settings.alias
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self._node = f"{self.alias} {node}"
+        self._using = settings.using
+        self.pinning_database: str | None = settings.using
         self._wakeups = WakeupRegistry()
         self._pool = PostgreSQLPool(
             settings.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
@@ -128,18 +137,25 @@ class PostgresLocks:
                 name=request.name,
                 store=self.alias,
             ) from error
-        status, *rest, position = row
+        can_pin, status, *rest, position = row
+        self.pinning_database = self._using if can_pin else None
         if status == "held":
             return _parse_lease((*rest, position))
         _, _, until, now, _ = rest
+        if until is not None and until <= now:
+            self._report_pin()
         return Blocked(
             position=1 if status == "waiting" else None, retry_after_ms=self._retry_ms(until, now)
         )
 
+    def _report_pin(self) -> None:
+        """Have an abandoned commit finished, in case that is what keeps an expired lease."""
+        slow_waits.report(self._using, started=-math.inf)
+
     def _retry_ms(self, until_us: int | None, now_us: int) -> int:
         retry_ms = NO_LEASE_RETRY_MS
         if until_us is not None:
-            retry_ms = max(0, -(-(until_us - now_us) // 1_000))
+            retry_ms = -(-(until_us - now_us) // 1_000) if until_us > now_us else EXPIRED_RETRY_MS
         # Without notifications, a handover must be noticed well before it expires.
         return retry_ms if self._listener.is_receiving else min(retry_ms, NO_LISTEN_POLL_MS)
 
@@ -155,6 +171,7 @@ class PostgresLocks:
         expired = [lock_id for lock_id, until, now, _ in rows if until is not None and until <= now]
         if expired:
             self._run(SERVE, f"{{{','.join(map(str, expired))}}}", self._node)
+            self._report_pin()
         return [
             WaitersReply(set(json.loads(ids)) if ids else (), self._retry_ms(until, now))
             for _, until, now, ids in rows

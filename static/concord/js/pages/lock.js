@@ -142,6 +142,7 @@ function Queue() {
 // The title and the description of each type of rejected operation.
 const REFUSALS = {
   write: [t("Stale write"), (values) => t("{owner} wrote {what} with token {token}.", values)],
+  commit: [t("Refused commit"), (values) => t("{owner} attempted a commit with token {token}.", values)],
   release: [t("Stale release"), (values) => t("{owner} attempted a release with token {token}.", values)],
   renewal: [t("Stale renewal"), (values) => t("{owner} attempted a renewal with token {token}.", values)],
 };

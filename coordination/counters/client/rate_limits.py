@@ -108,6 +108,17 @@ class RateLimit(Window):
         """Async version of `hit`."""
         return await in_thread(partial(self.hit, amount, op_id=op_id), store=self._windows)
 
+    def reset(self) -> None:
+        """Forget the hits so far, as after a successful login.
+
+        A limit of the same name with another `per` or `sliding` keeps its hits.
+        """
+        self._windows.reset(self._span, id_=secrets.token_hex(8))
+
+    async def areset(self) -> None:
+        """Async version of `reset`."""
+        await in_thread(self.reset, store=self._windows)
+
 
 def make_window(name: str, *, per: Any, sliding: bool, store: str) -> Window:
     """Create a windowed counter. Raises InvalidArgument or NotSupportedByStore."""

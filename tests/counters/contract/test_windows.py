@@ -148,3 +148,18 @@ def test_hit_above_the_limit_is_rejected_and_not_counted(name: str) -> None:
         hit = limit.hit(amount)
         assert (hit.allowed, hit.remaining, hit.retry_after) == (False, 2, 3600)
     assert limit.hit(2)
+
+
+@pytest.mark.parametrize("sliding", [False, True])
+async def test_reset_forgets_the_hits_of_one_limit(name: str, sliding: bool) -> None:
+    limit = counter.rate_limit(name, limit=2, per=86_400, sliding=sliding)
+    longer = counter.rate_limit(name, limit=2, per=2 * 86_400, sliding=sliding)
+    await limit.areset()
+    assert await limit.ahit(2)
+    assert await longer.ahit(2)
+
+    await limit.areset()
+
+    assert await limit.ahit(2)
+    assert not await limit.ahit()
+    assert await longer.aget() == 2

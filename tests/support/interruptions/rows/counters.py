@@ -69,5 +69,6 @@ ROWS = [
     *rows(Window, "get aget", returns=5),
     *rows(RateLimit, "hit ahit", 2, after=7, returns=bool),
     *rows(RateLimit, "add aadd", 2, after=7, returns=7),
+    *rows(RateLimit, "reset areset", after=0),
     *rows(RateLimit, "get aget", returns=5),
 ]

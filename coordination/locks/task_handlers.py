@@ -94,7 +94,8 @@ def acquire(
         case RequestFinished():
             return {"granted": False, "grant": request.id, "lost": True}
         case Blocked():
-            return {"granted": False, "free_in": result.retry_after_ms / 1000}
+            # Not `retry_after_ms`, which is only the time until a waiter's next poll.
+            return {"granted": False, "free_in": round(store.info(resource).ttl_left, 3)}
 
 
 def run_locked(

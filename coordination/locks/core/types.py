@@ -117,8 +117,8 @@ class Blocked:
     PostgreSQL always reports 1, because counting would read the whole queue.
     """
     retry_after_ms: int
-    """The time until the current lease expires. The lock may then become free without any
-    notification, so the store must be called again.
+    """The time until the store must be called again, because the lock may then become free without
+    any notification. That is when the first lease expires, or sooner.
     """
     now_us: int = 0
     """The store's current time in microseconds, or 0 if the store does not report it.

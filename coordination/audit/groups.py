@@ -13,6 +13,7 @@ from typing import Any, Final
 from django.apps import apps as global_apps
 from django.db import DEFAULT_DB_ALIAS, router
 
+from coordination import conf
 from coordination.audit.permissions import PERMISSIONS, VIEW_DASHBOARD, NamedPermission
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.own_atomic import OwnAtomic
@@ -58,10 +59,10 @@ def create_permissions_and_groups(
         types = content_types.get_for_models(*models.values())
         type_ids = {permission: types[model].pk for permission, model in models.items()}
         keys, new_keys = _create_permissions(permission_model.objects.using(using), type_ids)
-        if keys[VIEW_DASHBOARD.codename] in new_keys:
-            _create_groups(groups, keys)
-        else:
+        if keys[VIEW_DASHBOARD.codename] not in new_keys:
             _extend_groups(groups, keys, new_keys)
+        elif conf.current().create_groups:
+            _create_groups(groups, keys)
 
 
 def _create_permissions(

@@ -72,6 +72,7 @@ SETTINGS = {
         "FAILPOINTS": False,
         "REDACT": "password",
         "READ_ONLY": True,
+        "CREATE_GROUPS": False,
         "TRUSTED_PROXIES": ["10.0.0.0/24"],
         "AUDIT_KEYS": {"a": SECRET},
     }

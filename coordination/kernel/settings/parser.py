@@ -48,6 +48,7 @@ KEYS = (
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
     *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS", "TRUSTED_PROXIES"),
     *("DURABLE_DATABASES", "ATOMIC_DATABASES", "NEVER_PREPARE", "UNSAFE_SEQUENTIAL_COMMIT"),
+    "CREATE_GROUPS",
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -126,6 +127,7 @@ def parse_settings(
         signing=parse_signing(top, _ROOT, own=node),
         encryption=parse_encryption(top, _ROOT),
         redact=parse_redact(top, _ROOT),
+        create_groups=validators.flag(top, "CREATE_GROUPS", default=True, where=_ROOT),
         read_only=validators.flag(top, "READ_ONLY", default=False, where=_ROOT),
         audit_keys=parse_audit_keys(top, _ROOT),
         trusted_proxies=parse_trusted_proxies(top, _ROOT),
@@ -313,12 +315,13 @@ def _peers(raw: object, own: str) -> Mapping[str, Mapping[str, str]]:
 def _locks(table: Mapping[str, object]) -> LockSettings:
     where = f"{_ROOT}['LOCKS']"
     waits_forever = validators.is_none(optional(table, "WAIT", ""))
+    holds_forever = validators.is_none(optional(table, "MAX_HOLD", ""))
     locks = LockSettings(
         ttl_ms=duration(table, "TTL", 30, where),
         wait_ms=None if waits_forever else duration(table, "WAIT", 10, where, zero=True),
-        max_hold_ms=duration(table, "MAX_HOLD", 3600, where),
+        max_hold_ms=None if holds_forever else duration(table, "MAX_HOLD", 3600, where),
     )
-    if locks.ttl_ms > locks.max_hold_ms:
+    if locks.max_hold_ms is not None and locks.ttl_ms > locks.max_hold_ms:
         raise SettingsError(
             f"{where}['TTL'] ({locks.ttl_ms / 1000:g} s) is longer than 'MAX_HOLD' "
             f"({locks.max_hold_ms / 1000:g} s). A single lease cannot exceed the longest time that "

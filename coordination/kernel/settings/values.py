@@ -95,7 +95,8 @@ class LockSettings:
     ttl_ms: int = 30_000
     wait_ms: int | None = 10_000
     """How long a caller waits to acquire a lock by default. None means no limit."""
-    max_hold_ms: int = 3_600_000
+    max_hold_ms: int | None = 3_600_000
+    """How long a lease is renewed by default. None means no limit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -286,6 +287,8 @@ class Settings:
     redact: re.Pattern[str] | None
     """Values under keys that match this pattern are masked for display. None masks nothing."""
     trusted_proxies: TrustedProxies
+    create_groups: bool
+    """Whether the first `migrate` creates Concord's auth groups."""
     read_only: bool
     """Whether this process refuses all interventions of operators."""
     audit_keys: Mapping[str, str] = field(repr=False)

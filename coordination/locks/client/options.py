@@ -184,7 +184,7 @@ def _in_s(milliseconds: int | None) -> float | None:
     return None if milliseconds is None else milliseconds / 1000
 
 
-def _max_hold_ms(max_hold: object, *, default: int) -> int | None:
+def _max_hold_ms(max_hold: object, *, default: int | None) -> int | None:
     if max_hold is DEFAULT:
         return default
     return None if max_hold is None else durations.to_ms(max_hold, what="max_hold")

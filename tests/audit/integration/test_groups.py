@@ -49,6 +49,16 @@ def test_migrate_creates_each_permission_once_and_the_groups():
         assert Permission.objects.get(codename=each.codename).content_type.model == each.model
 
 
+def test_a_setting_leaves_the_projects_groups_alone(settings):
+    settings.COORDINATION = settings.COORDINATION | {"CREATE_GROUPS": False}
+    Group.objects.create(name="concord_operator")
+
+    migrate()
+
+    assert groups() == {"concord_operator": set()}
+    assert Permission.objects.filter(codename="view_dashboard").exists()
+
+
 @pytest.mark.slow
 def test_permissions_are_created_in_bulk(django_assert_max_num_queries):
     migrate()

@@ -42,6 +42,7 @@ VALID = {
     "ATOMIC_DATABASES": ["default", "ledger"],
     "NEVER_PREPARE": ["ledger"],
     "UNSAFE_SEQUENTIAL_COMMIT": True,
+    "CREATE_GROUPS": False,
     "METRICS_TOKEN": SECRET,
     "ALERTS": {
         "WEBHOOK": {"URL": "https://e/", "SECRET": f"whsec_{SECRET}"},

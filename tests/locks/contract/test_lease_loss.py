@@ -59,6 +59,16 @@ def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
         assert made().acquire(wait=0) is None
 
 
+@pytest.mark.one_store
+@pytest.mark.parametrize("unlimited", [None, "none"])
+def test_max_hold_setting_may_be_none(made: Callable[..., Lock], settings, unlimited) -> None:
+    locks = {"TTL": 7_200, "MAX_HOLD": unlimited}
+    settings.COORDINATION = settings.COORDINATION | {"LOCKS": locks}
+
+    assert made()._options.max_hold_ms is None
+    assert made(max_hold=5)._options.max_hold_ms == 5_000
+
+
 @pytest.mark.sample(2)
 @pytest.mark.slow
 def test_renewal_stops_at_max_hold(made: Callable[..., Lock]) -> None:

@@ -50,6 +50,16 @@ def check_cache_differences():
     assert cache.get("read") is None
 
 
+def fill_djangos_cache():
+    cache.set_many({"text": "old", "number": 7}, 300)
+
+
+def check_djangos_values_are_read():
+    assert cache.get("text") == "old"
+    assert cache.incr("number") == 8
+    assert 0 < cache.ttl("text") <= 300
+
+
 def check_task_differences(task):
     with lock("update-index:1"):
         task.delay(1)

@@ -317,7 +317,7 @@ class TaskHandler(Handler):
 
         def run() -> Any:
             attempt.restart_timeout()
-            attempt.watch_for_skip(task.func)
+            attempt.make_current(task.func)
             task_started.send(sender=type(task.get_backend()), task_result=result)
             call = partial(_call_task, task, result, attempt.delivery.headers.get(TENANTS_HEADER))
             returned = call_eagerly(call, what=f"task {task.module_path}")

@@ -7,21 +7,20 @@ import string
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from enum import StrEnum
-from typing import Any, Literal, Never, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Literal, Never, ParamSpec, Protocol, TypeVar, overload
 
 from asgiref.sync import iscoroutinefunction
 from celery import Task, current_task
-from celery.exceptions import Reject, Retry
 from celery.local import Proxy
 
-from coordination.celery_support import sending
 from coordination.exceptions import InvalidArgument, InvalidName, LockTimeout
 from coordination.kernel.callables import layers, signature
+from coordination.kernel.handler_signals import requested_delay_ms
 from coordination.kernel.names import Name, name_text
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice
 from coordination.locks.api import Lock, lock
-from coordination.locks.client import deferred_results, retry_pacing
+from coordination.locks.client import busy_locks, deferred_results
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.options import (
     DEFAULT,
@@ -48,7 +47,7 @@ class OnBusy(StrEnum):
     RAISE = "raise"
     """Raise LockTimeout at once."""
     SKIP = "skip"
-    """Return None at once."""
+    """Return None at once. Like RETRY if an earlier attempt of the same task has the lock."""
     WAIT = "wait"
     """Wait for up to `wait` seconds, then raise LockTimeout."""
     RETRY = "retry"
@@ -229,7 +228,7 @@ class _LockedFunction:
         # Not an ExitStack: a signal handler can raise while one takes over or releases the lock.
         try:
             try:
-                grant = held.__enter__()
+                grant = self._enter(held)
             except LockTimeout as busy:
                 _handle_busy(self._on_busy, busy, self._function)
                 return None
@@ -246,7 +245,7 @@ class _LockedFunction:
         held = self._lock(args, kwargs)
         async with AsyncExitStack() as stack:
             try:
-                grant = await stack.enter_async_context(held)
+                grant = await self._aenter(held, stack)
             except LockTimeout as busy:
                 _handle_busy(self._on_busy, busy, self._function)
                 return None
@@ -273,10 +272,22 @@ class _LockedFunction:
         async with AsyncExitStack() as stack:
             grant = None
             try:
-                grant = await stack.enter_async_context(self._lock(args, kwargs))
+                grant = await self._aenter(self._lock(args, kwargs), stack)
             except LockTimeout as busy:
                 _handle_busy(self._on_busy, busy, self._function)
             yield None if grant is None else self._run(args, kwargs, grant)
+
+    def _enter(self, held: Lock) -> Grant:
+        if self._on_busy is OnBusy.SKIP:
+            return busy_locks.enter_unless_skipped(held, self._function)
+        return held.__enter__()
+
+    async def _aenter(self, held: Lock, stack: AsyncExitStack) -> Grant:
+        if self._on_busy is not OnBusy.SKIP:
+            return await stack.enter_async_context(held)
+        grant = await busy_locks.aenter_unless_skipped(held, self._function)
+        stack.push_async_exit(held)
+        return grant
 
     def _lock(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Lock:
         bound = self._signature.bind_partial(*args, **kwargs)
@@ -353,35 +364,15 @@ def _check_lockable(function: Callable[..., Any]) -> str:
 
 def _handle_busy(choice: OnBusy, busy: LockTimeout, function: object) -> None:
     """Handle a busy lock: return if the call should be skipped, otherwise raise."""
-    if choice is OnBusy.SKIP:
+    if choice is OnBusy.SKIP and requested_delay_ms(busy) is None:
         on_skip.get()(function)
         return
     task: Any = current_task
     if choice is OnBusy.RETRY:
         if task and not task.request.called_directly:
-            raise _retry_later(task, busy)
-        busy._postpone_ms = retry_pacing.postponement_ms(busy.name or "")
+            raise busy_locks.resend(task, task.request, busy)
+        raise busy_locks.postponing(busy)
     raise busy
-
-
-def _retry_later(task: Any, busy: LockTimeout) -> Exception:
-    """Resend a Celery task whose lock is busy, and return the exception for the caller to raise.
-
-    The task runs again after a short delay. `task.retry()` is avoided because it counts towards
-    `max_retries`, after which the task would be dropped.
-    """
-    request = task.request
-    pause_s: Any = retry_pacing.retry_delay_s()
-    if request.is_eager:
-        return cast("Exception", task.retry(exc=busy, countdown=pause_s, throw=False))
-    retry_signature = task.signature_from_request(
-        request, countdown=pause_s, retries=request.retries
-    )
-    try:
-        sending.confirmed(retry_signature.apply_async, app=task.app)
-    except Exception as error:  # noqa: BLE001  whatever the broker's client raises
-        return Reject(error, requeue=True)
-    return Retry(exc=busy, when=pause_s, sig=retry_signature)
 
 
 def _parse_on_busy(choice: str) -> OnBusy:

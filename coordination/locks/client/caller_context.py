@@ -4,11 +4,13 @@ This id is called the request's "context". Deadlock detection uses it because a 
 for only one lock at a time. The request's `owner` would not work, because it is only a label that
 several callers may share. Nor would a name alone: asyncio tasks can share theirs, containers can
 share a host name and pid, and one Celery task can run several coroutines, or be delivered twice.
+
+In a task or a handler, the context starts with the attempt's label, by which a retry recognizes the
+locks of its earlier attempts.
 """
 
 import asyncio
 import secrets
-from contextvars import ContextVar
 from itertools import count
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -16,14 +18,13 @@ from weakref import WeakKeyDictionary
 from celery.signals import task_postrun, task_prerun
 
 from coordination import runtime
+from coordination.runtime.attempt_identity import (
+    AttemptIdentity,
+    current_attempt,
+    enter_attempt,
+    exit_attempt,
+)
 from coordination.runtime.process_identity import identity
-
-_tasks: ContextVar[tuple[str, ...]] = ContextVar("coordination_tasks", default=())
-"""Ids of the Celery tasks that are running in this context, innermost last.
-
-Celery's `current_task` is not used: outside a task, reading it takes longer than the rest of
-`acquire()`.
-"""
 
 _asyncio_tasks: "WeakKeyDictionary[asyncio.Task[Any], str]" = WeakKeyDictionary()
 _task_numbers = count(1)
@@ -31,15 +32,15 @@ _process = secrets.token_hex(4)
 
 
 def current() -> str:
-    """Return the id of the current asyncio task, thread or greenlet. It names any Celery task."""
+    """Return the id of the current asyncio task, thread or greenlet. It names any attempt."""
     if asyncio._get_running_loop() is not None and (running := asyncio.current_task()) is not None:
         if running not in _asyncio_tasks:
             _asyncio_tasks[running] = f"{running.get_name()}:{next(_task_numbers)}"
         kind, caller = "async", _asyncio_tasks[running]
     else:
         kind, caller = "thread", runtime.thread_id()
-    if tasks := _tasks.get():
-        return f"task:{tasks[-1]}:{caller}:{_process}"
+    if (attempt := current_attempt()) is not None:
+        return f"{attempt.label}:{caller}:{_process}"
     return f"{kind}:{identity()}:{caller}:{_process}"
 
 
@@ -49,20 +50,22 @@ def is_local(context: str) -> bool:
 
 
 @task_prerun.connect(dispatch_uid="coordination.locks.client.caller_context")
-def _on_task_start(task_id: str = "", **_: Any) -> None:
-    _tasks.set((*_tasks.get(), task_id))
+def _on_task_start(task_id: str, task: Any, **_: Any) -> None:
+    attempt = AttemptIdentity(
+        run=f"task:{task_id}", function=task.run, celery_task=task, celery_request=task.request
+    )
+    enter_attempt(attempt)
 
 
 @task_postrun.connect(dispatch_uid="coordination.locks.client.caller_context")
 def _on_task_end(**_: Any) -> None:
-    _tasks.set(_tasks.get()[:-1])
+    exit_attempt()
 
 
 def _reset_after_fork() -> None:
     # A child process forked by a task is a separate context. It may wait for that task's lock.
     global _process  # noqa: PLW0603
     _process = secrets.token_hex(4)
-    _tasks.set(())
 
 
 runtime.register(after_fork=_reset_after_fork)

@@ -8,9 +8,11 @@ from coordination.kernel.callables import layers
 from coordination.queues.client.delivery import Delivery, progress_of
 from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.outage_rules import OutageRecord
+from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.types import POSTPONE_MS, SettleAction, Settlement
 from coordination.runtime import clock
 from coordination.runtime.attempt_context import on_skip
+from coordination.runtime.attempt_identity import AttemptIdentity, enter_attempt
 from coordination.security.redaction import redact_text
 
 
@@ -44,14 +46,19 @@ class HandlerAttempt:
         release = Settlement(self.delivery.receipt, SettleAction.RELEASE, delay_ms, shown)
         self.progress.withdraw(release)
 
-    def watch_for_skip(self, function: Callable[..., object]) -> None:
-        """Count this attempt as skipped if `@locked` skips `function`, rather than a helper."""
+    def make_current(self, function: Callable[..., object]) -> None:
+        """Mark the locks that `function` acquires as this attempt's.
+
+        The attempt counts as skipped if `@locked` skips `function`, rather than a helper.
+        """
 
         def note(skipped: object) -> None:
             if any(layer is skipped for layer in layers(function, decorators=True)):
                 self.ending = AttemptEnding.SKIPPED
 
         on_skip.set(note)
+        run = f"message:{self.delivery.queue.name}:{original_of(self.delivery.id)}"
+        enter_attempt(AttemptIdentity(run=run, function=function))
 
     def use_timer(self, restart: Callable[[float], object] | None) -> None:
         """Set or remove the function behind `restart_timeout`."""

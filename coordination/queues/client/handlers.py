@@ -95,7 +95,7 @@ class FunctionHandler(Handler):
     def __call__(self, attempt: HandlerAttempt) -> None:
         def work() -> None:
             attempt.restart_timeout()
-            attempt.watch_for_skip(self._declared_function)
+            attempt.make_current(self._declared_function)
             call_eagerly(partial(self._function, attempt), what="handler")
 
         if self.atomic is None:

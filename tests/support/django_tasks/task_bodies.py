@@ -86,6 +86,15 @@ def exclusive(name: str) -> None:
 
 
 @task
+@locked("{name}", on_busy="skip", ttl=4)
+def exclusive_after_crash(name: str, marker: str) -> str:
+    if not Path(marker).exists():
+        Path(marker).touch()
+        die()
+    return "done"
+
+
+@task
 def calls_exclusive(name: str) -> None:
     exclusive.call(name)
 

@@ -9,7 +9,8 @@ from django.db import connections
 from redis import Redis
 
 from coordination import locked
-from tests.support.waiting import pass_time
+from coordination.testing.child_processes import die
+from tests.support.waiting import pass_time, until
 
 TOLD = "test:told"
 GO = "test:go"
@@ -69,6 +70,28 @@ def late(who: str) -> None:
 @locked("{name}", on_busy="retry")
 def patient(name: str) -> None:
     log("had", name, 0)
+
+
+@shared_task(name="test.crashing", ignore_result=True, acks_late=True, reject_on_worker_lost=True)
+@locked("{name}", on_busy="skip", ttl=4)
+def crashing(name: str) -> None:
+    if not logged():
+        log("crashed")
+        die()
+    log("done")
+
+
+@locked("{name}", on_busy="skip", ttl=3)
+def hold_until_go(name: str) -> str:
+    log("began")
+    with redis() as client:
+        until(lambda: client.exists(GO))
+    return "ran"
+
+
+@shared_task(name="test.lasting", ignore_result=True)
+def lasting(name: str) -> None:
+    log("returned", hold_until_go(name))
 
 
 @shared_task(name="test.retrying", bind=True, ignore_result=True)

@@ -4,6 +4,7 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from decimal import Decimal
 
@@ -309,6 +310,24 @@ def kept_by() -> str:
 def children(pid: int) -> list[int]:
     with open(f"/proc/{pid}/task/{pid}/children", encoding="ascii") as listed:  # noqa: PTH123
         return [int(child) for child in listed.read().split()]
+
+
+@pytest.mark.slow
+def test_redelivered_task_is_not_skipped_by_its_dead_attempt(stack: Stack, name: str) -> None:
+    continuation_tasks.crashing.apply_async((name,), queue="celery")
+
+    assert until_told(2) == [["crashed"], ["done"]]
+
+
+@pytest.mark.slow
+def test_second_delivery_of_a_live_task_is_skipped(stack: Stack, name: str) -> None:
+    task = continuation_tasks.lasting
+    with ThreadPoolExecutor(1) as threads, continuation_tasks.redis() as client:
+        threads.submit(task.apply, (name,), task_id=name)
+        until_told(1)
+        task.apply_async((name,), task_id=name, queue="celery")
+        assert until_told(2) == [["began"], ["returned", "None"]]
+        client.set(continuation_tasks.GO, 1)
 
 
 def test_task_is_retried_until_its_busy_lock_is_free(stack: Stack, name: str) -> None:

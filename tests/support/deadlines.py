@@ -6,6 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from coordination.connections.django_db import row_waits
+
 #: A store's deadline while calls must succeed, even on a busy machine.
 GENEROUS_S = 10
 #: A store's deadline while calls must time out.
@@ -33,8 +35,9 @@ def within(limit_s, *, slack_s=0.5):
 
 @contextmanager
 def short_deadline(*stores):
-    """Give the stores a deadline of `SHORT_S` during the block."""
+    """Give the stores a deadline of `SHORT_S` during the block, also inside `atomic()`."""
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(row_waits, "ROW_WAIT_MS", round(SHORT_S * 1000))
         for store in stores:
             patch.setattr(store, "deadline_ms", round(SHORT_S * 1000))
         yield

@@ -9,16 +9,14 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import TypeVar
 
-from django.db import OperationalError, connections
+from django.db import OperationalError
 
 from coordination.connections import sqlstates
-from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
-from coordination.connections.django_db import database
+from coordination.connections.database_errors import sqlstate_of
 from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
 from coordination.connections.django_db.durability import MAKE_DURABLE
-from coordination.connections.django_db.errors import ConnectionLost, StatementError
-from coordination.connections.statements import Row, Statement
+from coordination.connections.django_db.errors import StatementError
 from coordination.exceptions import StoreUnavailable
 
 T = TypeVar("T")
@@ -41,40 +39,17 @@ def raise_if_conflict(error: StatementError, *, store: str, using: str) -> None:
     Use this for a statement that ran inside the caller's `atomic()`, which must then be retried.
     """
     if error.sqlstate == sqlstates.SERIALIZATION_FAILURE:
-        raise SerializationFailure(
-            f"Store {store!r} in database {using!r}: {error}. The transaction cannot be "
-            "committed: run it again from its start.",
-            store=store,
-            reason=str(error),
-        ) from error.__cause__
+        raise conflict_error(error, store=store, using=using) from error.__cause__
 
 
-def run_in_transaction(
-    using: str, *statements: Statement, store: str, deadline_ms: int
-) -> list[Row]:
-    """Run a store's statements in the caller's open transaction, and return the last one's rows.
-
-    Raises StoreUnavailable, after which the transaction cannot commit.
-    """
-    connection = connections[using]
-    # In a transaction that is marked for rollback, the write would be lost silently.
-    connection.validate_no_broken_transaction()
-    try:
-        return database.run(using, *statements, deadline_ms=deadline_ms)[-1].rows
-    except (StatementError, ConnectionLost) as error:
-        reason = str(error)
-        if isinstance(error, StatementError):
-            if connection.in_atomic_block:
-                connection.needs_rollback = True
-            raise_if_conflict(error, store=store, using=using)
-            if classify(error) is ErrorKind.MISSING_SCHEMA:
-                reason += f" (run `migrate --database={using} coordination`)"
-        raise StoreUnavailable(
-            f"Store {store!r} in database {using!r}: the transaction cannot be committed: "
-            f"{reason}.",
-            store=store,
-            reason=reason,
-        ) from error
+def conflict_error(error: Exception, *, store: str, using: str) -> SerializationFailure:
+    """Return the error for a serialization failure or a deadlock in the caller's transaction."""
+    return SerializationFailure(
+        f"Store {store!r} in database {using!r}: {error}. The transaction cannot be "
+        "committed: run it again from its start.",
+        store=store,
+        reason=str(error),
+    )
 
 
 def read_committed(using: str) -> AbstractContextManager[None]:

@@ -363,6 +363,20 @@ def wait(*batches: StatementBatch) -> None:
             _expire(waiting, ready, poll)
 
 
+def finishes_by(batch: StatementBatch, until: float) -> bool:
+    """Wait until the monotonic time `until` at most, and return whether the batch is done.
+
+    Unlike `wait`, this leaves an unfinished batch pending.
+    """
+    while not batch.is_done and (pipeline := batch.pipeline) is not None:
+        poll = select.poll()
+        poll.register(pipeline.socket, _events(pipeline))
+        if not poll_until(poll, until):
+            break
+        pipeline.pump()
+    return batch.is_done
+
+
 def _events(pipeline: Pipeline) -> int:
     return select.POLLIN | (select.POLLOUT if pipeline.has_unsent_data else 0)
 

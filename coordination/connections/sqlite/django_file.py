@@ -1,16 +1,17 @@
 """Runs Concord's SQL in the project's SQLite file, on this thread's Django connection.
 
-Inside the caller's `atomic()`, a call joins that transaction. Otherwise the call runs in its own
-transaction, and waits for other writers until its deadline or Django's timeout, whichever is
-shorter. The threads of a process queue on a mutex, because SQLite's own backoff lets new writers
-overtake those that have waited longer.
+Inside the caller's `atomic()`, a call joins that transaction, and waits for other writers as long
+as `row_waits` says, unless the database has a shorter `timeout` option. Otherwise the call runs in
+its own transaction, and waits until its deadline or Django's timeout, whichever is shorter. The
+threads of a process queue on a mutex, because SQLite's own backoff lets new writers overtake those
+that have waited longer.
 """
 
 import sqlite3
 import threading
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -20,7 +21,8 @@ from django.db import connections
 
 from coordination import runtime
 from coordination.connections.database_errors import ErrorKind, classify
-from coordination.connections.django_db import database, patches
+from coordination.connections.django_db import database, patches, row_waits
+from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.sqlite.sidecar import (
     file_identity,
     is_in_memory,
@@ -57,27 +59,31 @@ class DjangoFile:
         return database.in_transaction(self._using)
 
     @contextmanager
-    def transaction(self, deadline_ms: int) -> Iterator[sqlite3.Connection]:
+    def transaction(
+        self, deadline_ms: int, subject: Subject | None = None
+    ) -> Iterator[sqlite3.Connection]:
         """Join the caller's transaction, or run the block in a write transaction and commit it.
 
         Raises StoreUnavailable if the writes were not applied, and OutcomeUnknown if they may have
-        been.
+        been. The error for a timeout in the caller's transaction names `subject`.
         """
         connection, joined = self._connect(), self.joined
         raw: sqlite3.Connection = connection.connection
         if joined:
-            with self._busy_timeout(raw, deadline_ms), self._in_callers_transaction(connection):
+            with self._in_callers_transaction(connection, deadline_ms, subject):
                 yield raw
             return
         with (
             self._write_lock(deadline_ms) as left_ms,
-            self._busy_timeout(raw, left_ms) as wait_ms,
+            self._busy_timeout(raw, min(left_ms, self._timeout_ms)) as wait_ms,
             self._own_transaction(raw, wait_ms),
         ):
             yield raw
 
     @contextmanager
-    def reading(self, deadline_ms: int) -> Iterator[sqlite3.Connection]:
+    def reading(
+        self, deadline_ms: int, subject: Subject | None = None
+    ) -> Iterator[sqlite3.Connection]:
         """Yield Django's underlying sqlite3 connection for reads, without starting a transaction.
 
         Raises StoreUnavailable.
@@ -89,26 +95,72 @@ class DjangoFile:
         cannot_wait = (
             is_in_memory(str(connection.settings_dict["NAME"])) or runtime.uses_greenlets()
         )
-        needs_lock = cannot_wait and not raw.in_transaction
-        with (
-            self._write_lock(deadline_ms) if needs_lock else nullcontext(),
-            self._busy_timeout(raw, deadline_ms),
-        ):
+        with ExitStack() as stack:
+            if raw.in_transaction:
+                stack.enter_context(self._waiting_for_others(raw, deadline_ms, subject))
+            else:
+                if cannot_wait:
+                    stack.enter_context(self._write_lock(deadline_ms))
+                stack.enter_context(self._busy_timeout(raw, min(deadline_ms, self._timeout_ms)))
             try:
                 yield raw
             except sqlite3.Error as error:
                 raise self._unavailable(error) from error
 
     @contextmanager
-    def _in_callers_transaction(self, connection: Any) -> Iterator[None]:
+    def _in_callers_transaction(
+        self, connection: Any, deadline_ms: int, subject: Subject | None
+    ) -> Iterator[None]:
         # In a block that is marked for rollback, the write would be lost silently.
         connection.validate_no_broken_transaction()
+        with self._waiting_for_others(connection.connection, deadline_ms, subject):
+            try:
+                yield
+            except sqlite3.Error as error:
+                # The statements before the error may have been written.
+                connection.needs_rollback = connection.in_atomic_block
+                raise self._unavailable(error) from error
+
+    @contextmanager
+    def _waiting_for_others(
+        self, raw: sqlite3.Connection, deadline_ms: int, subject: Subject | None
+    ) -> Iterator[None]:
+        """Set the wait of a call in the caller's transaction, and explain a timeout."""
+        wait_ms = row_waits.limit_ms(deadline_ms)
+        has_timeout = "timeout" in connections.settings[self._using]["OPTIONS"]
+        is_shortened = has_timeout and self._timeout_ms < wait_ms
+        started = clock.monotonic()
         try:
-            yield
-        except sqlite3.Error as error:
-            # The statements before the error may have been written.
-            connection.needs_rollback = connection.in_atomic_block
-            raise self._unavailable(error) from error
+            with self._busy_timeout(raw, self._timeout_ms if is_shortened else wait_ms) as busy_ms:
+                yield
+        except StoreUnavailable as error:
+            if classify(error) is not ErrorKind.CONFLICT:
+                raise
+            waited_s = clock.monotonic() - started
+            options = f"DATABASES[{self._using!r}]['OPTIONS']"
+            if waited_s * 1000 < busy_ms / 2:
+                advice = (
+                    "SQLite does not let a transaction wait once it has read. Set "
+                    f"{options}['transaction_mode'] to 'IMMEDIATE'."
+                )
+            elif is_shortened:
+                advice = f"Keep such transactions short, or raise {options}['timeout']."
+            else:
+                advice = row_waits.deadline_advice(self._store, wait_ms)
+            raise row_waits.timeout_error(
+                subject,
+                store=self._store,
+                using=self._using,
+                waited_s=waited_s,
+                advice=advice,
+                holder=f"{row_waits.UNKNOWN_HOLDER} ({error.reason})",
+            ) from error.__cause__
+
+    @property
+    def _timeout_ms(self) -> int:
+        """How long Django's own statements wait for other writers."""
+        options = connections.settings[self._using]["OPTIONS"]
+        return int(float(options.get("timeout", DJANGO_TIMEOUT_MS / 1000)) * 1000)
 
     def _connect(self) -> Any:
         runtime.check_fork()
@@ -139,16 +191,14 @@ class DjangoFile:
             lock.release()
 
     @contextmanager
-    def _busy_timeout(self, raw: sqlite3.Connection, deadline_ms: int) -> Iterator[int]:
-        options = connections.settings[self._using]["OPTIONS"]
-        default_ms = int(float(options.get("timeout", DJANGO_TIMEOUT_MS / 1000)) * 1000)
-        wait_ms = deadlines.cap_ms(min(default_ms, deadline_ms))
+    def _busy_timeout(self, raw: sqlite3.Connection, limit_ms: int) -> Iterator[int]:
+        wait_ms = deadlines.cap_ms(limit_ms)
         raw.execute(f"PRAGMA busy_timeout = {wait_ms}")
         try:
             yield wait_ms
         finally:
             with suppress(sqlite3.Error):
-                raw.execute(f"PRAGMA busy_timeout = {default_ms}")
+                raw.execute(f"PRAGMA busy_timeout = {self._timeout_ms}")
 
     @contextmanager
     def _own_transaction(self, raw: sqlite3.Connection, wait_ms: int) -> Iterator[None]:

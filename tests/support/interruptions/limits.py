@@ -17,6 +17,7 @@ GENEROUS_S = GENEROUS_MS / 1000
 REQUEST_LIMITS = (
     "coordination.connections.django_db.deadlines.STATEMENT_MS",
     "coordination.connections.django_db.database.CALL_DEADLINE_MS",
+    "coordination.connections.django_db.row_waits.ROW_WAIT_MS",
     "coordination.connections.sqlite.django_file.DJANGO_TIMEOUT_MS",
     "coordination.connections.celery_broker.TIMEOUT_S",
     "coordination.caches.client.delete_on_commit.COMMIT_WAIT_MS",
@@ -39,6 +40,7 @@ GRACE_LIMITS = (
     "coordination.runtime.waits.CLEANUP_MS",
     "coordination.runtime.waits.LAST_TRY_MS",
     "coordination.connections.thread_pools.GRACE_S",
+    "coordination.connections.postgresql.joined_call.SERVER_FIRST_S",
     "coordination.connections.django_db.lost_sessions.SILENCE_MS",
     "coordination.transactions.client.supervision.GRACE_MS",
 )

@@ -43,8 +43,9 @@ class PostgresCounterHolds:
             return HoldState.LATE
         store = self._counters
         limits = encode_limits(rules)
+        wait_ms = store.wait_ms(joined=store.joined)
         ((status, value, version),) = store.run(
-            CREATE_HOLD, rules.name, rules.shards, limits, store.wait_ms, branch, amount
+            CREATE_HOLD, rules.name, rules.shards, limits, wait_ms, branch, amount, name=rules.name
         )
         if status == SHARDED:
             raise sharded_error(rules.name, store=store.alias)
@@ -57,13 +58,13 @@ class PostgresCounterHolds:
         store = self._counters
         kind = EVENT_KINDS[CounterOperation.ADD]
         note = json.dumps(event_note(rules))
-        ((applied,),) = store.run(
-            APPLY_HOLD, store.node, rules.name, rules.initial, store.wait_ms, branch, kind, note
-        )
+        wait_ms = store.wait_ms(joined=store.joined)
+        params = (store.node, rules.name, rules.initial, wait_ms, branch, kind, note)
+        ((applied,),) = store.run(APPLY_HOLD, *params, name=rules.name)
         return HoldState.APPLIED if applied else HoldState.GONE
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        self._counters.run(DELETE_HOLD, rules.name, branch)
+        self._counters.run(DELETE_HOLD, rules.name, branch, name=rules.name)
         return HoldState.CANCELLED
 
     def forget(self, rules: CounterRules, *, branch: str) -> None:

@@ -18,9 +18,10 @@ from typing import Any
 from django.db import connections, transaction
 
 from coordination import conf
-from coordination.connections.django_db import database, testcase, transaction_events
+from coordination.connections.django_db import database, row_waits, testcase, transaction_events
 from coordination.connections.django_db.database import Statement
-from coordination.connections.django_db.orm_isolation import run_in_transaction
+from coordination.connections.django_db.row_waits import Subject
+from coordination.connections.postgresql.joined_call import JoinedCall
 from coordination.connections.postgresql.pool import CONNECT_MS, DEADLINE_MS, PostgreSQLPool
 from coordination.counters.core.events import (
     counter_key,
@@ -49,7 +50,7 @@ SHARDED = "sharded"
 the caller declared it without `shards`.
 """
 WAIT_SHARE = 0.8
-"""The fraction of a call's timeout that it may spend waiting for the counter's row lock."""
+"""The fraction of its timeout that a call outside a transaction may wait for the row lock."""
 CLEANUP_SHARE = 0.01
 """The probability, for each change, that its call also deletes expired results.
 
@@ -93,7 +94,6 @@ class PostgresCounterStore:
         self.alias = settings.alias
         self.using = settings.using
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
-        self.wait_ms = max(1, int(self.deadline_ms * WAIT_SHARE))
         self.node = f"{self.alias} {node}"
         self._pool = PostgreSQLPool(
             self.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
@@ -102,13 +102,15 @@ class PostgresCounterStore:
     def cell(self, rules: CounterRules) -> "PostgresCounter":
         return PostgresCounter(self, rules)
 
-    def run(self, sql: str, *params: Value) -> Rows:
-        """Run a statement, in the caller's transaction if one is open, and return its rows."""
+    def run(self, sql: str, *params: Value, name: str | None = None) -> Rows:
+        """Run a statement, in the caller's transaction if one is open, and return its rows.
+
+        `name` is the counter that the statement may have to wait for.
+        """
         if self.joined:
-            statement = Statement(sql, params)
-            return run_in_transaction(
-                self.using, statement, store=self.alias, deadline_ms=self.deadline_ms
-            )
+            subject = Subject("Counter", name) if name else None
+            call = JoinedCall(self._pool, subject, store=self.alias, deadline_ms=self.deadline_ms)
+            return call.run(Statement(sql, params))
         return retry_if_unknown(
             lambda deadline_ms: self._pool.rows(sql, params, deadline_ms=deadline_ms),
             deadline_ms=self.deadline_ms,
@@ -130,6 +132,12 @@ class PostgresCounterStore:
         """Whether the caller has a transaction open on this database."""
         return database.in_transaction(self.using)
 
+    def wait_ms(self, *, joined: bool) -> int:
+        """Return how long a call may wait for a counter's row lock."""
+        if joined:
+            return row_waits.limit_ms(self.deadline_ms)
+        return max(1, int(self.deadline_ms * WAIT_SHARE))
+
 
 class PostgresCounter:
     """Implements `StoredCounter` for PostgreSQL."""
@@ -137,12 +145,12 @@ class PostgresCounter:
     def __init__(self, store: PostgresCounterStore, rules: CounterRules) -> None:
         self._store = store
         self._rules = rules
-        self._common = (store.node, rules.name, rules.shards, encode_limits(rules), store.wait_ms)
+        self._common = (store.node, rules.name, rules.shards, encode_limits(rules))
 
     def read(self) -> CounterReading:
         rules = self._rules
         ((value, version, is_deleted),) = self._store.run(
-            READ, rules.initial, rules.name, rules.name
+            READ, rules.initial, rules.name, rules.name, name=rules.name
         )
         return CounterReading(rules.initial if is_deleted else value, version)
 
@@ -151,7 +159,7 @@ class PostgresCounter:
         if change.operation is CounterOperation.DELETE:
             (row,) = self._delete(change, joined=joined)
         else:
-            (row,) = self._store.run(CHANGE, *self._common, *self._arguments(change, joined=joined))
+            (row,) = self._write(CHANGE, *self._arguments(change, joined=joined), joined=joined)
         self._maybe_clean_up(1)
         return self._parse_result(row)
 
@@ -161,14 +169,15 @@ class PostgresCounter:
         """Apply the changes in order, in one statement. Each succeeds or is rejected on its own."""
         joined = self._store.joined
         requests = [self._arguments(change, joined=joined) for change in changes]
-        rows = self._store.run(CHANGE_MANY, *self._common, json.dumps(requests))
+        rows = self._write(CHANGE_MANY, json.dumps(requests), joined=joined)
         self._maybe_clean_up(len(changes))
         return [self._parse_result(row) for row in rows]
 
     def history(self, limit: int) -> list[CounterHistoryEntry]:
         """Return the latest changes in the event log, newest first."""
         name = self._rules.name
-        rows = self._store.run(HISTORY, counter_key(self._store.alias, name), name, limit, limit)
+        key = counter_key(self._store.alias, name)
+        rows = self._store.run(HISTORY, key, name, limit, limit, name=name)
         return [
             history_entry(
                 json.loads(data),
@@ -180,11 +189,14 @@ class PostgresCounter:
             for kind, version, at_us, node, data in rows
         ]
 
+    def _write(self, sql: str, *params: Value, joined: bool) -> Rows:
+        wait_ms = self._store.wait_ms(joined=joined)
+        return self._store.run(sql, *self._common, wait_ms, *params, name=self._rules.name)
+
     def _delete(self, change: CounterChange, *, joined: bool) -> Rows:
         result_ttl_ms = _result_ttl_ms(change, joined=joined)
-        return self._store.run(
+        return self._write(
             DELETE,
-            *self._common,
             EVENT_KINDS[change.operation],
             change.expected,
             change.id,
@@ -192,6 +204,7 @@ class PostgresCounter:
             result_ttl_ms,
             0 if change.op_id else result_ttl_ms,
             json.dumps(_storable(event_note(self._rules, change))),
+            joined=joined,
         )
 
     def _arguments(self, change: CounterChange, *, joined: bool) -> tuple[Value, ...]:

@@ -41,7 +41,7 @@ class SqliteCounterHolds:
     def hold(
         self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
     ) -> HoldState:
-        with self._counters.transaction() as raw:
+        with self._counters.transaction(rules.name) as raw:
             if raw.execute(HOLD_EXISTS, (rules.name, branch)).fetchone() is not None:
                 return HoldState.HELD
             if remaining_ms() <= 0:
@@ -53,7 +53,7 @@ class SqliteCounterHolds:
         return HoldState.HELD
 
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
-        with self._counters.transaction() as raw:
+        with self._counters.transaction(rules.name) as raw:
             held = raw.execute(DELETE_HOLD, (rules.name, branch)).fetchall()
             if not held:
                 return HoldState.GONE
@@ -76,7 +76,7 @@ class SqliteCounterHolds:
         return HoldState.APPLIED
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        with self._counters.transaction() as raw:
+        with self._counters.transaction(rules.name) as raw:
             raw.execute(DELETE_HOLD, (rules.name, branch)).fetchall()
         return HoldState.CANCELLED
 

@@ -14,6 +14,7 @@ from random import random
 from typing import Any
 
 from coordination import conf
+from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.connections.sqlite.sidecar import DEADLINE_MS
 from coordination.counters.core.capacity_holds import HoldTotals
@@ -100,13 +101,13 @@ class SqliteCounterStore:
         self.node = node
         self.file = DjangoFile(settings.using, store=settings.alias)
 
-    def transaction(self) -> AbstractContextManager[sqlite3.Connection]:
-        """Open a write transaction, or join the caller's, within the store's deadline."""
-        return self.file.transaction(self.deadline_ms)
+    def transaction(self, name: str | None = None) -> AbstractContextManager[sqlite3.Connection]:
+        """Open a write transaction, or join the caller's. A timeout names the counter `name`."""
+        return self.file.transaction(self.deadline_ms, Subject("Counter", name) if name else None)
 
-    def reading(self) -> AbstractContextManager[sqlite3.Connection]:
-        """Return a connection for reading, within the store's deadline."""
-        return self.file.reading(self.deadline_ms)
+    def reading(self, name: str | None = None) -> AbstractContextManager[sqlite3.Connection]:
+        """Return a connection for reading the counter `name`, or several counters."""
+        return self.file.reading(self.deadline_ms, Subject("Counter", name) if name else None)
 
     def cell(self, rules: CounterRules) -> "SqliteCounter":
         return SqliteCounter(self, rules)
@@ -121,7 +122,7 @@ class SqliteCounter:
 
     def read(self) -> CounterReading:
         """Return the value, and the number of writes so far as the version."""
-        with self._store.reading() as raw:
+        with self._store.reading(self._rules.name) as raw:
             return visible_reading(read_stored(raw, self._rules), self._rules)
 
     def change(self, change: CounterChange) -> ChangeResult:
@@ -136,7 +137,7 @@ class SqliteCounter:
 
     def history(self, limit: int) -> list[CounterHistoryEntry]:
         """Return the latest changes whose events are retained, newest first."""
-        with self._store.reading() as raw:
+        with self._store.reading(self._rules.name) as raw:
             rows = raw.execute(HISTORY, {"name": self._rules.name, "limit": limit}).fetchall()
         return [
             history_entry(
@@ -150,7 +151,7 @@ class SqliteCounter:
         ]
 
     def _apply(self, changes: Sequence[CounterChange]) -> list[ChangeResult]:
-        with self._store.transaction() as raw:
+        with self._store.transaction(self._rules.name) as raw:
             raw.execute(TAKE_WRITE_LOCK, (self._rules.name,))
             results = [self._apply_one(raw, change) for change in changes]
             if random() < CLEANUP_SHARE * len(changes):  # noqa: S311

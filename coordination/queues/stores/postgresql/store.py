@@ -18,10 +18,11 @@ from typing import Any
 
 from coordination import conf
 from coordination.connections import per_test_namespace
-from coordination.connections.django_db import database, testcase
+from coordination.connections.django_db import database, row_waits, testcase
 from coordination.connections.django_db.database import Statement
-from coordination.connections.django_db.orm_isolation import run_in_transaction
+from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.postgresql import listener
+from coordination.connections.postgresql.joined_call import JoinedCall
 from coordination.connections.postgresql.pool import (
     CONNECT_MS,
     DEADLINE_MS,
@@ -52,13 +53,14 @@ from coordination.queues.stores.postgresql.commit_wakeups import wake_after_comm
 from coordination.queues.stores.postgresql.repair import QueueRepair
 from coordination.queues.stores.protocol import StaleSnapshot
 from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
+from coordination.runtime import clock
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 POLL_WITHOUT_LISTEN_MS = 250
 """The polling interval while LISTEN is not working."""
 WAIT_SHARE = 0.8
-"""The fraction of a call's timeout that it may spend waiting for locks held by other publishers."""
+"""The fraction of its timeout that a call outside a transaction may wait for other publishers."""
 CLEANUP_SHARE = 0.01
 """The fraction of calls that also delete expired rows, and merge totals and counts.
 
@@ -146,8 +148,14 @@ class PostgreSQLQueues(SqlQueues):
         companion: Companion | None = None,
     ) -> str:
         joined = database.in_transaction(self._using)
+        wait_ms = self._wait_ms(deadline_ms, joined=joined)
+        started = clock.monotonic()
         call = partial(
-            self._call_publish, joined=joined, deadline_ms=deadline_ms, companion=companion
+            self._call_publish,
+            queue=queue.name,
+            joined=joined,
+            deadline_ms=deadline_ms,
+            companion=companion,
         )
         saved = None
         # `coordination.testing` needs the saved result, which shows that a publish was committed.
@@ -162,7 +170,7 @@ class PostgreSQLQueues(SqlQueues):
                 conf.current().queues.dedup_window_ms,
                 "false" if joined else "true",
                 *sql_codec.encode_batch(batch),
-                self._wait_ms(deadline_ms),
+                wait_ms,
             )
             new_op = None if suffix else op
             saved = self._with_redeclare(
@@ -172,6 +180,8 @@ class PostgreSQLQueues(SqlQueues):
             raise self._stale_snapshot(
                 queue, "has a max_length, and other messages may have been published"
             )
+        if joined and saved == "full" and clock.monotonic() - started >= wait_ms / 1000:
+            raise row_waits.capacity_error(queue.name, store=self.alias, wait_ms=wait_ms)
         accepted = 0 if saved.partition("\n")[0] in {"paused", "full"} else len(batch)
         if not joined:
             self._sometimes_clean_up(calls=1 + accepted // MESSAGES_PER_CLEANUP_SHARE)
@@ -293,7 +303,7 @@ class PostgreSQLQueues(SqlQueues):
         cursor: str | None,
         only: Sequence[MessageKey] = (),
     ) -> str:
-        wait_ms = self._wait_ms(transfer.deadline_ms)
+        wait_ms = self._wait_ms(transfer.deadline_ms, joined=False)
         ids = json.dumps(dict(only)) if only else None
         result = self._transfer("concord_queue_bulk_step", transfer, (limit, cursor), wait_ms, ids)
         self._sometimes_clean_up()
@@ -368,9 +378,10 @@ class PostgreSQLQueues(SqlQueues):
 
     def create_hold(self, queue: Declaration, count: int, *, branch: str) -> str:
         """Reserve capacity for `count` messages, and return "ok", "paused" or "full"."""
-        args = (queue.name, branch, count, queue.max_length, self._wait_ms(None))
+        # Not the longer wait of a joined call: the branch must vote before its deadline.
+        args = (branch, count, queue.max_length, self._wait_ms(None, joined=False))
         return self._with_redeclare(
-            lambda: self._call_joined("concord_queue_create_hold", *args), queue
+            lambda: self._call_joined("concord_queue_create_hold", queue.name, *args), queue
         )
 
     def consume_hold(self, queue: Declaration, *, branch: str) -> bool:
@@ -383,18 +394,18 @@ class PostgreSQLQueues(SqlQueues):
 
     # Calling the SQL functions
 
-    def _call_joined(self, function: str, *args: Value) -> str:
+    def _call_joined(self, function: str, queue: str, *args: Value) -> str:
         """Call a function in the caller's transaction if one is open, and otherwise by itself."""
-        sql = _function_sql(function, len(args))
+        params = (queue, *args)
+        sql = _function_sql(function, len(params))
         if database.in_transaction(self._using):
-            return self._run_in_transaction(Statement(sql, args))
-        return str(first_value(self._rows(sql, args)))
+            return self._run_in_transaction(queue, Statement(sql, params))
+        return str(first_value(self._rows(sql, params)))
 
-    def _wait_ms(self, deadline_ms: int | None) -> int:
-        """Return how many milliseconds a call may wait for PostgreSQL locks.
-
-        This is the fraction `WAIT_SHARE` of the call's timeout, `deadline_ms`.
-        """
+    def _wait_ms(self, deadline_ms: int | None, *, joined: bool) -> int:
+        """Return how long a call whose timeout is `deadline_ms` may wait for other transactions."""
+        if joined:
+            return row_waits.limit_ms(self.deadline_ms)
         return max(1, int((deadline_ms or self.deadline_ms) * WAIT_SHARE))
 
     def _with_redeclare(self, call: Any, *queues: Declaration) -> str:
@@ -418,6 +429,7 @@ class PostgreSQLQueues(SqlQueues):
         self,
         function: str,
         *args: Value,
+        queue: str,
         joined: bool,
         deadline_ms: int | None,
         companion: Companion | None,
@@ -432,7 +444,7 @@ class PostgreSQLQueues(SqlQueues):
         sql = _function_sql(function, len(params), wrapper)
         if joined:
             setup = [Statement(FIRST_USE, (new_op,))] if new_op else []
-            result = self._run_in_transaction(*setup, Statement(sql, _storable(params)))
+            result = self._run_in_transaction(queue, *setup, Statement(sql, _storable(params)))
         else:
             result = self._run_operation(sql, params, deadline_ms)
         if companion:
@@ -466,12 +478,11 @@ class PostgreSQLQueues(SqlQueues):
             )
         return self._pool.rows(sql, params, deadline_ms=deadline_ms, urgent=urgent)
 
-    def _run_in_transaction(self, *statements: Statement) -> str:
+    def _run_in_transaction(self, queue: str, *statements: Statement) -> str:
         """Run statements in the caller's open transaction, and return the last one's result."""
-        rows = run_in_transaction(
-            self._using, *statements, store=self.alias, deadline_ms=self.deadline_ms
-        )
-        return str(first_value(rows))
+        subject = Subject("Queue", queue)
+        call = JoinedCall(self._pool, subject, store=self.alias, deadline_ms=self.deadline_ms)
+        return str(first_value(call.run(*statements)))
 
     def _stale_snapshot(self, queue: Declaration, cause: str) -> StaleSnapshot:
         return StaleSnapshot(

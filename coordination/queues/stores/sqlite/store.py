@@ -22,6 +22,7 @@ from django.db import connections, transaction
 
 from coordination import conf, registry
 from coordination.connections.django_db import testcase
+from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.connections.sqlite.sidecar import DEADLINE_MS
 from coordination.exceptions import NotSupportedByStore
@@ -308,7 +309,8 @@ class SqliteQueues(SqlQueues):
         self, queue: Declaration, op: str = "", deadline_ms: int | None = None
     ) -> Iterator[QueueTransaction]:
         joined = self._file.joined
-        with self._file.transaction(deadline_ms or self.deadline_ms) as db:
+        subject = Subject("Queue", queue.name)
+        with self._file.transaction(deadline_ms or self.deadline_ms, subject) as db:
             if joined:
                 db.execute(TAKE_WRITE_LOCK, (queue.name,))
             id_ = self._queue_id(db, queue)

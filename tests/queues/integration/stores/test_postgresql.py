@@ -22,7 +22,7 @@ from coordination.queues.api import Queue
 from coordination.queues.core.types import MessageState
 from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.databases import ALIASES
-from tests.support.deadlines import SHORT_S, within
+from tests.support.deadlines import SHORT_S, short_deadline, within
 from tests.support.locks.postgresql_locks import frozen
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.postgresql_store import configured, events, proxy, store, warm
@@ -227,8 +227,9 @@ def test_frozen_server_raises_within_the_deadline(
     if verb == "joined":
         with pytest.raises(Exception), transaction.atomic():  # noqa: B017, PT011
             execute("default", "SELECT 1")
-            with frozen(servers), within(SHORT_S), pytest.raises(StoreUnavailable):
-                calls[verb]()
+            with short_deadline(), frozen(servers), within(SHORT_S + 2):
+                with pytest.raises(StoreUnavailable):
+                    calls[verb]()
             raise RuntimeError("the connection is gone")
     else:
         with (

@@ -1,6 +1,9 @@
 """Counters, windows and rate limits. The state is the value."""
 
+from django.db import Error
+
 from coordination import OutcomeUnknown, counter, counters
+from coordination.connections.django_db.deadlines import atomic_with_deadline
 from tests.support.interruptions.table import ACTOR, Scene, rows
 
 
@@ -21,6 +24,11 @@ class Counter(Scene):
 
     def go_on(self):
         self.subject.add(1)
+
+    def add_in_atomic(self):
+        # A project's own transaction has no deadline, and keeps the row if its client is lost.
+        with atomic_with_deadline(self.world.database):
+            self.subject.add(2)
 
     def add_many(self):
         self._check_each(self.subject.add_many([1, 2]))
@@ -54,6 +62,7 @@ class RateLimit(Window):
 ROWS = [
     *rows(Counter, "add aadd", 2, after=7, returns=7),
     *rows(Counter, "add", 2, after=7, returns=7, is_cold=True, only=("redis", "postgresql")),
+    *rows(Counter, "add_in_atomic", after=7, raises=(Error,), only=("postgresql",)),
     *rows(Counter, "add_many aadd_many", after=8, midway=(6, 7)),
     *rows(Counter, "compare_and_set acompare_and_set", 5, 9, after=9, returns=True),
     *rows(Counter, "set aset", 9, after=9),

@@ -35,7 +35,7 @@ SELECT CASE WHEN to_regclass('concord_lock_claim') IS NULL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Lease:
+class StoredLease:
     """What identifies a lease in a PostgreSQL store."""
 
     kind: str
@@ -54,7 +54,7 @@ class CommitGuard(Protocol):
     def lost(self) -> str | None:
         """Return why the lock was lost, or None. This does no I/O."""
 
-    def lease_in(self, using: str) -> Lease | None:
+    def lease_in(self, using: str) -> StoredLease | None:
         """Return the lease if this database can pin it."""
 
     def refuse(self, reason: str | None) -> Exception:

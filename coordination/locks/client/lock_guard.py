@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from django.db import connections
 
 from coordination.connections.django_db import commit_guards, transaction_events
-from coordination.connections.django_db.commit_guards import Lease
+from coordination.connections.django_db.commit_guards import StoredLease
 from coordination.connections.django_db.errors import DatabaseLockLost
 from coordination.locks.client.grant import Grant
 from coordination.runtime import upcalls
@@ -39,11 +39,11 @@ class LockGuard:
     def lost(self) -> str | None:
         return self._grant.lost
 
-    def lease_in(self, using: str) -> Lease | None:
+    def lease_in(self, using: str) -> StoredLease | None:
         grant = self._grant
         if getattr(grant._store, "pinning_database", None) != using:
             return None
-        return Lease(kind=grant.resource.kind, name=grant.name, call=grant.request.id)
+        return StoredLease(kind=grant.resource.kind, name=grant.name, call=grant.request.id)
 
     def refuse(self, reason: str | None) -> Exception:
         grant = self._grant

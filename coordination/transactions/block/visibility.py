@@ -20,7 +20,7 @@ from coordination.transactions.block.levels import Levels
 from coordination.transactions.block.prepared_branches import OtherBranch, Waiter
 from coordination.transactions.branches.cross_database_guard import sql_text
 from coordination.transactions.core import branch_names, visibility
-from coordination.transactions.core.visibility import Finding, Seen
+from coordination.transactions.core.visibility import RecoveryFinding, Seen
 from coordination.transactions.deciding import healing, waiting_statements
 from coordination.transactions.deciding.sessions import Obstacle
 
@@ -154,12 +154,12 @@ class Visibility:
             waited_s = clock.monotonic() - started
             for branch in branches:
                 finding = healer.finding(branch.name, since=started)
-                if finding is Finding.NO_CONNECTION and waiter.is_fresh:
+                if finding is RecoveryFinding.NO_CONNECTION and waiter.is_fresh:
                     finding = healer.check_on(waiter.connection, branch.name)
                 if visibility.must_wait(branch.seen, finding):
                     if not branch.is_hearsay or waited_s < HEARSAY_S:
                         awaited.append(branch)
-                elif branch.seen is Seen.YES and finding is Finding.OBSTACLE:
+                elif branch.seen is Seen.YES and finding is RecoveryFinding.OBSTACLE:
                     stuck.append(branch)
             if not awaited:
                 return stuck

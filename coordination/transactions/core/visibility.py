@@ -12,7 +12,7 @@ class Seen(Enum):
     MAYBE = auto()
 
 
-class Finding(Enum):
+class RecoveryFinding(Enum):
     """What recovery has lately found out about that commit."""
 
     NOTHING = auto()
@@ -37,8 +37,8 @@ def has_seen(answers: Collection[Seen], *, decider: Seen | None, may_share_lock:
     return Seen.MAYBE if Seen.MAYBE in answers or may_share_lock else Seen.NO
 
 
-def must_wait(seen: Seen, finding: Finding) -> bool:
+def must_wait(seen: Seen, finding: RecoveryFinding) -> bool:
     """Return whether the block goes on waiting for the commit to be applied."""
-    if seen is Seen.NO or finding in (Finding.UNDECIDED, Finding.OBSTACLE):
+    if seen is Seen.NO or finding in (RecoveryFinding.UNDECIDED, RecoveryFinding.OBSTACLE):
         return False
-    return seen is Seen.YES or finding is Finding.NOTHING
+    return seen is Seen.YES or finding is RecoveryFinding.NOTHING

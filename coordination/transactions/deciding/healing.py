@@ -17,7 +17,7 @@ from django.db import connections
 from coordination import runtime
 from coordination.runtime import clock
 from coordination.transactions.core import branch_names
-from coordination.transactions.core.visibility import Finding
+from coordination.transactions.core.visibility import RecoveryFinding
 from coordination.transactions.deciding import coordinated, records, recovery
 from coordination.transactions.deciding.recovery import Progress
 from coordination.transactions.deciding.sessions import Obstacle, Sessions
@@ -143,26 +143,26 @@ class Healer:
         """Note that a branch has been prepared in this database for unusually long."""
         self.suspected_at = clock.monotonic()
 
-    def finding(self, name: str, *, since: float) -> Finding:
+    def finding(self, name: str, *, since: float) -> RecoveryFinding:
         """Return what is known about a branch, for a block that began to wait at `since`."""
         check = self.finished
         if (progress := check.progress.get(name)) is not None:
             if progress.is_undecided and check.started_at >= since:
-                return Finding.UNDECIDED
+                return RecoveryFinding.UNDECIDED
             current_until = check.ended_at + RECENT_S + (check.ended_at - check.started_at)
             if progress.obstacle is not None and current_until >= since:
-                return Finding.OBSTACLE
+                return RecoveryFinding.OBSTACLE
         is_current = self.latest.ended_at >= since - RECENT_S
         if is_current and self.latest.lacks_connection(is_behind_pooler=True):
-            return Finding.NO_CONNECTION
-        return Finding.NOTHING
+            return RecoveryFinding.NO_CONNECTION
+        return RecoveryFinding.NOTHING
 
-    def check_on(self, connection: Any, name: str) -> Finding:
+    def check_on(self, connection: Any, name: str) -> RecoveryFinding:
         """Run a check on a waiter's session, whose transaction has nothing to lose."""
         with self._lock:
             now = clock.monotonic()
             if now < self._next_borrowed_check_at:
-                return Finding.NOTHING
+                return RecoveryFinding.NOTHING
             self._next_borrowed_check_at = now + BORROWED_CHECK_EVERY_S
         check = HealingCheck(Sessions([connection]))
         check.run(self._using)

@@ -137,6 +137,13 @@ def a_story(teller: Teller) -> LockRecord:
         newer=token,
         owner="orders-web-5",
     )
+    LockRefusal.objects.create(
+        key=made.key,
+        at=now() - timedelta(seconds=50),
+        what="commit #1",
+        token=token - 1_300_511,
+        owner="orders-web-5",
+    )
     return made
 
 

@@ -1,5 +1,6 @@
 """Check a Redis store or cache: connectivity, version, eviction, persistence and permissions."""
 
+import math
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
@@ -15,8 +16,11 @@ from coordination.connections.redis.server_info import ServerInfo, info_by_serve
 from coordination.connections.redis.store import RedisStore
 from coordination.doctor import Probe, failure_hint
 from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.observing.trimming.policy import memory_limit
 
 VERSION_MIN = (6, 2)
+UNOBSERVED_HISTORY_MB = 120
+"""The size of a store's event streams at their caps. The manual gives the same figure."""
 # Asking first keeps a denial out of the server's ACL log. Redis 6.2 cannot be asked.
 _MAY_READ_CONFIG = "return not redis.acl_check_cmd or redis.acl_check_cmd('CONFIG', 'GET', '*')"
 
@@ -86,8 +90,22 @@ def _version(facts: ServerInfo) -> str:
 
 def _check_servers(alias: str, servers: Mapping[str, ServerInfo]) -> Iterator[CheckMessage]:
     for address, facts in servers.items():
-        yield from _check_server(
-            f"{alias!r}" if len(servers) == 1 else f"{alias!r} ({address})", facts
+        label = f"{alias!r}" if len(servers) == 1 else f"{alias!r} ({address})"
+        yield from _check_server(label, facts)
+        yield from _check_memory(label, facts, primaries=len(servers))
+
+
+def _check_memory(label: str, facts: ServerInfo, *, primaries: int) -> Iterator[CheckMessage]:
+    limit_mb = memory_limit(facts) / 2**20
+    history_mb = math.ceil(UNOBSERVED_HISTORY_MB / primaries)
+    if 0 < limit_mb < history_mb:
+        yield Warning(
+            f"The store {label} has a maxmemory of {limit_mb:.0f} MB, but Concord's history of "
+            f"events can grow to {history_mb} MB there while no observer runs. A full Redis "
+            "rejects locks, counters and messages.",
+            hint=f"Raise maxmemory to {history_mb} MB more than your data needs. Or keep "
+            "`manage.py concord run` running, which trims the history, and silence this check.",
+            id="concord.W155",
         )
 
 

@@ -4,8 +4,9 @@ import re
 from typing import Final
 
 # redis-py removes the codes OOM, READONLY and NOPERM from its messages.
+_REDIS_FULL: Final = "not allowed when used memory"
 _WRITE_REJECTION: Final = re.compile(
-    "not allowed when used memory|against a read only replica|MISCONF |NOREPLICAS "
+    f"{_REDIS_FULL}|against a read only replica|MISCONF |NOREPLICAS "
     "|read-only|during recovery|synchronous standby|disk is full|blocks publishers|QuotaExceeded"
     "|NotReadOnlyCall"
 )
@@ -17,6 +18,11 @@ _DENIAL: Final = re.compile(
 def is_denial(error: str) -> bool:
     """Return whether the error says that the account lacks a permission."""
     return _DENIAL.search(error) is not None
+
+
+def is_redis_full(error: str) -> bool:
+    """Return whether the error says that Redis has reached its `maxmemory`."""
+    return _REDIS_FULL in error
 
 
 def is_write_rejection(error: str) -> bool:

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from coordination.connections.redis.store import RedisStore
 
 ENTRIES_MAX = 20_000
+SEGMENT_BYTES = 2 * 2**20
+"""The feed keeps its current segment and the previous one, so at most about twice this size."""
 DATA_BYTES_MAX = 8_192
 APPEND_MESSAGES_MAX = 200
 DEADLINE_MS = 2_000
@@ -68,9 +70,9 @@ class AppendStatus(StrEnum):
 
 
 # Append messages that continue the stream, and skip those that it already has.
-#   KEYS     stream, epoch key
-#   ARGV     epoch, the seq that the stream must have reached, maximum length, then pairs of seq and
-#            message
+#   KEYS     stream, epoch key, hash with the first seq and the bytes of the current segment
+#   ARGV     epoch, the seq that the stream must have reached, maximum length, bytes of a
+#            segment, then pairs of seq and message
 #   Returns  the status
 # This is one script so that two observers cannot interleave and leave a gap before a later entry.
 APPEND = """
@@ -78,15 +80,21 @@ if redis.call('GET', KEYS[2]) ~= ARGV[1] then return 'lost' end
 local newest = redis.call('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)
 local last = tonumber(newest[1] and string.match(newest[1][1], '^%d+') or 0)
 if tonumber(ARGV[2]) > last then return 'gap' end
-for i = 4, #ARGV, 2 do
+local bytes = 0
+for i = 5, #ARGV, 2 do
     if tonumber(ARGV[i]) > last then
         redis.call('XADD', KEYS[1], 'MAXLEN', '~', ARGV[3], ARGV[i] .. '-0', 'm', ARGV[i + 1])
+        bytes = bytes + #ARGV[i + 1]
     end
+end
+if bytes > 0 and redis.call('HINCRBY', KEYS[3], 'bytes', bytes) >= tonumber(ARGV[4]) then
+    redis.call('XTRIM', KEYS[1], 'MINID', redis.call('HGET', KEYS[3], 'first') or '0')
+    redis.call('HSET', KEYS[3], 'first', ARGV[#ARGV - 1], 'bytes', 0)
 end
 return 'ok'
 """
 RESTART = """
-redis.call('DEL', KEYS[1])
+redis.call('DEL', KEYS[1], KEYS[3])
 redis.call('SET', KEYS[2], ARGV[1])
 """
 
@@ -145,6 +153,7 @@ class Feed:
     def __init__(self, store: RedisStore, node: str) -> None:
         self._store = store
         self.stream, self.epoch = stream_key(node), epoch_key(node)
+        self._keys = (self.stream, self.epoch, f"{self.stream}:segment")
         self._append, self._restart = store.script(APPEND), store.script(RESTART)
 
     def append(self, messages: Sequence[FeedEntry], *, tail: int, epoch: str) -> AppendStatus:
@@ -160,8 +169,8 @@ class Feed:
         pairs = [part for message in messages for part in (message.seq, message.body)]
         with _as_feed_unavailable():
             status = self._append(
-                [self.stream, self.epoch],
-                [epoch, tail, ENTRIES_MAX, *pairs],
+                self._keys,
+                [epoch, tail, ENTRIES_MAX, SEGMENT_BYTES, *pairs],
                 deadline_ms=DEADLINE_MS,
             )
         return AppendStatus(status.decode())
@@ -169,7 +178,7 @@ class Feed:
     def restart(self, epoch: str) -> None:
         """Empty the stream and give it the id `epoch`. Raises FeedUnavailable."""
         with _as_feed_unavailable():
-            self._restart([self.stream, self.epoch], [epoch], deadline_ms=DEADLINE_MS)
+            self._restart(self._keys, [epoch], deadline_ms=DEADLINE_MS)
 
     def newest(self) -> tuple[str | None, dict[str, Any] | None]:
         """Return the feed's epoch and its last message, decoded. Each is None if it does not exist.

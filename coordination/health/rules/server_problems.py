@@ -13,7 +13,7 @@ from coordination.health.findings import PageLink, ProblemDescription, RawProble
 from coordination.health.login_failures import is_login_failure
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import DOCTOR_COMMAND, with_error
-from coordination.health.write_rejections import is_denial, is_write_rejection
+from coordination.health.write_rejections import is_denial, is_redis_full, is_write_rejection
 from coordination.translatable import Text, join_sentences
 
 
@@ -116,6 +116,13 @@ def _server(
     elif is_denial(error):
         title = titles[2]
         advice = _("Give the account in {setting} the permission that it lacks.")
+    elif is_redis_full(error):
+        title = titles[2]
+        advice = _(
+            "Redis is full, and Concord's history of events may be the cause. Make sure that "
+            "manage.py concord run is running, because its observer trims that history. Otherwise "
+            "drain queues, or raise maxmemory on the server in {setting}."
+        )
     elif rejects_writes:
         title = titles[2]
         advice = _(

@@ -17,6 +17,7 @@ from coordination.connections.backend_settings import cache_aliases
 from coordination.connections.django_db import database
 from coordination.counters.observe import pipeline as counters
 from coordination.history import sampler as history
+from coordination.kernel.settings.values import REDIS
 from coordination.locks.observe import pipeline as locks
 from coordination.management.incident_threads import make_incident_threads
 from coordination.management.marked_stores import marked_stores
@@ -110,6 +111,7 @@ def _make_loops(share: WorkShare, poller: Poller | None = None) -> list[Observer
     return [
         ObserverLoop("continuity monitor", LoopRole.AUDITOR, continuity.step),
         *(each.make_import_loop(committer, share) for each in PIPELINES if each.make_import_loop),
+        *_make_trimming_loops(using),
         *share_loops(partial(_make_jobs, using), share),
         ObserverLoop(
             "observer",
@@ -121,6 +123,15 @@ def _make_loops(share: WorkShare, poller: Poller | None = None) -> list[Observer
             WAKES_ON,
         ),
     ]
+
+
+def _make_trimming_loops(using: str) -> list[ObserverLoop]:
+    aliases = [alias for alias, store in conf.current().stores.items() if store.backend == REDIS]
+    if not aliases:
+        return []
+    from coordination.management.trimmed_streams import make_trimmer  # loads the Redis client
+
+    return [make_trimmer(using, aliases).make_loop()]
 
 
 def _make_jobs(using: str) -> list[ObserverLoop]:

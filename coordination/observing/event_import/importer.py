@@ -195,17 +195,9 @@ class EventImporter(ABC, Generic[EventT]):
     ) -> ShardBatch[EventT]:
         page = self.limit_page(page)
         end, events = advance_cursor(start, page)
-        batch = ShardBatch(
+        return ShardBatch(
             alias, shard, start, end, events, page.has_more, has_gone_back(start, page)
         )
-        if batch.lost_events:
-            logger.warning(
-                "store %s lost some %s events of shard %d before they were imported",
-                alias,
-                self.object_type,
-                shard,
-            )
-        return batch
 
     def _import_batches(
         self, store: _ImportedStore[EventT], batches: Sequence[ShardBatch[EventT]]
@@ -242,6 +234,14 @@ class EventImporter(ABC, Generic[EventT]):
             failpoints.hit(self.after_commit_failpoint)
         store.gaps.after_commit()
         for batch, events in zip(batches, converted, strict=True):
+            # Only the commit proves a gap, as another observer may have imported and trimmed.
+            if batch.lost_events:
+                logger.warning(
+                    "store %s lost some %s events of shard %d before they were imported",
+                    batch.alias,
+                    self.object_type,
+                    batch.shard,
+                )
             self.after_commit(batch, events)
         return len(merged) or len(moves)
 

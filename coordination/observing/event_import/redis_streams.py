@@ -1,13 +1,14 @@
 """Reads a Redis store's state-change events, so that the observer process can import them.
 
-Each shard has one Redis stream, whose oldest entries are trimmed.
+Each shard has one Redis stream, whose oldest entries are trimmed: by the writers at a cap, and by
+the observers once they are imported (see `observing.trimming`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from coordination.exceptions import NotSupportedByStore
 from coordination.observing.event_import.streams import StreamEntry, StreamPage, TimestampedEvent
@@ -16,6 +17,22 @@ if TYPE_CHECKING:
     from coordination.connections.redis.store import RedisStore
 
 EventT = TypeVar("EventT", bound=TimestampedEvent)
+
+TRIMMED_FIELD: Final = "trimmed"
+"""The field of `readers_key` that has the oldest id which trim.lua left in the stream."""
+
+
+def timestamp_id(position: int) -> str:
+    """Return the id of the entry at a position that is a time in microseconds."""
+    return f"{position}-0"
+
+
+def readers_key(stream: str) -> str:
+    """Return the key of the hash that lists a stream's readers. It is in the stream's hash slot.
+
+    It lacks the shard's prefix, because keys with that prefix show that a primitive is in use.
+    """
+    return f"concord:readers:{stream[stream.index('{') : stream.index('}') + 1]}"
 
 
 def read_streams(
@@ -36,7 +53,7 @@ def read_streams(
         parse_entry: parses an entry's id and the value of its only field. The value is empty if
             the entry was not written by Concord.
         limit: the most entries to read after the first one.
-        kept: the length below which a stream is never trimmed.
+        kept: the length below which the writers never trim a stream.
     """
     replies = dict(zip(streams, _read(store, dict(streams.values()), limit + 1), strict=True))
     trimmed = {
@@ -72,11 +89,22 @@ def _read(store: RedisStore, firsts: Mapping[str, str], count: int) -> list[Any]
 
 
 def _id_before(entry_id: str) -> str:
+    return "{}-{}".format(*divmod(max(0, _as_number(entry_id) - 1), 1 << 64))
+
+
+def _as_number(entry_id: str) -> int:
     high, low = map(int, entry_id.split("-"))
-    return "{}-{}".format(*divmod(max(0, (high << 64) + low - 1), 1 << 64))
+    return (high << 64) + low
 
 
 def _may_be_trimmed(store: RedisStore, key: str, entry_id: str, kept: int) -> bool:
-    """Return whether the cap explains a missing entry: the stream is full, with nothing older."""
-    length, older = store.pipeline([("XLEN", key), ("XRANGE", key, "-", entry_id, "COUNT", 1)])
-    return bool(length >= kept and not older)
+    """Return whether the cap or an observer's trimming explains a missing entry."""
+    length, older, oldest_left = store.pipeline(
+        [
+            ("XLEN", key),
+            ("XRANGE", key, "-", entry_id, "COUNT", 1),
+            ("HGET", readers_key(key), TRIMMED_FIELD),
+        ]
+    )
+    is_trimmed = oldest_left is not None and _as_number(entry_id) < _as_number(oldest_left.decode())
+    return not older and (length >= kept or is_trimmed)

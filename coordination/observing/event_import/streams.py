@@ -53,7 +53,7 @@ class StreamPage(Generic[EventT]):
 
     entries: Sequence[StreamEntry[EventT]]
     untrimmed: bool
-    """Whether the stream's cap is known not to have trimmed the requested position.
+    """Whether the requested position is known not to have been trimmed.
 
     It matters only if the page lacks the entry at that position, as it always does for position 0.
     """
@@ -222,11 +222,11 @@ def advance_cursor(
 
 
 def has_gone_back(cursor: StreamCursor, page: StreamPage[Any]) -> bool:
-    """Return whether the last imported entry is gone or replaced, other than by a cap."""
+    """Return whether the last imported entry is gone or replaced, other than by trimming."""
     if not cursor.position:
         return False
     if not page.entries:
-        return True  # a cap always leaves the newest entries
+        return True  # trimming always leaves the newest entries
     first = page.entries[0]
     if first.position != cursor.position:
         return page.untrimmed

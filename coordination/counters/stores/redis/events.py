@@ -26,8 +26,10 @@ from coordination.counters.stores.redis.store import (
 from coordination.kernel.events import parse_event_data
 from coordination.kernel.json_values import INTEGER_MAX
 from coordination.kernel.timestamps import checked_us
-from coordination.observing.event_import.redis_streams import read_streams
+from coordination.observing.event_import.redis_streams import read_streams, timestamp_id
 from coordination.observing.event_import.streams import StreamEntry, entry_checksum
+
+STREAM_KEYS = tuple(f"{shard_prefix(shard)}events" for shard in range(SHARDS))
 
 
 class RedisCounterEvents:
@@ -47,8 +49,7 @@ class RedisCounterEvents:
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:
         streams = {
-            shard: (f"{shard_prefix(shard)}events", f"{position}-0")
-            for shard, position in after.items()
+            shard: (STREAM_KEYS[shard], timestamp_id(position)) for shard, position in after.items()
         }
         return read_streams(self._store, streams, _parse_entry, limit=limit, kept=EVENTS_KEPT)
 

@@ -24,7 +24,7 @@ local function find_first_attempt(signature)
             later = at
         end
         if #entries < 500 then
-            -- The stream is never trimmed below this length.
+            -- A change never trims the stream below this length, and the observer leaves the last 20 s.
             return redis.call('XLEN', KEYS[3]) >= 10000 and 'unknown 0 0 ' .. signature or nil
         end
         before = '(' .. entries[#entries][1]

@@ -33,7 +33,7 @@ from coordination.runtime import clock
 
 SHARDS = 16
 EVENTS_KEPT = 10_000
-"""The minimum number of events that a Redis stream keeps when it is trimmed.
+"""The minimum number of events that a Redis stream keeps when a change trims it.
 
 Must match the number in emit_event.lua.
 """

@@ -20,13 +20,13 @@
 -- because `tostring` would round them. The event field 'standing' holds the stored token.
 local VALUE, RESULT, POSITION, EVENTS = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local NAME, NODE, OP, OPERATION, TOKEN = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[6]
-local EVENTS_KEPT = 100000
+local EVENTS_KEPT = 1000  -- for inspection: no observer imports these events
 
 --#include op_id_results.lua
 local stored_result, save_text = open_result(RESULT)
 if stored_result then return cjson.decode(stored_result) end
 
--- A failed event does not fail the write. The observer reports the gap in the positions.
+-- A failed event does not fail the write. It leaves a gap in the positions.
 local function emit(kind, ...)
     local clock = redis.call('TIME')
     local position = tonumber(redis.pcall('INCR', POSITION))

@@ -33,9 +33,10 @@ from coordination.locks.stores.redis.store import (
     shard_of,
     shard_prefix,
 )
-from coordination.observing.event_import.redis_streams import read_streams
+from coordination.observing.event_import.redis_streams import read_streams, timestamp_id
 from coordination.observing.event_import.streams import StreamEntry, entry_checksum
 
+STREAM_KEYS = tuple(f"{shard_prefix(shard)}events" for shard in range(SHARDS))
 TOKEN_MAX = 2**63 - 1
 STORE_WIDE_NAME = "*"
 """The placeholder for the resource name in events that concern the whole store. No resource can
@@ -58,8 +59,7 @@ class RedisLockEvents:
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
         streams = {
-            shard: (f"{shard_prefix(shard)}events", f"{position}-0")
-            for shard, position in after.items()
+            shard: (STREAM_KEYS[shard], timestamp_id(position)) for shard, position in after.items()
         }
         return read_streams(self._store, streams, _stream_entry, limit=limit, kept=STREAM_LENGTH)
 

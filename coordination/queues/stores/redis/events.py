@@ -19,6 +19,7 @@ from coordination.queues.stores.event_source import (
 )
 from coordination.queues.stores.redis.keys import SHARDS, events_key
 
+STREAM_KEYS = tuple(map(events_key, range(SHARDS)))
 STREAM_LENGTH = 20_000
 """The minimum number of events that a Redis stream keeps when `lua/prelude.lua` trims it."""
 NUMBER_BITS = 20
@@ -43,12 +44,13 @@ class RedisQueueEvents:
         `after` maps each shard to the position of the last event already read.
         """
         streams = {
-            shard: (events_key(shard), _id_of(position)) for shard, position in after.items()
+            shard: (STREAM_KEYS[shard], id_of(position)) for shard, position in after.items()
         }
         return read_streams(self._store, streams, _stream_entry, limit=limit, kept=STREAM_LENGTH)
 
 
-def _id_of(position: int) -> str:
+def id_of(position: int) -> str:
+    """Return the id of the stream entry at a position."""
     return f"{position >> NUMBER_BITS}-{position & ((1 << NUMBER_BITS) - 1)}"
 
 

@@ -14,13 +14,13 @@
 --     Returns 1 if the value was written, 0 on a conflict
 local VALUE, RESULT, POSITION, EVENTS = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local NAME, NODE, CALL, READ, WRITER = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5]
-local EVENTS_KEPT = 100000
+local EVENTS_KEPT = 1000  -- for inspection: no observer imports these events
 
 -- Without this, a retry would mistake its own first write for a conflict.
 local stored_result = redis.call('GET', RESULT)
 if stored_result then return tonumber(stored_result) end
 
--- A failed event does not fail the write. The observer reports the gap in the positions.
+-- A failed event does not fail the write. It leaves a gap in the positions.
 local function emit(kind, version, ...)
     local clock = redis.call('TIME')
     local position = tonumber(redis.pcall('INCR', POSITION))

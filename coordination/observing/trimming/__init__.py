@@ -1,0 +1,1 @@
+"""Removes history from Redis once no observer and no retry needs it."""

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from coordination.django_tasks.backend import QueueBackend
     from coordination.django_tasks.control import cancel, retry
     from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
+    from coordination.django_tasks.options import task_options
     from coordination.django_tasks.schedule.declarations import periodic
     from coordination.django_tasks.schedule.operations import pause_schedule, resume_schedule
 
@@ -24,6 +25,7 @@ __all__ = [
     "periodic",
     "resume_schedule",
     "retry",
+    "task_options",
 ]
 
 _MODULES = {
@@ -36,6 +38,7 @@ _MODULES = {
     "periodic": "schedule.declarations",
     "resume_schedule": "schedule.operations",
     "retry": "control",
+    "task_options": "options",
 }
 if not TYPE_CHECKING:  # a type checker would accept any name
     __getattr__ = lazy_exports(__name__, _MODULES)

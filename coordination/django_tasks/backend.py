@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import cached_property
 from typing import Any, Final, ParamSpec, TypeVar
@@ -24,6 +24,12 @@ from coordination.connections.django_db.deadlines import (
     translate_timeouts,
 )
 from coordination.django_tasks import batched_results, results
+from coordination.django_tasks.backend_options import (
+    OPTIONS,
+    options_by_queue,
+    queue_options,
+    worker_options,
+)
 from coordination.django_tasks.framework import (
     DEFAULT_TASK_QUEUE_NAME,
     TASK_MAX_PRIORITY,
@@ -44,14 +50,11 @@ from coordination.django_tasks.message_body import (
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel.json_values import BODY_SETTING, trusted_json
-from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import validators
 from coordination.kernel.suggestions import unknown_message
 from coordination.queues.api import Queue
 from coordination.queues.client import op_ids
-from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.message import Message, encode_message
-from coordination.queues.client.options import DECLARATION_OPTIONS
 from coordination.queues.client.publisher import publish
 from coordination.queues.core.types import (
     ALL_CAPABILITIES,
@@ -78,10 +81,6 @@ PREFIX: Final = "tasks."
 It keeps task queues apart from the project's other queues, so task workers receive only tasks.
 """
 
-QUEUE_OPTIONS: Final = tuple(option.upper() for option in DECLARATION_OPTIONS)
-_INTEGER_OPTIONS: Final = ("max_attempts", "max_length")
-CONSUMER_OPTIONS: Final = ("ATOMIC", "TIMEOUT", "POOL")
-OPTIONS: Final = ("USING", "ACCEPT_FROM", "QUEUES", *CONSUMER_OPTIONS, *QUEUE_OPTIONS)
 DEFAULT_MESSAGE_PRIORITY: Final = 4
 """The message priority of a task with the default priority."""
 
@@ -188,14 +187,14 @@ class QueueBackend(BaseTaskBackend):
             self.accepted_nodes()
             worker_options(self)
             names = self.queues or [DEFAULT_TASK_QUEUE_NAME]
-            for name in sorted({*names, *_options_by_queue(self.options, self.queues)}):
+            for name in sorted({*names, *options_by_queue(self.options, self.queues)}):
                 self.queue(name)
                 self._require_same_options(name)
         except (CoordinationError, ImproperlyConfigured) as error:
             yield Error(f"{where}: {error}", id="concord.E070")
 
     def _queue_fields(self, name: str) -> dict[str, Any]:
-        given = _queue_options(self.options, self.queues, name)
+        given = queue_options(self.options, self.queues, name)
         return validate_queue_options(PREFIX + name, self.store, given)
 
     def _require_same_options(self, name: str) -> None:
@@ -271,48 +270,6 @@ def _encode_envelope(
 
 
 _cached_envelope = conf.cached(_encode_envelope)
-
-
-def _options_by_queue(options: Mapping[str, Any], queues: Collection[str]) -> Mapping[str, Any]:
-    """Return OPTIONS["QUEUES"] of a backend that allows these `queues`. Raises InvalidArgument."""
-    by_queue = options.get("QUEUES", {})
-    if not isinstance(by_queue, Mapping) or not all(
-        isinstance(name, str) and isinstance(entry, Mapping) for name, entry in by_queue.items()
-    ):
-        raise InvalidArgument(
-            "OPTIONS['QUEUES'] must map queue names to their options, as in "
-            f"{{'mail': {{'MAX_ATTEMPTS': 3}}}}, not {short_repr(by_queue)}."
-        )
-    for name, entry in by_queue.items():
-        if queues and name not in queues:
-            raise InvalidArgument(
-                f"OPTIONS['QUEUES'] names {name!r}, which is not in the backend's QUEUES "
-                f"({', '.join(sorted(queues))}). Correct the name, or add it there."
-            )
-        for option in entry:
-            if option not in QUEUE_OPTIONS:
-                message = unknown_message("option", option, QUEUE_OPTIONS)
-                raise InvalidArgument(f"OPTIONS['QUEUES'][{name!r}]: {message}")
-    return by_queue
-
-
-def _queue_options(
-    options: Mapping[str, Any], queues: Collection[str], name: str
-) -> dict[str, Any]:
-    """Return the options of one queue, as arguments of `queue()`. Raises InvalidArgument."""
-    merged = {**options, **_options_by_queue(options, queues).get(name, {})}
-    given = {option.lower(): merged[option] for option in QUEUE_OPTIONS if option in merged}
-    for option in _INTEGER_OPTIONS:
-        value = given.get(option)
-        if isinstance(value, str) and value.strip().isdecimal():  # from an environment variable
-            given[option] = int(value)
-    return given
-
-
-def worker_options(backend: QueueBackend) -> ConsumerOptions:
-    """Return the options that the backend's OPTIONS give its worker. Raises InvalidArgument."""
-    given = {name.lower(): it for name, it in backend.options.items() if name in CONSUMER_OPTIONS}
-    return ConsumerOptions().changed(given)
 
 
 def message_priority(priority: int) -> int:

@@ -78,6 +78,12 @@ class TaskRow(models.Model):
     retries = models.IntegerField(default=0, db_default=0)
     # Whether a message that must not run may still exist. The row is not pruned meanwhile.
     has_obsolete_message = models.BooleanField(default=False, db_default=False)
+    # The latest attempt's `done`, `total` and `note`; see `progress`.
+    progress = models.JSONField(null=True)
+    # Who has asked the running task to stop, and why.
+    stop_request = models.TextField(null=True)
+    # The most recent failed attempts, each with `number`, `started_ms`, `ended_ms` and `next_ms`.
+    attempts = models.JSONField(null=True)
 
     class Meta:
         db_table = "concord_task"

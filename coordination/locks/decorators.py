@@ -3,7 +3,6 @@
 import asyncio
 import functools
 import inspect
-import string
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from enum import StrEnum
@@ -13,9 +12,10 @@ from asgiref.sync import iscoroutinefunction
 from celery import Task, current_task
 from celery.local import Proxy
 
-from coordination.exceptions import InvalidArgument, InvalidName, LockTimeout
+from coordination.exceptions import InvalidArgument, LockTimeout
 from coordination.kernel.callables import layers, signature
 from coordination.kernel.handler_signals import requested_delay_ms
+from coordination.kernel.name_templates import NameTemplate
 from coordination.kernel.names import Name, name_text
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice
@@ -175,11 +175,12 @@ class _LockedFunction:
         options: dict[str, Any],
     ) -> None:
         self._function_name = _check_lockable(function)
-        self._function, self._name, self._on_busy, self._pass_as = function, name, on_busy, pass_as
+        self._function = function
+        self._name = NameTemplate(name, function, what="lock name")
+        self._on_busy = on_busy
+        self._pass_as = pass_as
         self._options = options if on_busy is OnBusy.WAIT else {**options, "wait": 0}
-        self._signature = signature(function)
-        self._name_arguments = _name_arguments(name, self._signature)
-        _check_pass_as(pass_as, self._signature)
+        _check_pass_as(pass_as, signature(function))
         self._expected_wrapper = _deferred_wrapper(function, decorators=True)
         if on_busy is OnBusy.SKIP and self._expected_wrapper in (
             deferred_results.enter,
@@ -290,18 +291,7 @@ class _LockedFunction:
         return grant
 
     def _lock(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Lock:
-        bound = self._signature.bind_partial(*args, **kwargs)
-        bound.apply_defaults()
-        _require_arguments(self._name_arguments, bound, of=self._function_name)
-        try:
-            name = self._name.format(**bound.arguments)
-        except (RecursionError, ValueError) as error:
-            raise InvalidName(
-                f"The arguments of {self._function_name}() cannot be formatted into the lock name "
-                f"{short_repr(self._name)}: {error}. Name the lock after a short value, such as "
-                "an id."
-            ) from None
-        return lock(name, **self._options)
+        return lock(self._name.format(args, kwargs), **self._options)
 
     def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any], grant: Grant) -> Any:
         if self._pass_as is not None:
@@ -383,24 +373,6 @@ def _parse_on_busy(choice: str) -> OnBusy:
     raise InvalidArgument(f"on_busy must be one of {known}, not {short_repr(choice, 40)}.")
 
 
-def _name_arguments(name: str, function_signature: inspect.Signature) -> list[str]:
-    """Return the arguments that the lock name refers to. Raises InvalidArgument for an
-    unknown one.
-    """
-    arguments: list[str] = []
-    for _, field, _, _ in string.Formatter().parse(name):
-        if field is None:
-            continue
-        argument = field.partition(".")[0].partition("[")[0]
-        if argument not in function_signature.parameters:
-            raise InvalidArgument(
-                f"The lock name {name!r} uses {{{field}}}, but the function has no argument "
-                f"{argument!r}."
-            )
-        arguments.append(argument)
-    return arguments
-
-
 def _check_pass_as(pass_as: str | None, function_signature: inspect.Signature) -> None:
     accepts_any_keyword = any(
         each.kind is each.VAR_KEYWORD for each in function_signature.parameters.values()
@@ -414,11 +386,3 @@ def _check_pass_as(pass_as: str | None, function_signature: inspect.Signature) -
             f"pass_as={pass_as!r} is not an argument of the function. Add that argument to "
             "receive the grant."
         )
-
-
-def _require_arguments(arguments: list[str], bound: inspect.BoundArguments, *, of: str) -> None:
-    for argument in arguments:
-        if argument not in bound.arguments:
-            raise TypeError(
-                f"{of}() needs the argument {argument!r}, because the lock name uses it."
-            )

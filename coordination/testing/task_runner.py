@@ -14,7 +14,8 @@ from typing import Any, Final
 from django.db import connections
 
 from coordination.django_tasks import results
-from coordination.django_tasks.backend import PREFIX, QueueBackend, worker_options
+from coordination.django_tasks.backend import PREFIX, QueueBackend
+from coordination.django_tasks.backend_options import worker_options
 from coordination.django_tasks.framework import TaskResult
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import is_call

@@ -40,7 +40,7 @@ def handle(options: Mapping[str, Any]) -> None:
             "The backend's QUEUES is empty, which allows any queue, so the worker cannot tell "
             "which queues to run. Pass the queue names as arguments."
         )
-    from coordination.django_tasks.backend import worker_options
+    from coordination.django_tasks.backend_options import worker_options
     from coordination.django_tasks.worker import run_worker
 
     chosen = with_given_options(worker_options(backend), options)

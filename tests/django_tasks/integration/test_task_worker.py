@@ -7,7 +7,7 @@ from django.contrib.auth.models import Group
 from django.db import transaction
 
 from coordination.django_tasks import task_handler
-from coordination.django_tasks.backend import worker_options
+from coordination.django_tasks.backend_options import worker_options
 from coordination.django_tasks.framework import task_finished
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.client.attempt import HandlerAttempt

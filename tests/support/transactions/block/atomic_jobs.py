@@ -5,7 +5,7 @@ import secrets
 import pytest
 
 from coordination import queue
-from coordination.django_tasks.backend import worker_options
+from coordination.django_tasks.backend_options import worker_options
 from coordination.django_tasks.framework import task
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.task_handler import TaskHandler

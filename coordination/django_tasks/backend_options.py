@@ -1,0 +1,56 @@
+"""Reads the OPTIONS of an entry of `TASKS`, for the whole backend and for single queues."""
+
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+from coordination.django_tasks.framework import BaseTaskBackend
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.suggestions import unknown_message
+from coordination.queues.client.consumer_options import ConsumerOptions
+from coordination.queues.client.options import DECLARATION_OPTIONS
+
+QUEUE_OPTIONS: Final = tuple(option.upper() for option in DECLARATION_OPTIONS)
+_INTEGER_OPTIONS: Final = ("max_attempts", "max_length")
+CONSUMER_OPTIONS: Final = ("ATOMIC", "TIMEOUT", "POOL")
+OPTIONS: Final = ("USING", "ACCEPT_FROM", "QUEUES", *CONSUMER_OPTIONS, *QUEUE_OPTIONS)
+
+
+def options_by_queue(options: Mapping[str, Any], queues: Collection[str]) -> Mapping[str, Any]:
+    """Return OPTIONS["QUEUES"] of a backend that allows these `queues`. Raises InvalidArgument."""
+    by_queue = options.get("QUEUES", {})
+    if not isinstance(by_queue, Mapping) or not all(
+        isinstance(name, str) and isinstance(entry, Mapping) for name, entry in by_queue.items()
+    ):
+        raise InvalidArgument(
+            "OPTIONS['QUEUES'] must map queue names to their options, as in "
+            f"{{'mail': {{'MAX_ATTEMPTS': 3}}}}, not {short_repr(by_queue)}."
+        )
+    for name, entry in by_queue.items():
+        if queues and name not in queues:
+            raise InvalidArgument(
+                f"OPTIONS['QUEUES'] names {name!r}, which is not in the backend's QUEUES "
+                f"({', '.join(sorted(queues))}). Correct the name, or add it there."
+            )
+        for option in entry:
+            if option not in QUEUE_OPTIONS:
+                message = unknown_message("option", option, QUEUE_OPTIONS)
+                raise InvalidArgument(f"OPTIONS['QUEUES'][{name!r}]: {message}")
+    return by_queue
+
+
+def queue_options(options: Mapping[str, Any], queues: Collection[str], name: str) -> dict[str, Any]:
+    """Return the options of one queue, as arguments of `queue()`. Raises InvalidArgument."""
+    merged = {**options, **options_by_queue(options, queues).get(name, {})}
+    given = {option.lower(): merged[option] for option in QUEUE_OPTIONS if option in merged}
+    for option in _INTEGER_OPTIONS:
+        value = given.get(option)
+        if isinstance(value, str) and value.strip().isdecimal():  # from an environment variable
+            given[option] = int(value)
+    return given
+
+
+def worker_options(backend: BaseTaskBackend) -> ConsumerOptions:
+    """Return the options that the backend's OPTIONS give its worker. Raises InvalidArgument."""
+    given = {name.lower(): it for name, it in backend.options.items() if name in CONSUMER_OPTIONS}
+    return ConsumerOptions().changed(given)

@@ -21,8 +21,7 @@ from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import task_of
 from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.tables import SKIPPED, TaskRow
-from coordination.exceptions import CoordinationError, InvalidArgument
-from coordination.queues.client.acknowledgements import for_nack
+from coordination.exceptions import InvalidArgument
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.handler_failures import capture_after_success
 from coordination.queues.client.handlers import BOOKKEEPING_S
@@ -81,14 +80,12 @@ class AttemptRecorder:
         """Undo the attempt's start, and record the `run` if the task was called."""
         self._persist_or_log(partial(results.postpone, row, using=self._using, run=run))
 
-    def fail(
-        self, row: TaskRow, error: BaseException, *, is_final: bool, delay_s: float | None = None
-    ) -> bool:
-        """Record a failed attempt, and return whether the row was updated.
-
-        Pass `delay_s` if the message is nacked with that delay instead of the queue's backoff.
-        """
-        retry_at = None if is_final else self._retry_at(delay_s)
+    def fail(self, row: TaskRow, error: BaseException, *, delay_ms: int | None) -> bool:
+        """Record a failed attempt, which is final without a delay. Return whether it was saved."""
+        is_final = delay_ms is None
+        retry_at = None
+        if delay_ms is not None:
+            retry_at = for_orm(datetime.now(UTC) + timedelta(milliseconds=delay_ms))
         write = partial(
             results.fail, row, error, is_final=is_final, using=self._using, retry_at=retry_at
         )
@@ -104,14 +101,6 @@ class AttemptRecorder:
             task_finished.send(sender=type(result.task.get_backend()), task_result=result)
         except Exception as error:  # noqa: BLE001 - the task has finished all the same
             capture_after_success(error, self._delivery, step="task_finished receiver")
-
-    def _retry_at(self, delay_s: float | None) -> datetime | None:
-        try:
-            declared = self._delivery.queue.declared
-        except CoordinationError:  # the failure must be saved although the queue's store is down
-            return None
-        (nack,) = for_nack(declared, [self._delivery.receipt], delay=delay_s, error="")
-        return for_orm(datetime.now(UTC) + timedelta(milliseconds=nack.delay_ms))
 
     def _announce_failure(self, result: TaskResult[..., Any], error: BaseException) -> None:
         self._attempt.progress.has_logged_error = True

@@ -189,6 +189,7 @@ class QueueBackend(BaseTaskBackend):
             names = self.queues or [DEFAULT_TASK_QUEUE_NAME]
             for name in sorted({*names, *options_by_queue(self.options, self.queues)}):
                 self.queue(name)
+                worker_options(self, name)
                 self._require_same_options(name)
         except (CoordinationError, ImproperlyConfigured) as error:
             yield Error(f"{where}: {error}", id="concord.E070")

@@ -13,7 +13,8 @@ from coordination.queues.client.options import DECLARATION_OPTIONS
 QUEUE_OPTIONS: Final = tuple(option.upper() for option in DECLARATION_OPTIONS)
 _INTEGER_OPTIONS: Final = ("max_attempts", "max_length")
 CONSUMER_OPTIONS: Final = ("ATOMIC", "TIMEOUT", "POOL")
-OPTIONS: Final = ("USING", "ACCEPT_FROM", "QUEUES", *CONSUMER_OPTIONS, *QUEUE_OPTIONS)
+PER_QUEUE_OPTIONS: Final = (*CONSUMER_OPTIONS, *QUEUE_OPTIONS)
+OPTIONS: Final = ("USING", "ACCEPT_FROM", "QUEUES", *PER_QUEUE_OPTIONS)
 
 
 def options_by_queue(options: Mapping[str, Any], queues: Collection[str]) -> Mapping[str, Any]:
@@ -33,8 +34,8 @@ def options_by_queue(options: Mapping[str, Any], queues: Collection[str]) -> Map
                 f"({', '.join(sorted(queues))}). Correct the name, or add it there."
             )
         for option in entry:
-            if option not in QUEUE_OPTIONS:
-                message = unknown_message("option", option, QUEUE_OPTIONS)
+            if option not in PER_QUEUE_OPTIONS:
+                message = unknown_message("option", option, PER_QUEUE_OPTIONS)
                 raise InvalidArgument(f"OPTIONS['QUEUES'][{name!r}]: {message}")
     return by_queue
 
@@ -50,7 +51,18 @@ def queue_options(options: Mapping[str, Any], queues: Collection[str], name: str
     return given
 
 
-def worker_options(backend: BaseTaskBackend) -> ConsumerOptions:
-    """Return the options that the backend's OPTIONS give its worker. Raises InvalidArgument."""
-    given = {name.lower(): it for name, it in backend.options.items() if name in CONSUMER_OPTIONS}
-    return ConsumerOptions().changed(given)
+def worker_options(backend: BaseTaskBackend, name: str | None = None) -> ConsumerOptions:
+    """Return the options of the backend's worker, or of one queue's. Raises InvalidArgument."""
+    shared = _with_consumer_options(ConsumerOptions(), backend.options)
+    if name is None:
+        return shared
+    own = options_by_queue(backend.options, backend.queues).get(name, {})
+    try:
+        return _with_consumer_options(shared, own)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"OPTIONS['QUEUES'][{name!r}]: {error}") from None
+
+
+def _with_consumer_options(base: ConsumerOptions, options: Mapping[str, Any]) -> ConsumerOptions:
+    given = {name.lower(): options[name] for name in CONSUMER_OPTIONS if name in options}
+    return base.changed(given)

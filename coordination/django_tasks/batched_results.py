@@ -6,7 +6,7 @@ the queue's own statement. `functions.sql` describes the functions.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -26,7 +26,8 @@ DEADLINE_MS: Final = 5_000
 _START: Final = "SELECT concord_task_start(%s, %s)"
 # A join with the argument could make PostgreSQL scan the table.
 _RENEW_HEARTBEATS: Final = """
-UPDATE concord_task SET heard_until = now() + make_interval(secs => %(timeout_s)s)
+UPDATE concord_task SET heard_until = now() + make_interval(secs => %(timeout_s)s),
+    is_prefetched = false
 WHERE id = ANY (ARRAY(SELECT value FROM jsonb_each_text(%(receipts)s::jsonb)))
     AND status = 'RUNNING' AND %(receipts)s::jsonb ? receipt"""
 _SAVE_VALUE: Final = """
@@ -54,9 +55,10 @@ def insertion(id_: str, call: TaskCall) -> Companion:
     return Companion("publish", "concord_task_insert", json.dumps(row))
 
 
-def start_with_reserve(*, sender: str, is_last: bool) -> Companion:
+def start_with_reserve(*, sender: str, is_last: bool, idle_workers: int | None) -> Companion:
     """Return the call that applies `start` to the reserved tasks of the project `sender`."""
     attempt = _first_attempt(is_last=is_last) | {"sender": json.dumps(sender)}
+    attempt["idle_workers"] = idle_workers
     return Companion("reserve", "concord_task_start_reserved", json.dumps(attempt))
 
 
@@ -65,9 +67,11 @@ def started_by(companion: Companion) -> dict[str, Start]:
     return _starts(companion.result, json.loads(companion.argument))
 
 
-def start(receipts: Mapping[str, str], *, is_last: bool, using: str) -> dict[str, Start]:
+def start(
+    receipts: Mapping[str, str], *, is_last: bool, using: str, prefetched: Sequence[str] = ()
+) -> dict[str, Start]:
     """Mark those tasks as running that have never started. Both mappings have task ids as keys."""
-    attempt = _first_attempt(is_last=is_last)
+    attempt = _first_attempt(is_last=is_last) | {"prefetched": prefetched}
     params = (json.dumps(receipts), json.dumps(attempt))
     ids = _pool(using).value(_START, params, deadline_ms=DEADLINE_MS)
     return _starts(ids, attempt)

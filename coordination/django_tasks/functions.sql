@@ -12,7 +12,8 @@
 -- line. The worker starts any other task by itself, also one whose row is locked.
 --
 --   p_receipts  {task id: receipt}
---   p_attempt   {worker, is_last, at, timeout_s}. A task may have been enqueued since the time `at`.
+--   p_attempt   {worker, is_last, at, timeout_s, prefetched}. A task may have been enqueued since the
+--               time `at`. `prefetched` has the ids of the tasks for which no thread is idle.
 CREATE OR REPLACE FUNCTION concord_task_start(p_receipts jsonb, p_attempt jsonb)
 RETURNS text LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
@@ -27,6 +28,7 @@ BEGIN
     WITH started AS (
         UPDATE concord_task t SET status = 'RUNNING', receipt = p_receipts ->> t.id,
             is_last = v_is_last, workers = v_workers, heard_until = v_until,
+            is_prefetched = p_attempt -> 'prefetched' ? t.id,
             started_at = greatest(v_at, t.enqueued_at),
             last_attempted_at = greatest(v_at, t.enqueued_at)
         WHERE t.ctid = ANY (ARRAY(
@@ -43,22 +45,27 @@ END $$;
 
 -- Call concord_task_start for the messages that concord_queue_reserve has returned in p_taken, if
 -- this is their first attempt and their headers contain p_attempt's `sender`. That leaves out the
--- tasks of other projects, and encrypted ones, for which the worker may lack the key.
+-- tasks of other projects, and encrypted ones, for which the worker may lack the key. The
+-- messages after the first `idle_workers` are prefetched.
 CREATE OR REPLACE FUNCTION concord_task_start_reserved(p_taken text, p_op text, p_attempt jsonb)
 RETURNS text LANGUAGE plpgsql STRICT AS $$
 DECLARE
     v_lines text[] := string_to_array(p_taken, E'\n');
     v_pairs text[] := '{}';
+    v_idle int := p_attempt ->> 'idle_workers';
+    v_prefetched text[] := '{}';
 BEGIN
     -- Of a message's 12 lines, 1 is its seq, 2 its id, 3 its attempts and 11 its headers.
     FOR n IN 0 .. cardinality(v_lines) - 1 BY 12 LOOP
         IF v_lines[n + 3] = '1' AND strpos(v_lines[n + 11], p_attempt ->> 'sender') > 0 THEN
             v_pairs := v_pairs
                 || ARRAY[v_lines[n + 2], concat_ws('.', 1, p_op, v_lines[n + 1], v_lines[n + 2])];
+            IF n >= 12 * v_idle THEN v_prefetched := v_prefetched || v_lines[n + 2]; END IF;
         END IF;
     END LOOP;
     IF v_pairs = '{}' THEN RETURN NULL; END IF;
-    RETURN concord_task_start(jsonb_object(v_pairs), p_attempt);
+    RETURN concord_task_start(jsonb_object(v_pairs),
+        p_attempt || jsonb_build_object('prefetched', v_prefetched));
 END $$;
 
 

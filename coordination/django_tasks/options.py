@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Never, TypeVar
 
+from coordination.django_tasks.core.attempt_rules import Backoff, ErrorClasses, to_backoff_ms
 from coordination.exceptions import InvalidArgument
-from coordination.kernel import durations
 from coordination.kernel.name_templates import NameTemplate
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
@@ -18,9 +18,6 @@ if TYPE_CHECKING:
     from coordination.django_tasks.framework import Task
 
 T = TypeVar("T", bound="Task[..., Any]")
-
-Backoff = Callable[[int, BaseException], float | timedelta | None]
-ErrorClasses = tuple[type[BaseException], ...]
 
 OPTIONS: Final = ("max_attempts", "backoff", "retry_on", "timeout", "unique")
 _ATTRIBUTE: Final = "concord_task_options"
@@ -57,10 +54,11 @@ def task_options(
 
     Args:
         max_attempts: how often the task may run, including the first time.
-        backoff: the seconds before the first retry, which double with each further one. Or a
-            function of the attempt's number and its error that returns the delay, or None to
-            give up.
-        retry_on: the exception classes that lead to a retry. Any other fails the task at once.
+        backoff: the seconds before the first retry, which double with each further one, up to 64
+            times as many or the queue's `BACKOFF_MAX` if that is more. Or a function of the
+            attempt's number and its error that returns the delay, or None to give up.
+        retry_on: the exception classes that lead to a retry. Any other fails the task at once,
+            also `HandlerTimeout`. A crash of the process is retried all the same.
         timeout: the seconds that one attempt may take.
         unique: a key such as `"index:{pk}"`, whose fields are the task's arguments. While a task
             with that key waits for its first start, `enqueue()` returns that task's result.
@@ -83,7 +81,7 @@ def task_options(
     backoff_function = _backoff_function(backoff)
     backoff_ms = None
     if backoff is not None and backoff_function is None:
-        backoff_ms = durations.to_ms(backoff, what="backoff", zero=True)
+        backoff_ms = to_backoff_ms(backoff, what="backoff")
     error_classes = _error_classes(retry_on)
     timeout_ms = ConsumerOptions().changed({"timeout": timeout}).timeout_ms
 

@@ -47,6 +47,7 @@ from coordination.django_tasks.row_encryption import (
 from coordination.django_tasks.tables import TaskRow, shared_now
 from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core.resent_ids import number_of, original_of
+from coordination.queues.core.retry_rules import attempts_of
 from coordination.runtime.datetimes import for_orm
 from coordination.runtime.process_identity import identity
 from coordination.security.encryption import decrypt_json
@@ -62,7 +63,7 @@ READY: Final = TaskResultStatus.READY
 UNSTORABLE_TRACEBACK: Final = "The database refused this error's text. See the worker's log."
 _START_FIELDS: Final = (
     *("status", "receipt", "is_last", "started_at", "last_attempted_at", "finished_at"),
-    *("workers", "errors", "retries", "is_cancelled"),
+    *("workers", "errors", "retries", "is_cancelled", "is_prefetched", "attempts"),
 )
 
 
@@ -160,6 +161,25 @@ def start_attempt(
             return row
 
 
+def confirm_start(row: TaskRow, *, is_last: bool, using: str) -> bool:
+    """Record that the attempt starts now, under the task's own limit. Return as `fail` does."""
+    is_running = row_states.allowing(TaskEvent.HEARTBEAT, using=using) & Q(receipt=row.receipt)
+    return _save(row, is_running, {"is_last": is_last, "is_prefetched": False}, using)
+
+
+def after_last_attempt(message_id: str, *, attempt: int, using: str) -> TaskRow | None:
+    """Return a task's row if it shows that a last attempt has started before number `attempt`."""
+    rows = TaskRow.objects.using(using).filter(
+        row_states.allowing(TaskEvent.FAIL_FINALLY, using=using)
+        | row_states.in_any({TaskState.FAILED}, using=using),
+        pk=original_of(message_id),
+        retries=number_of(message_id),
+        is_last=True,
+    )
+    row = retry_during_outage(rows.exclude(receipt="").first, using=using)
+    return row if row is not None and attempts_of(row.receipt) < attempt else None
+
+
 def is_obsolete(row: TaskRow, retries: int) -> bool:
     """Return whether the task's message from after this many retries must not run."""
     if retries != row.retries:
@@ -207,9 +227,15 @@ def fail(
     if a later attempt has started, the task has succeeded, or the row was deleted.
     """
     event = TaskEvent.FAIL_FINALLY if is_final else TaskEvent.FAIL
+    attempts = _attempts_with(row, ended_at=timezone.now(), next_at=retry_at)
 
     def record(path: str, traceback: str) -> bool:
-        changes = {"errors": _errors_with(row, path, traceback), "next_attempt_at": retry_at}
+        changes = {
+            "errors": _errors_with(row, path, traceback),
+            "attempts": attempts,
+            "next_attempt_at": retry_at,
+            "forget_at": prune_at(retry_at),
+        }
         return _record(row, event, Q(receipt=row.receipt), changes, using)
 
     path = path_of(type(error))
@@ -282,7 +308,9 @@ def renew_heartbeats(receipts: Mapping[str, str], *, using: str) -> None:
     rows = TaskRow.objects.using(using).filter(pk__in=receipts.values(), receipt__in=receipts)
     running = rows.filter(row_states.allowing(TaskEvent.HEARTBEAT, using=using))
     until = shared_now(using) + HEARTBEAT_TIMEOUT
-    retry_read_committed(lambda: running.update(heard_until=until), using=using)
+    retry_read_committed(
+        lambda: running.update(heard_until=until, is_prefetched=False), using=using
+    )
 
 
 def prune(*, using: str, at_most: int) -> int:
@@ -303,6 +331,7 @@ def mark_started(row: TaskRow, *, receipt: str, is_last: bool, at: datetime, wor
     _assign(row, row_states.columns_after(TaskEvent.START, at))
     row.receipt = receipt
     row.is_last = is_last
+    row.is_prefetched = False
     row.started_at = row.started_at or at
     row.last_attempted_at = at
     row.workers.append(worker)
@@ -314,6 +343,15 @@ def fail_if_worker_lost(row: TaskRow, state: TaskState | None = None) -> None:
     if event is not None and row.heard_until is not None:
         _add_vanished_worker(row)
         _assign(row, row_states.columns_after(event, row.heard_until))
+
+
+def vanished_worker(row: TaskRow) -> WorkerVanished:
+    """Return the error of the row's latest attempt, whose worker is gone."""
+    # Workers mark a whole batch as running. An exact record would cost a write for each task.
+    return WorkerVanished(
+        f"Worker {row.workers[-1]} stopped sending heartbeats after it had reserved the task. "
+        "The task may not have started, or may have run in part or in full."
+    )
 
 
 def add_error(row: TaskRow, kind: type[BaseException], traceback: str) -> None:
@@ -332,9 +370,15 @@ def _close_previous(row: TaskRow, state: TaskState, receipt: str) -> None:
     if state is TaskState.DISCARDED:
         withdraw_discard(row)
     elif state is TaskState.RUNNING:
-        if was_released(earlier_receipt=row.receipt, receipt=receipt, was_last=row.is_last):
+        # A worker of an earlier release leaves the column set when it starts a later attempt.
+        was_prefetched = row.is_prefetched and len(row.workers) == 1
+        if was_prefetched or was_released(
+            earlier_receipt=row.receipt, receipt=receipt, was_last=row.is_last
+        ):
             _assign(row, _without_attempt(row))
         else:
+            now = timezone.now()
+            row.attempts = _attempts_with(row, ended_at=now, next_at=now)
             _add_vanished_worker(row)
 
 
@@ -345,12 +389,23 @@ def _without_attempt(row: TaskRow) -> dict[str, Any]:
 
 
 def _add_vanished_worker(row: TaskRow) -> None:
-    # Workers mark a whole batch as running. An exact record would cost a write for each task.
-    why = (
-        f"Worker {row.workers[-1]} stopped sending heartbeats after it had reserved the task. "
-        "The task may not have started, or may have run in part or in full."
-    )
-    add_error(row, WorkerVanished, why)
+    add_error(row, WorkerVanished, str(vanished_worker(row)))
+
+
+def _attempts_with(
+    row: TaskRow, *, ended_at: datetime, next_at: datetime | None
+) -> list[dict[str, int | None]]:
+    failed = {
+        "number": len(row.workers),
+        "started_ms": _to_ms(row.last_attempted_at),
+        "ended_ms": _to_ms(ended_at),
+        "next_ms": _to_ms(next_at),
+    }
+    return [*(row.attempts or ()), failed][-ERRORS_MAX:]
+
+
+def _to_ms(at: datetime | None) -> int | None:
+    return None if at is None else round(at.timestamp() * 1000)
 
 
 def _errors_with(row: TaskRow, path: str, traceback: str) -> list[dict[str, Any]]:
@@ -368,7 +423,7 @@ def _assign(row: TaskRow, columns: Mapping[str, Any]) -> None:
 def _record(row: TaskRow, event: TaskEvent, condition: Q, more: dict[str, Any], using: str) -> bool:
     """Apply `event` to the row if its state allows that, and if it meets `condition`."""
     now = timezone.now()
-    changes = row_states.columns_after(event, now) | more | {"forget_at": prune_at()}
+    changes = row_states.columns_after(event, now) | {"forget_at": prune_at()} | more
     # After a lost reply the write finds its own effect, and `task_finished` is still due.
     is_allowed = row_states.allowing(event, using=using) | Q(finished_at=now)
     return _save(row, condition & is_allowed, changes, using)

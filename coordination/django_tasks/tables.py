@@ -64,8 +64,10 @@ class TaskRow(models.Model):
     value = models.JSONField(null=True)
     # The receipt of the latest attempt. An earlier attempt can no longer record a failure.
     receipt = models.TextField()
-    # Whether the latest attempt is the last one that the queue allows.
+    # Whether the latest attempt is the last one that the task's policy allows.
     is_last = models.BooleanField()
+    # Whether the first attempt was marked as running in advance, and may not have started.
+    is_prefetched = models.BooleanField(null=True)
     # When the worker's heartbeat expires.
     heard_until = models.DateTimeField(null=True)
     # When the retry after a failed attempt is due. It is outdated once a later attempt has started.

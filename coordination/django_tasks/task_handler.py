@@ -7,7 +7,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from typing import Any, Final
@@ -19,7 +19,11 @@ from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import batched_results, remote_results, results, return_values
 from coordination.django_tasks.attempt_recorder import AttemptRecorder, UnstorableResult
 from coordination.django_tasks.batched_results import Start, Success
-from coordination.django_tasks.core.attempt_rules import other_worker_delay_ms
+from coordination.django_tasks.core.attempt_rules import (
+    TaskPolicy,
+    other_worker_delay_ms,
+    retry_delay_ms,
+)
 from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.database_retry import retry
 from coordination.django_tasks.framework import (
@@ -39,8 +43,10 @@ from coordination.django_tasks.message_body import (
     is_call,
     task_of,
 )
+from coordination.django_tasks.options import NO_OPTIONS, options_of
 from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.ownership import foreign_sender
+from coordination.django_tasks.policy import merge
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError
 from coordination.kernel.handler_signals import is_rejection
@@ -57,13 +63,16 @@ from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
 from coordination.queues.client.postponement import postpone_for
 from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.resent_ids import original_of
-from coordination.queues.core.retry_rules import is_last_attempt
+from coordination.queues.core.retry_rules import attempts_of, is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.queues.stores.companions import Companion
+from coordination.queues.stores.expired_leases import log_dead_letters
 from coordination.queues.stores.protocol import QueueStore
+from coordination.queues.stores.result_codes import LEASE_EXPIRED_ERROR
 from coordination.runtime import clock
 from coordination.runtime.retry import RetryPace
 from coordination.runtime.task_names import running_task
+from coordination.security import encryption
 from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
 from coordination.security.tracebacks import error_text
 
@@ -76,6 +85,7 @@ This applies once the task has waited in vain for another worker.
 """
 FOREIGN_TASK_DELAY_S: Final = 10
 """The same for a task of another project, whose own worker may receive the next attempt."""
+TAKEN_OVER: Final = "Another attempt or an operator has taken the task over."
 BATCH_START_AGE_MAX_S: Final = 10
 BATCHED_VALUE_CHARS_MAX: Final = 4_000
 """A task with a larger return value saves its result by itself, which keeps a batch small."""
@@ -91,11 +101,13 @@ class _BatchState:
 
 
 class TaskHandler(Handler):
-    """Runs the task in each delivered message. All threads of a worker share one instance.
+    """Runs the task in each delivered message. All threads of a queue share one instance.
 
     On PostgreSQL, a batch is marked as running by the statement that reserves it, and its results
     are saved by the one that acks it. With the queue in another store, each takes a statement.
     """
+
+    limits_attempts = True  # only the task's code has its limit
 
     def __init__(
         self,
@@ -114,15 +126,23 @@ class TaskHandler(Handler):
     def label(self, delivery: Delivery) -> str:
         return str(delivery.body["task"]).removesuffix(ENCODED) if is_call(delivery.body) else ""
 
-    def before_reserve(self, store: QueueStore, declared: Declaration) -> Companion | None:
+    def before_reserve(
+        self, store: QueueStore, declared: Declaration, *, idle_workers: int | None = None
+    ) -> Companion | None:
         if not self._shares_statements(store):
             return None
         return batched_results.start_with_reserve(
-            sender=own_identity().text(), is_last=is_last_attempt(declared, 1)
+            sender=own_identity().text(),
+            is_last=is_last_attempt(declared, 1),
+            idle_workers=idle_workers,
         )
 
     def before_dispatch(
-        self, attempts: Sequence[HandlerAttempt], companion: Companion | None = None
+        self,
+        attempts: Sequence[HandlerAttempt],
+        companion: Companion | None = None,
+        *,
+        idle_workers: int | None = None,
     ) -> None:
         deliveries = [attempt.delivery for attempt in attempts]
         self._maintainer.add(
@@ -133,8 +153,9 @@ class TaskHandler(Handler):
         started = batched_results.started_by(companion) if companion else {}
         unstarted = [delivery for delivery in deliveries if delivery.id not in started]
         if unstarted:
+            prefetched = [] if idle_workers is None else deliveries[idle_workers:]
             try:
-                started |= self._start_separately(unstarted)
+                started |= self._start_separately(unstarted, prefetched)
             except Exception as error:  # noqa: BLE001 - each task then marks its own row
                 logger.warning("Could not mark %s tasks as running: %s", len(unstarted), error)
         for attempt in attempts:
@@ -183,11 +204,11 @@ class TaskHandler(Handler):
         return [self._finish_alone(attempt, outcome) for attempt, outcome in pairs]
 
     def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> None:
-        recorder = self._recorder(attempt)
+        attempt.progress.label = self.label(attempt.delivery)
+        row = None
         with suppress(*DATABASE_ERRORS):
-            row = recorder.running_row()
-            if row is not None:
-                recorder.fail(row, error, is_final=row.is_last)
+            row = self._recorder(attempt).running_row()
+        self._fail(attempt, row, error)
 
     def after_settle(self, attempts: Sequence[HandlerAttempt]) -> None:
         self._maintainer.remove(attempt.delivery.receipt for attempt in attempts)
@@ -203,6 +224,7 @@ class TaskHandler(Handler):
                 error="the message is not a task: it was not published by QueueBackend.enqueue()"
             )
             return
+        attempt.progress.label = self.label(attempt.delivery)
         try:
             row = self._start(attempt)
         except DATABASE_ERRORS as error:
@@ -224,7 +246,9 @@ class TaskHandler(Handler):
     def _shares_statements(self, store: QueueStore) -> bool:
         return self._is_batched and store.database == self._using
 
-    def _start_separately(self, deliveries: Sequence[Delivery]) -> dict[str, Start]:
+    def _start_separately(
+        self, deliveries: Sequence[Delivery], prefetched: Sequence[Delivery]
+    ) -> dict[str, Start]:
         """Mark this project's first attempts as running, with one statement."""
         own = own_identity().text()
         receipts = {
@@ -235,7 +259,8 @@ class TaskHandler(Handler):
         if not receipts:
             return {}
         is_last = is_last_attempt(deliveries[0].queue.declared, 1)
-        return batched_results.start(receipts, is_last=is_last, using=self._using)
+        ids = [delivery.id for delivery in prefetched]
+        return batched_results.start(receipts, is_last=is_last, using=self._using, prefetched=ids)
 
     def _start(self, attempt: HandlerAttempt) -> TaskRow | None:
         """Return the task's row, which is marked as running, or None if the task must not run."""
@@ -252,6 +277,8 @@ class TaskHandler(Handler):
         if sender := foreign_sender(delivery, using=self._using, accepted=self._accepted):
             _hand_back(attempt, sender, self._pace)
             return None
+        if delivery.suspect and self._end_after_last_attempt(attempt):
+            return None
         if self.atomic and delivery.suspect and is_running_elsewhere(delivery, using=self.atomic):
             attempt.postpone(RUNNING_ELSEWHERE)
             return None
@@ -266,6 +293,44 @@ class TaskHandler(Handler):
             logger.info("%r has succeeded, or was cancelled or retried; skipping it", delivery)
         return found
 
+    def _end_after_last_attempt(self, attempt: HandlerAttempt) -> bool:
+        """Fail the task and return True, if its last attempt was lost with its worker."""
+        delivery = attempt.delivery
+        row = results.after_last_attempt(delivery.id, attempt=delivery.attempts, using=self._using)
+        if row is None:
+            return False
+        lost = attempts_of(row.receipt)
+        # The row may show the queue's limit. Ask the code only once: its import may crash.
+        if delivery.attempts == lost + 1 and not _policy_for(delivery).is_last(lost):
+            return False
+        attempt.ending = AttemptEnding.FAILED
+        if row.finished_at is None:
+            self._recorder(attempt).fail(row, results.vanished_worker(row), delay_ms=None)
+        if not attempt.progress.has_logged_error:
+            log_dead_letters(delivery.queue.name, [delivery.id])
+        if delivery.queue.declared.dead_letter is not None:
+            dead = Settlement(delivery.receipt, SettleAction.DEAD, error=LEASE_EXPIRED_ERROR)
+            attempt.progress.withdraw(dead)
+        return True
+
+    def _apply_own_limit(self, attempt: HandlerAttempt, row: TaskRow, task: Task[..., Any]) -> bool:
+        """Correct the row's `is_last` for the task. Return False if the task must not start."""
+        own = options_of(task)
+        if own.max_attempts is None:
+            return True
+        delivery = attempt.delivery
+        is_last = merge(own, delivery.queue.declared).is_last(delivery.attempts)
+        if is_last == row.is_last:
+            return True
+        # After a crash, only the row tells whether the last attempt had started.
+        try:
+            if results.confirm_start(row, is_last=is_last, using=self._using):
+                return True
+            attempt.postpone(TAKEN_OVER)
+        except DATABASE_ERRORS as error:
+            _postpone_unsaved(attempt, error)
+        return False
+
     def _run_task(self, attempt: HandlerAttempt, row: TaskRow) -> None:
         delivery = attempt.delivery
         try:
@@ -277,8 +342,13 @@ class TaskHandler(Handler):
                 return
             logger.warning("%r: %s", delivery, error)
             delay_s = UNKNOWN_TASK_DELAY_S * delivery.attempts
-            self._recorder(attempt).fail(row, error, is_final=row.is_last, delay_s=delay_s)
+            self._recorder(attempt).fail(
+                row, error, delay_ms=None if row.is_last else delay_s * 1000
+            )
             delivery.nack(delay=delay_s, error=error)
+            return
+        if not self._apply_own_limit(attempt, row, task):
+            self._undo_start(attempt, row)
             return
         try:
             result = results.to_task_result(row, task)
@@ -306,8 +376,26 @@ class TaskHandler(Handler):
             if self._fail_at_once(attempt, row, error):
                 raise error
         else:
-            self._recorder(attempt).fail(row, error, is_final=row.is_last)
+            self._fail(attempt, row, error)
             raise error
+
+    def _fail(self, attempt: HandlerAttempt, row: TaskRow | None, error: BaseException) -> None:
+        """Record a failed attempt, and have the consumer settle it as the task's policy says."""
+        delivery = attempt.delivery
+        receipt = delivery.receipt
+        declared = delivery.queue.declared
+        delay_ms = _retry_delay_ms(delivery, error)
+        is_recorded = row is not None and self._recorder(attempt).fail(
+            row, error, delay_ms=delay_ms
+        )
+        if delay_ms is not None:
+            outcome = acknowledgements.for_retry(declared, receipt, delay_ms=delay_ms, error=error)
+        elif declared.dead_letter is None and is_recorded:
+            attempt.ending = AttemptEnding.FAILED
+            (outcome,) = acknowledgements.for_ack([receipt])  # `retry()` needs only the row
+        else:
+            (outcome,) = acknowledgements.for_reject(declared, [receipt], error=error)
+        attempt.progress.after_failure = outcome
 
     def _run_or_skip(
         self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]
@@ -343,7 +431,7 @@ class TaskHandler(Handler):
             value = run()
             try:
                 if not return_values.save_before_commit(row, value, using=self._using):
-                    attempt.postpone("Another attempt or an operator has taken the task over.")
+                    attempt.postpone(TAKEN_OVER)
             except DATABASE_ERRORS as error:
                 # A lost session may be the task's own doing, so `postpone_for` judges an outage.
                 if classify(error) in (ErrorKind.CONFLICT, ErrorKind.TIMEOUT):
@@ -359,7 +447,7 @@ class TaskHandler(Handler):
         state = attempt.attachment
         recorder = self._recorder(attempt)
         was_skipped = attempt.ending is AttemptEnding.SKIPPED
-        if state is not None and not was_skipped and _may_save_with_batch(row):
+        if state is not None and not was_skipped and _may_save_with_batch(attempt, row):
             results.mark_successful(row)
             state.success = batched_results.success_of(row)
             results.copy_outcome(row, result)
@@ -411,7 +499,7 @@ class TaskHandler(Handler):
         Without a dead-letter queue, a rejected message would return. `retry()` needs only the row.
         """
         attempt.ending = AttemptEnding.REFUSED if is_rejection(error) else AttemptEnding.FAILED
-        is_recorded = self._recorder(attempt).fail(row, error, is_final=True)
+        is_recorded = self._recorder(attempt).fail(row, error, delay_ms=None)
         return attempt.delivery.queue.declared.dead_letter is not None or not is_recorded
 
 
@@ -431,7 +519,34 @@ def _free_run(attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> Fr
     )
 
 
-def _may_save_with_batch(row: TaskRow) -> bool:
+def _policy_for(delivery: Delivery) -> TaskPolicy:
+    """Return the policy of a message's task, or its queue's if the task cannot be imported."""
+    own = NO_OPTIONS
+    if is_call(delivery.body):
+        with suppress(InvalidTask):
+            own = options_of(task_of(delivery.body))
+    return merge(own, delivery.queue.declared)
+
+
+def _retry_delay_ms(delivery: Delivery, error: BaseException) -> int | None:
+    policy = _policy_for(delivery)
+    uniform = acknowledgements.jitter_of(delivery.receipt)
+    decide = partial(retry_delay_ms, attempt=delivery.attempts, error=error, uniform=uniform)
+    try:
+        return decide(policy)
+    except (Exception, SystemExit) as mistake:
+        logger.exception(
+            "The backoff function of task %s has failed, so its queue's backoff applies.",
+            delivery.body["task"],
+            exc_info=encryption.for_logging(mistake),
+        )
+        return decide(replace(policy, backoff_function=None))
+
+
+def _may_save_with_batch(attempt: HandlerAttempt, row: TaskRow) -> bool:
+    delivery = attempt.delivery
+    if row.is_last and not is_last_attempt(delivery.queue.declared, delivery.attempts):
+        return False  # this ack may wait, and a crash meanwhile would fail the task for good
     if row.value is not None and len(json.dumps(row.value)) > BATCHED_VALUE_CHARS_MAX:
         return False
     # A receiver of the project may expect the result to be saved.

@@ -1,6 +1,6 @@
 """The worker process that runs tasks from several queues until it is signalled to stop."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -15,29 +15,29 @@ from coordination.workers.neighbours import announce_until
 from coordination.workers.types import ProcessKind
 
 
-def run_worker(backend: QueueBackend, names: Sequence[str], options: ConsumerOptions) -> None:
-    """Run tasks from these queues, each with `options`, until SIGTERM or SIGINT.
+def run_worker(backend: QueueBackend, queues: Mapping[str, ConsumerOptions]) -> None:
+    """Run tasks from these queues, each with its options, until SIGTERM or SIGINT.
 
     Running tasks finish first. An error that stops one queue stops all of them and is re-raised.
     """
     maintainer = ResultMaintainer(backend.database)
-    handler = TaskHandler(maintainer, backend.accepted_nodes(), atomic=options.atomic)
     with ExitStack() as stack:
-        consumers = [
-            stack.enter_context(prepared_consumer(backend.queue(name), handler, options))
-            for name in names
-        ]
+        consumers = []
+        for name, options in queues.items():
+            handler = TaskHandler(maintainer, backend.accepted_nodes(), atomic=options.atomic)
+            consumer = prepared_consumer(backend.queue(name), handler, options)
+            consumers.append(stack.enter_context(consumer))
         stop = stack.enter_context(stop_on_signal())
         maintainer.shutdown = stop
         stack.enter_context(maintainer.running())
-        pool = stack.enter_context(ThreadPoolExecutor(len(names)))
+        pool = stack.enter_context(ThreadPoolExecutor(len(queues)))
         running = [pool.submit(run, stop) for run in consumers]
         for future in running:
             # Stop every queue: a worker that served only some of them would still look healthy.
             future.add_done_callback(lambda _: stop.set())
         announce_until(stop, [backend.store])
-        task_queues = [f"{backend.alias} {name}" for name in names]
-        slots = options.workers * len(names)
+        task_queues = [f"{backend.alias} {name}" for name in queues]
+        slots = sum(options.workers for options in queues.values())
         send_heartbeats_until(stop, ProcessKind.PERFORM, task_queues=task_queues, slots=slots)
     for future in running:
         future.result()

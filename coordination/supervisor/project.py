@@ -47,7 +47,9 @@ def task_queues() -> dict[str, Collection[str]]:
 
 def atomic_databases() -> set[str]:
     """Return the aliases that the `atomic` options of declared consumers and task backends name."""
-    options = [entry.get("OPTIONS", {}).get("ATOMIC") for entry in task_entries().values()]
+    scopes = [entry.get("OPTIONS", {}) for entry in task_entries().values()]
+    scopes += [queue for backend in scopes for queue in backend.get("QUEUES", {}).values()]
+    options = [scope.get("ATOMIC") for scope in scopes]
     options += [consumer.options.atomic for consumer in declared_consumers(strict=False).values()]
     return {DEFAULT_DB_ALIAS if atomic is True else str(atomic) for atomic in options if atomic}
 

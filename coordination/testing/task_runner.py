@@ -52,9 +52,6 @@ class TaskRunner:
         self._max_runs = max_runs
         self._started: dict[str, str] = {}
         """The database of each started task's result, by its id."""
-        self._handlers = {
-            backend.alias: _SandboxHandler(backend, self._started) for backend in backends
-        }
         self._queues: dict[tuple[str, str], Queue] = {}
         self._publications_read = 0
         self._enqueued_by_tasks = 0
@@ -130,10 +127,11 @@ class TaskRunner:
 
     def _handler_of(self, delivery: Delivery) -> _SandboxHandler:
         """Prefer the task's own backend, since several may share its queue."""
-        if is_call(delivery.body) and delivery.body["backend"] in self._handlers:
-            return self._handlers[delivery.body["backend"]]
-        serving = self._backends_of(delivery.queue.store.alias, delivery.queue.name)
-        return self._handlers[serving[0].alias]
+        queue = delivery.queue
+        alias = delivery.body["backend"] if is_call(delivery.body) else None
+        own = [backend for backend in self._backends if backend.alias == alias]
+        backend, *_ = own or self._backends_of(queue.store.alias, queue.name)
+        return _SandboxHandler(backend, queue.name.removeprefix(PREFIX), self._started)
 
     def _exceeded_limit(self, id_: str, task: str) -> str | None:
         if self._runs[id_] >= self._max_runs:
@@ -153,10 +151,10 @@ class TaskRunner:
 class _SandboxHandler(TaskHandler):
     """The worker's handler, for a thread that may be inside the transaction of a `TestCase`."""
 
-    def __init__(self, backend: QueueBackend, started: dict[str, str]) -> None:
+    def __init__(self, backend: QueueBackend, queue_name: str, started: dict[str, str]) -> None:
         maintainer = ResultMaintainer(backend.database)
         maintainer.shutdown.set()  # a test must not wait for the end of an outage
-        atomic = worker_options(backend).atomic
+        atomic = worker_options(backend, queue_name).atomic
         super().__init__(maintainer, backend.accepted_nodes(), atomic=atomic)
         self._database = backend.database
         self._started = started

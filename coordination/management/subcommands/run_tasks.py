@@ -25,7 +25,10 @@ def add_arguments(parser: ArgumentParser) -> None:
         "--backend", default="default", help="Alias of the backend in TASKS (default: 'default')."
     )
     add_consumer_arguments(parser, "tasks to run at once for each queue")
-    parser.epilog = "The backend's OPTIONS can set ATOMIC, TIMEOUT and POOL too."
+    parser.epilog = (
+        "The backend's OPTIONS can set ATOMIC, TIMEOUT and POOL too, also for one queue. A flag "
+        "overrides both, but not a task's own timeout."
+    )
 
 
 def handle(options: Mapping[str, Any]) -> None:
@@ -43,13 +46,14 @@ def handle(options: Mapping[str, Any]) -> None:
     from coordination.django_tasks.backend_options import worker_options
     from coordination.django_tasks.worker import run_worker
 
-    chosen = with_given_options(worker_options(backend), options)
-    sys.stdout.write(
-        f"running tasks from {', '.join(names)} on {backend.store!r}, "
-        f"{chosen.describe()} per queue\n"
-    )
+    queues = {name: with_given_options(worker_options(backend, name), options) for name in names}
+    for chosen in dict.fromkeys(queues.values()):
+        alike = ", ".join(name for name in names if queues[name] == chosen)
+        sys.stdout.write(
+            f"running tasks from {alike} on {backend.store!r}, {chosen.describe()} per queue\n"
+        )
     sys.stdout.flush()
-    run_worker(backend, names, chosen)
+    run_worker(backend, queues)
 
 
 def _load_backend(alias: str) -> "QueueBackend":

@@ -63,12 +63,22 @@ def for_nack(
             delay_ms=delay_ms,
             base_ms=declared.backoff_ms,
             cap_ms=declared.backoff_max_ms,
-            # The receipt seeds the jitter, so that a task's worker knows the delay in advance.
-            uniform=Random(str(receipt)).random(),  # noqa: S311 - nothing is secured by it
+            uniform=jitter_of(receipt),
         )
         for receipt in receipts
     ]
     return _with_encrypted_errors(declared, failures, error)
+
+
+def for_retry(declared: Declaration, receipt: str, *, delay_ms: int, error: object) -> Settlement:
+    """Return the instruction to retry a message, whatever the queue's `max_attempts`."""
+    (nack,) = for_nack(declared, [receipt], delay=delay_ms / 1000, error=error)
+    return nack._replace(action=SettleAction.RETRY)
+
+
+def jitter_of(receipt: str) -> float:
+    """Return a number in [0, 1) that spreads out retries, and is the same in every process."""
+    return Random(str(receipt)).random()  # noqa: S311 - nothing is secured by it
 
 
 def for_reject(

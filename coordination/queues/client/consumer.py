@@ -15,6 +15,7 @@ import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from itertools import takewhile
 from typing import Any
 
@@ -123,6 +124,8 @@ class QueueConsumer:
         self._workers = Workers(handler, options, server, self._buffer, self._settler)
         self._companion: Companion | None = None
         """The handler's part of the latest `reserve` call."""
+        self._idle_workers = 0
+        """How many workers were idle when the latest `reserve` call began."""
         self._is_starting = True
         self._failing_since = math.inf
         self._prefetch = 0
@@ -155,7 +158,9 @@ class QueueConsumer:
 
     def prepare_reserve(self) -> QueueStore:
         """Return the store for the next `reserve` call, with the handler's part of that call."""
-        self._companion = self._handler.before_reserve(self._queue.store, self._declared)
+        self._companion = self._handler.before_reserve(
+            self._queue.store, self._declared, idle_workers=self._idle_workers
+        )
         return with_companion(self._queue.store, self._companion)
 
     def _reserve_loop(self) -> None:
@@ -245,12 +250,15 @@ class QueueConsumer:
         if self._stop.is_set():
             return []
         self._adapt_prefetch()
+        self._idle_workers = idle_workers
         count = prefetch_rules.batch_size(idle_threads=idle_workers, prefetch=self._prefetch)
         return self._fetch(count)
 
     def _fetch(self, count: int) -> list[Delivery]:
         queue = self._queue
         declared = self._declared
+        if self._handler.limits_attempts:
+            declared = replace(declared, returns_expired=True)
         deliveries: list[Delivery] = []
         try:
             batch = _GatedReservation(
@@ -307,7 +315,9 @@ class QueueConsumer:
                 # The release waited out an outage, so another consumer may have the rest by now.
                 self._settler.release([*assigned, *prefetched])
                 return
-        self._handler.before_dispatch([*assigned, *prefetched], self._companion)
+        self._handler.before_dispatch(
+            [*assigned, *prefetched], self._companion, idle_workers=idle_workers
+        )
         deadline = min(clock.monotonic() + HOLD_S, attempts[0].delivery.trusted_until)
         self._buffer.fill(assigned, prefetched, deadline=deadline)
 

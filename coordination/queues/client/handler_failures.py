@@ -32,8 +32,9 @@ def capture_failure(
         progress = progress_of(delivery)
         is_acked = progress.state is AttemptState.SETTLED and not progress.has_failed
         is_dead = not is_acked and _is_dead_letter(delivery, is_rejected=is_rejected)
-        is_final = is_dead or (is_acked and is_raised)
-        site = _site(delivery, "handler", dead_letter=is_dead)
+        is_dropped = _own_action(delivery) is SettleAction.ACK
+        is_final = is_dead or is_dropped or (is_acked and is_raised)
+        site = _site(delivery, progress.label or "handler", dead_letter=is_dead)
         progress.has_failed = True
         if is_final and not progress.has_logged_error:
             progress.has_logged_error = True
@@ -67,7 +68,14 @@ def log_dead_receipts(
         _log_dead_letters(f"{queue.name} handler", receipts, error)
 
 
+def _own_action(delivery: Delivery) -> SettleAction | None:
+    settlement = progress_of(delivery).after_failure
+    return None if settlement is None else settlement.action
+
+
 def _is_dead_letter(delivery: Delivery, *, is_rejected: bool) -> bool:
+    if (action := _own_action(delivery)) is not None:
+        return action is SettleAction.DEAD
     declared = delivery.queue.declared
     if is_rejected:
         return declared.dead_letter is not None

@@ -27,6 +27,8 @@ class Handler:
 
     atomic: str | None = None
     """The database on which `__call__` uses `exactly_once.run_once`."""
+    limits_attempts = False
+    """Whether `__call__`, and not the store, dead-letters a message whose last lease expired."""
 
     def __call__(self, attempt: HandlerAttempt) -> None:
         """Process a message. Returning acks it and raising nacks it, unless it is settled.
@@ -34,11 +36,20 @@ class Handler:
         Call `attempt.restart_timeout()` where the project's code starts.
         """
 
-    def before_reserve(self, store: QueueStore, declared: Declaration) -> Companion | None:
-        """Return a call that must commit together with the next reserve, if any."""
+    def before_reserve(
+        self, store: QueueStore, declared: Declaration, *, idle_workers: int | None = None
+    ) -> Companion | None:
+        """Return a call that must commit together with the next reserve, if any.
+
+        The messages after the first `idle_workers` may have to wait for a worker.
+        """
 
     def before_dispatch(
-        self, attempts: Sequence[HandlerAttempt], companion: Companion | None = None
+        self,
+        attempts: Sequence[HandlerAttempt],
+        companion: Companion | None = None,
+        *,
+        idle_workers: int | None = None,
     ) -> None:
         """Prepare a batch, which was reserved with `companion`, to run. This must not raise."""
 

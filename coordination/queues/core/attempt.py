@@ -19,6 +19,10 @@ class AttemptProgress:
     """Whether the handler has raised, nacked or rejected."""
     has_logged_error = False
     """Whether the attempt's final failure is in the log."""
+    after_failure: Settlement | None = None
+    """What replaces the nack of a failed attempt, if the handler has rules of its own."""
+    label = ""
+    """The name of the task that runs, for the log."""
     _is_atomic = False
     _requested: Settlement | None = None
     _is_timed_out = False

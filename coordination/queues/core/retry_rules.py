@@ -61,7 +61,14 @@ def after_lease_expiry(declared: Declaration, attempts: int) -> SettleAction:
     The message may have crashed its consumer. A store therefore marks a retried message as
     `suspect` and delivers it alone, so that another crash does not affect other messages.
     """
-    return SettleAction.DEAD if is_last_attempt(declared, attempts) else SettleAction.RETRY
+    return SettleAction.DEAD if 0 < expiry_limit(declared) <= attempts else SettleAction.RETRY
+
+
+def expiry_limit(declared: Declaration) -> int:
+    """Return the attempts after which a store dead-letters an expired lease, or 0 for never."""
+    if declared.dead_letter is None or declared.returns_expired:
+        return 0
+    return declared.max_attempts
 
 
 def is_last_attempt(declared: Declaration, attempts: int) -> bool:

@@ -96,6 +96,8 @@ class Declaration:
     """The longest retry delay."""
     saved: SavedOptions = field(default_factory=SavedOptions, compare=False, repr=False)
     """Internal: the store's record, from which these options were derived."""
+    returns_expired: bool = field(default=False, compare=False, repr=False)
+    """Internal: whether `reserve` returns a message whose last lease expired, as a suspect."""
 
 
 class OutgoingMessage(NamedTuple):

@@ -111,7 +111,7 @@ def check(write, event, using, *, is_superseded=False):
         else:
             assert after == before, (state, event)
         assert (after["finished_at"] is None) == (after["status"] in ("READY", "RUNNING"))
-        times = [column for column in after if column.endswith(("_at", "_until", "call"))]
+        times = [name for name in after if name.endswith(("_at", "_until", "call", "attempts"))]
         written.append(after | {column: bool(after[column]) for column in times})
     return written
 

@@ -9,6 +9,7 @@ from django.db import transaction
 from coordination.django_tasks import results
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import serialize_call
+from coordination.django_tasks.results import WorkerVanished
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.task_handler import TaskHandler
 from coordination.exceptions import OutcomeUnknown
@@ -26,10 +27,10 @@ from coordination.testing.child_processes import die, start
 from tests.support.connections.pool_statements import interrupt_once, statements
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
-from tests.support.django_tasks.task_queues import backend, database, name
+from tests.support.django_tasks.task_queues import backend, database, name, summary
 from tests.support.queues.consumption import balanced
 from tests.support.queues.stores import postgresql_queues
-from tests.support.waiting import until
+from tests.support.waiting import pass_time, until
 
 __all__ = ["backend", "database", "name", "postgresql_queues", "statements"]
 
@@ -73,9 +74,9 @@ class SteppedWorker:
             q, self.handler, MessageLeaseRenewer(q), None, threading.Event()
         )
 
-    def reserve(self, count=1, *, dispatches=True):
+    def reserve(self, count=1, *, dispatches=True, idle_workers=None):
         q = self._q
-        companion = self.handler.before_reserve(q.store, q.declared)
+        companion = self.handler.before_reserve(q.store, q.declared, idle_workers=idle_workers)
         store = with_companion(q.store, companion)
         batch = Reservation(store, q.declared, op=op_ids.new(), count=count, wait_s=20).run()
         attempts = [
@@ -224,3 +225,21 @@ def test_heartbeats_and_pruning_use_no_connection_of_django(q, add, django_asser
     with django_assert_num_queries(0):
         maintainer.step()
     assert TaskRow.objects.get().pk == running.delivery.id
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_heartbeat", [False, True])
+def test_crash_leaves_no_error_on_a_task_that_was_only_prefetched(q, add, has_heartbeat):
+    q.redeclare(visibility=0.2)
+    assigned, prefetched = add.enqueue(), add.enqueue()
+    worker = SteppedWorker(q)
+    worker.reserve(2, idle_workers=1)
+    if has_heartbeat:  # no message waits in a worker for that long
+        worker.handler._maintainer.step()
+    pass_time(0.2)
+    q.redeclare(visibility=30)
+    drain(q)
+
+    blamed = ["SUCCESSFUL", 2, WorkerVanished]
+    assert summary(assigned) == blamed
+    assert summary(prefetched) == (blamed if has_heartbeat else ["SUCCESSFUL", 1])

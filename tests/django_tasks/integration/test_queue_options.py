@@ -2,8 +2,13 @@
 
 import pytest
 
+from coordination.django_tasks.backend_options import worker_options
 from coordination.django_tasks.framework import task_backends
+from coordination.django_tasks.policy import policy_of
+from coordination.queues.client.consumer_options import ConsumerOptions, Pool
+from coordination.supervisor.project import atomic_databases
 from tests.support.databases import ALIASES
+from tests.support.django_tasks import policy_tasks, task_bodies
 
 
 def entry(**options):
@@ -29,6 +34,31 @@ def test_options_apply_to_all_queues_or_to_one(settings):
     assert options_of("bills") == (5, 1_000)
 
 
+def test_queue_overrides_the_options_of_the_worker(settings):
+    by_queue = {"bills": {"TIMEOUT": None, "POOL": "processes", "ATOMIC": True}}
+    settings.TASKS = {"default": entry(TIMEOUT=9, QUEUES=by_queue)}
+    backend = task_backends["default"]
+
+    assert backend.check() == []
+    assert worker_options(backend, "letters") == ConsumerOptions(timeout=9)
+    assert worker_options(backend, "bills") == ConsumerOptions(
+        atomic="default", pool=Pool.PROCESSES
+    )
+    assert "default" in atomic_databases()
+
+
+@pytest.mark.django_db(transaction=True, databases=ALIASES)
+def test_policy_takes_what_the_task_omits_from_its_queue(settings):
+    by_queue = {"default": {"TIMEOUT": 7, "MAX_ATTEMPTS": 3}}
+    settings.TASKS = {"default": entry(QUEUES=by_queue) | {"QUEUES": []}}
+
+    plain = policy_of(task_bodies.add)
+    assert (plain.max_attempts, plain.backoff_ms, plain.timeout_ms) == (3, 1_000, 7_000)
+    own = policy_of(policy_tasks.patient)
+    assert (own.max_attempts, own.backoff_ms, own.timeout_ms) == (4, 10, 7_000)
+    assert policy_of(policy_tasks.overrunning).timeout_ms == 200
+
+
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -37,6 +67,9 @@ def test_options_apply_to_all_queues_or_to_one(settings):
         ({"QUEUES": {"bils": {}}}, "'bils'"),
         ({"QUEUES": {"bills": {"BACKOF": 1}}}, "BACKOFF"),
         ({"BACKOFF_MAX": 1, "QUEUES": {"bills": {"BACKOFF": 2}}}, "tasks.bills"),
+        ({"QUEUES": {"bills": {"TIMEOUT": -1}}}, "['bills']: timeout"),
+        ({"QUEUES": {"bills": {"POOL": "fork"}}}, "'fork'"),
+        ({"QUEUES": {"bills": {"ATOMIC": "nowhere"}}}, "'nowhere'"),
         ({"MAX_ATTEMPTS": 2}, "TASKS['other']"),
     ],
 )

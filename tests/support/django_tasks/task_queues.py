@@ -84,7 +84,7 @@ def worker(name, tmp_path):
         chosen = ConsumerOptions().changed(options)
         connections.close_all()
         started.append(
-            agents.start(tmp_path / "log", lambda _: run_worker(backend, [name], chosen))
+            agents.start(tmp_path / "log", lambda _: run_worker(backend, {name: chosen}))
         )
         return started[-1]
 

@@ -18,6 +18,7 @@ from coordination.django_tasks.framework import task_backends
 from coordination.testing import ConcordTestMixin
 from coordination.testing.queue_sandbox import sandbox
 from tests.support.databases import ALIASES
+from tests.support.django_tasks import policy_tasks
 from tests.support.django_tasks.task_queues import summary
 from tests.support.queues.stores import (
     postgresql_queues,
@@ -117,6 +118,29 @@ def test_each_task_runs_to_its_end(concord):
     assert created() == 1
     assert task_backends["default"].queue("default").stats().dead == 2
     assert concord.run_tasks() == []
+
+
+@on(EVERY_STORE)
+def test_tasks_follow_their_own_options(concord):
+    enqueued = [policy_tasks.patient.enqueue(), policy_tasks.choosy.enqueue()]
+
+    concord.run_tasks()
+
+    assert [summary(result) for result in enqueued] == [
+        ["FAILED", 4, *[ConnectionError] * 4],
+        ["FAILED", 2, ConnectionError, KeyError],
+    ]
+
+
+@on([TEST_CASE])
+def test_one_queue_can_be_atomic(concord, settings):
+    settings.TASKS = {"default": backend(QUEUES={"bills": {"ATOMIC": True}})}
+    result = enqueue("bill", lambda: create() or fail(), queue_name="bills")
+
+    concord.run_tasks()
+
+    assert summary(result) == ["SUCCESSFUL", 2, KeyError]
+    assert created() == 0
 
 
 @on(WITH_DELAYS)

@@ -98,6 +98,8 @@ def _settlement(
         case AttemptAction.ACK:
             return Settlement(receipt, SettleAction.ACK)
         case AttemptAction.NACK:
+            if attempt.progress.after_failure is not None:
+                return attempt.progress.after_failure
             declared = attempt.delivery.queue.declared
             if error is not None and is_rejection(error):
                 return acknowledgements.for_reject(declared, [receipt], error=error)[0]

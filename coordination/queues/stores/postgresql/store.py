@@ -36,6 +36,7 @@ from coordination.kernel.capacity_holds import ActiveHold
 from coordination.kernel.settings.values import StoreSettings
 from coordination.queues.core import declarations
 from coordination.queues.core.message_counts import QueueCounts
+from coordination.queues.core.retry_rules import expiry_limit
 from coordination.queues.core.types import (
     RESULT_TTL_MS,
     Declaration,
@@ -207,7 +208,7 @@ class PostgreSQLQueues(SqlQueues):
             "result_ttl_ms": result_ttl_ms,
             "count": count,
             "visibility_us": queue.visibility_ms * 1000,
-            "max_attempts": 0 if queue.dead_letter is None else queue.max_attempts,
+            "max_attempts": expiry_limit(queue),
             "dead_letter": queue.dead_letter or "",
             "channel": self._listener.channel,
             "waiter_ttl_us": waiter_ttl_ms * 1000,

@@ -28,6 +28,7 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core.retry_rules import expiry_limit
 from coordination.queues.core.types import (
     BulkStepResult,
     Capability,
@@ -440,14 +441,13 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
         op: str,
         deadline_ms: int,
     ) -> list[AttemptStart]:
-        max_attempts = 0 if queue.dead_letter is None else queue.max_attempts
         delivered = [DeliveredCopy(each.id, messages.copy_id_of(each.message)) for each in unacked]
         try:
             return self._state.start_attempts(
                 queue.name,
                 delivered,
                 op=op,
-                max_attempts=max_attempts,
+                max_attempts=expiry_limit(queue),
                 lease_ms=queue.visibility_ms,
                 prefetch=inbox.prefetch_limit,
                 deadline_ms=deadline_ms,

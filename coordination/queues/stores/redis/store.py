@@ -17,6 +17,7 @@ from coordination.connections.redis.store import Command, RedisStore
 from coordination.exceptions import CoordinationError, NotSupportedByStore, OutcomeUnknown
 from coordination.queues.core import declarations, op_id_digests
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.queues.core.retry_rules import expiry_limit
 from coordination.queues.core.types import (
     ALL_CAPABILITIES,
     BATCH_MAX,
@@ -119,7 +120,7 @@ class RedisQueues(DeclaringStore):
             return self._run(
                 *("reserve", queue, op, result_ttl_ms, count, queue.visibility_ms * 1000),
                 *(
-                    queue.max_attempts if has_dead_letters else 0,
+                    expiry_limit(queue),
                     f"{self._notifier(queue).channel} {op}",
                 ),
                 waiter_ttl_ms * 1000,

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Mapping, Sequence
 
 from coordination.queues.core import declarations
+from coordination.queues.core.retry_rules import expiry_limit
 from coordination.queues.core.types import (
     RESULT_TTL_MS,
     Declaration,
@@ -251,7 +252,7 @@ def reserve(
         )
     dead_id = dead_letter_id(tx.db, queue, node=tx.node)
     dead_letters = None if dead_id is None else tx.for_queue(dead_id, str(queue.dead_letter))
-    tx.apply_timeouts(max_attempts=queue.max_attempts, dead_letters=dead_letters)
+    tx.apply_timeouts(max_attempts=expiry_limit(queue), dead_letters=dead_letters)
     ((_, paused),) = tx.db.execute(READ_PAUSED, (tx.id,))
     rows: list[Row] = []
     if not paused:

@@ -269,10 +269,8 @@ class QueueTransaction:
             "queue_id = ? AND stage = ? AND sort <= ? ORDER BY sort LIMIT ?",
             *(self.id, MessageStage.IN_FLIGHT, self.now_us, CLEANUP_BATCH_SIZE),
         )
-        exhausted = [each for each in lapsed if dead_letters and each["attempts"] >= max_attempts]
-        retried = [
-            each for each in lapsed if not (dead_letters and each["attempts"] >= max_attempts)
-        ]
+        exhausted = [each for each in lapsed if 0 < max_attempts <= each["attempts"]]
+        retried = [each for each in lapsed if not 0 < max_attempts <= each["attempts"]]
         for row in retried:
             # The message may have crashed its consumer, so it is delivered first and alone.
             self.update(row, stage=MessageStage.READY, sort=-1, taken_by="", suspect=True)

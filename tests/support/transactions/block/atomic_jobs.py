@@ -68,7 +68,7 @@ class TaskJob:
         self.result = pay_task.using(queue_name=self.name).enqueue(aliases, failures)
 
     def run_worker(self):
-        run_worker(self.backend, [self.name], worker_options(self.backend))
+        run_worker(self.backend, {self.name: worker_options(self.backend)})
 
     def has_succeeded(self):
         self.result.refresh()

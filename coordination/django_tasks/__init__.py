@@ -9,9 +9,10 @@ from coordination.kernel.exports import lazy_exports
 
 if TYPE_CHECKING:
     from coordination.django_tasks.backend import QueueBackend
-    from coordination.django_tasks.control import cancel, retry
+    from coordination.django_tasks.control import cancel, get_progress, retry, stop
     from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
     from coordination.django_tasks.options import task_options
+    from coordination.django_tasks.reporting import report_progress
     from coordination.django_tasks.schedule.declarations import periodic
     from coordination.django_tasks.schedule.operations import pause_schedule, resume_schedule
 
@@ -21,10 +22,13 @@ __all__ = [
     "TaskDeadLettered",
     "TaskDiscarded",
     "cancel",
+    "get_progress",
     "pause_schedule",
     "periodic",
+    "report_progress",
     "resume_schedule",
     "retry",
+    "stop",
     "task_options",
 ]
 
@@ -34,10 +38,13 @@ _MODULES = {
     "TaskDeadLettered": "errors",
     "TaskDiscarded": "errors",
     "cancel": "control",
+    "get_progress": "control",
     "pause_schedule": "schedule.operations",
     "periodic": "schedule.declarations",
+    "report_progress": "reporting",
     "resume_schedule": "schedule.operations",
     "retry": "control",
+    "stop": "control",
     "task_options": "options",
 }
 if not TYPE_CHECKING:  # a type checker would accept any name

@@ -1,7 +1,7 @@
-"""Cancels and retries tasks.
+"""Cancels, stops and retries tasks, and reads their progress.
 
 The task's row decides, because a worker must update it before it starts the task. A message that
-either call has made obsolete is harmless: a worker drops it, or the sweeper deletes it.
+a call has made obsolete is harmless: a worker drops it, or the sweeper deletes it.
 """
 
 import logging
@@ -13,16 +13,22 @@ from django.db import Error as DjangoError
 from django.db import connections, transaction
 
 from coordination.connections.django_db import transaction_events
-from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.connections.django_db.deadlines import (
+    statement_deadline,
+    translate_connection_errors,
+)
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.django_tasks import result_changes
+from coordination.django_tasks import progress, result_changes
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.core.free_runs import FREE_RUNS
 from coordination.django_tasks.core.transitions import TaskEvent
+from coordination.django_tasks.errors import TaskCancelled
+from coordination.django_tasks.progress import TaskProgress
 from coordination.django_tasks.reconciliation.redrives import waiting_messages
 from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.watcher import unwatched
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.failpoints import hit
 from coordination.kernel.reprs import short_repr
@@ -38,6 +44,7 @@ logger = logging.getLogger(__name__)
 
 DELETE_S: Final = 1.0
 """How long a call goes on deleting obsolete messages, before it leaves the rest to the sweeper."""
+STOP_REQUEST_CHARS_MAX: Final = 1_000
 
 
 def cancel(result_id: str) -> bool:
@@ -55,6 +62,42 @@ def cancel(result_id: str) -> bool:
         cancel_many(ids, using=using, metadata=metadata)
         for using in task_backends(strict=True).databases
     )
+
+
+def stop(result_id: str) -> bool:
+    """Stop a task, and return whether it was waiting or running.
+
+    A waiting task is cancelled. In a running one, `report_progress()` raises `TaskCancelled` within
+    three seconds; in a child process any line may, and an async task is cancelled. The task is not
+    retried. It ends like a cancelled one, unless it returns anyway. The call joins an open
+    transaction on the database of the results.
+
+    Raises InvalidArgument, StoreUnavailable or OutcomeUnknown.
+    """
+    ids = [_checked(result_id)]
+    metadata = audit_metadata("", "stop() was called")
+    return any(
+        stop_many(ids, using=using, metadata=metadata)
+        for using in task_backends(strict=True).databases
+    )
+
+
+def get_progress(result_id: str) -> TaskProgress | None:
+    """Return the `done`, `total` and `note` that the task's latest attempt has last reported.
+
+    Return None if it has reported nothing, or if the task is unknown.
+
+    Raises InvalidArgument or StoreUnavailable.
+    """
+    id_ = _checked(result_id)
+    if (attempt := unwatched.get(id_)) is not None and attempt.report is not None:
+        return progress.of_report(attempt.report)
+    for using in task_backends(strict=True).databases:
+        with translate_connection_errors(using), statement_deadline(using):
+            row = TaskRow.objects.using(using).filter(pk=id_).only("progress").first()
+        if row is not None:
+            return progress.of_row(row)
+    return None
 
 
 def retry(result_id: str) -> bool:
@@ -83,6 +126,20 @@ def cancel_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) 
         result_changes.end(rows, TaskEvent.CANCEL, why, using=using)
         _delete_messages_on_commit(rows, is_retry=False, metadata=metadata, using=using)
     return [row.pk for row in rows]
+
+
+def stop_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -> list[str]:
+    """Stop tasks in one transaction on `using`, and return the ids of the waiting and running."""
+    why = storable(f"Stopped by {metadata['actor']}: {metadata['reason']}")[:STOP_REQUEST_CHARS_MAX]
+    with translate_connection_errors(using), read_committed(using):
+        # This locks the waiting tasks too, so that none starts before it is cancelled.
+        running = result_changes.request_stop(ids, why, using=using)
+        others = sorted(set(ids).difference(running))
+        cancelled = cancel_many(others, using=using, metadata=metadata)
+    for id_ in running:
+        if (attempt := unwatched.get(id_)) is not None:
+            attempt.interruption.request(TaskCancelled(why))
+    return running + cancelled
 
 
 def retry_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -> list[str]:

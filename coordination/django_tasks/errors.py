@@ -1,11 +1,12 @@
 """The entries of `TaskResult.errors` for tasks that ended without an exception of their own.
 
-They are never raised. Result rows store their dotted paths, so they must not be moved or renamed.
+Only `TaskCancelled` is ever raised. Result rows store their dotted paths, so they must not be moved
+or renamed.
 """
 
 
 class TaskCancelled(Exception):
-    """`cancel()` or an operator has cancelled the task."""
+    """`cancel()`, `stop()` or an operator has ended the task. A stop raises this inside it."""
 
 
 class TaskDiscarded(Exception):

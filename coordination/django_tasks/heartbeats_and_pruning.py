@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
@@ -12,6 +12,7 @@ from coordination import runtime
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import batched_results, results
 from coordination.django_tasks.outages import outlast_outage
+from coordination.django_tasks.watcher import TaskWatcher
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.shutdown import background_thread
 
@@ -27,6 +28,7 @@ class ResultMaintainer:
         self.using = using
         self.shutdown = threading.Event()
         """Once this is set, the worker no longer waits for the end of an outage."""
+        self.watcher = TaskWatcher(using)
         self._mutex = runtime.mutex()
         self._running: dict[str, str] = {}
         self._stopped = threading.Event()
@@ -34,9 +36,12 @@ class ResultMaintainer:
     def __reduce__(self) -> tuple[object, ...]:
         return ResultMaintainer, (self.using,)  # the parent sends the heartbeats for a pool's child
 
-    def running(self) -> AbstractContextManager[None]:
-        """Send heartbeats and delete expired results in a thread, during the `with` block."""
-        return background_thread(self._run, name="concord-task-results", stop=self._stopped)
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Send heartbeats, delete expired results and run the watcher, during the `with` block."""
+        thread = background_thread(self._run, name="concord-task-results", stop=self._stopped)
+        with thread, self.watcher.running():
+            yield
 
     def add(self, receipts: Mapping[str, str]) -> None:
         """Start sending heartbeats for tasks. `receipts` maps each receipt to its task's id."""
@@ -44,7 +49,9 @@ class ResultMaintainer:
             self._running |= receipts
 
     def remove(self, receipts: Iterable[str]) -> None:
-        """Stop sending heartbeats for these attempts."""
+        """Stop sending heartbeats for these attempts, and stop watching them."""
+        receipts = list(receipts)
+        self.watcher.remove(receipts)
         with self._mutex:
             for each in receipts:
                 self._running.pop(each, None)

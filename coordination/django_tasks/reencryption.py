@@ -63,6 +63,10 @@ def _visit(row: TaskRow, batch: ScannedBatch, *, using: str, rewrite: bool) -> N
     unchanged = TaskRow.objects.using(using).filter(
         pk=row.pk, status=row.status, last_attempted_at=row.last_attempted_at
     )
+    if row.progress is None:
+        del new["progress"]  # the task may report its first meanwhile
+    else:
+        unchanged = unchanged.filter(progress=row.progress)
     if rewrite and old_keys and retry_read_committed(lambda: unchanged.update(**new), using=using):
         batch.rewritten += len(old_keys)
         batch.by_key[current] += len(old_keys)

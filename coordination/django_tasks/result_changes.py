@@ -1,4 +1,4 @@
-"""Ends or reopens the results of tasks that no worker is running."""
+"""Ends or reopens the results of tasks that no worker is running, and stops the others."""
 
 import json
 from collections import defaultdict
@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import results, row_states
-from coordination.django_tasks.core.transitions import TaskEvent, allows
+from coordination.django_tasks.core.transitions import TaskEvent, TaskState, allows
 from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
 from coordination.django_tasks.row_encryption import converted, with_current_key
 from coordination.django_tasks.tables import TaskRow
@@ -47,10 +47,28 @@ def end(rows: Sequence[TaskRow], event: TaskEvent, why: str, *, using: str) -> N
     _update(rows, event, more, using)
 
 
+def request_stop(ids: Collection[str], why: str, *, using: str) -> list[str]:
+    """Lock the unfinished tasks, ask the running ones to stop, and return the ids of those."""
+    rows = _lock(ids, Q(status__in=row_states.OPEN_STATUSES), using)
+    running = [row.pk for row in rows if row_states.state_of(row) is TaskState.RUNNING]
+    TaskRow.objects.using(using).filter(pk__in=running, stop_request=None).update(stop_request=why)
+    return running
+
+
+def end_stopped(id_: str, receipt: str, why: str, *, has_run: bool, using: str) -> None:
+    """Cancel a task if `receipt` is its running attempt, which counts only if it `has_run`."""
+    is_running = row_states.allowing(TaskEvent.STOP, using=using) & Q(receipt=receipt)
+    with read_committed(using):
+        for row in _lock([id_], is_running, using):
+            results.add_error(row, TaskCancelled, why)
+            _update([row], TaskEvent.STOP, {} if has_run else results.without_attempt(row), using)
+
+
 def reopen(rows: Sequence[TaskRow], event: TaskEvent, *, using: str) -> None:
     """Let locked rows wait: after RETRY for a new message, and after REDRIVE for the same one."""
     if event is TaskEvent.RETRY:
-        _update(rows, event, {"retries": F("retries") + 1, "has_obsolete_message": True}, using)
+        new_message = {"retries": F("retries") + 1, "has_obsolete_message": True}
+        _update(rows, event, {**new_message, "stop_request": None, "progress": None}, using)
         return
     for row in rows:
         results.withdraw_discard(row)

@@ -251,7 +251,7 @@ def fail(
 
 def postpone(row: TaskRow, *, using: str, run: FreeRun | None = None) -> bool:
     """Undo the start of the row's attempt. Return whether the row was updated, as `fail` does."""
-    changes = _without_attempt(row)
+    changes = without_attempt(row)
     if run is not None:
         changes["call"] = {**row.call, FREE_RUNS: with_run(row.free_runs, run)}
     return _record(row, TaskEvent.POSTPONE, Q(receipt=row.receipt), changes, using)
@@ -375,14 +375,15 @@ def _close_previous(row: TaskRow, state: TaskState, receipt: str) -> None:
         if was_prefetched or was_released(
             earlier_receipt=row.receipt, receipt=receipt, was_last=row.is_last
         ):
-            _assign(row, _without_attempt(row))
+            _assign(row, without_attempt(row))
         else:
             now = timezone.now()
             row.attempts = _attempts_with(row, ended_at=now, next_at=now)
             _add_vanished_worker(row)
 
 
-def _without_attempt(row: TaskRow) -> dict[str, Any]:
+def without_attempt(row: TaskRow) -> dict[str, Any]:
+    """Return the columns that undo the start of the row's latest attempt."""
     if len(row.workers) > 1:
         return {"workers": row.workers[:-1]}
     return {"workers": [], "started_at": None, "last_attempted_at": None}

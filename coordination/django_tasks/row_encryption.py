@@ -1,4 +1,4 @@
-"""Encrypts the arguments, return value and tracebacks in a task's row, bound to the task's id.
+"""Encrypts the arguments, return value, tracebacks and note in a task's row, bound to its id.
 
 The task's name, its queue and the classes of its errors stay readable, for the dashboard's lists.
 """
@@ -11,7 +11,7 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import DecryptionFailed
 from coordination.security import encryption
 
-FIELDS: Final = ("call", "value", "errors")
+FIELDS: Final = ("call", "value", "errors", "progress")
 """The fields of `TaskRow` that hold encrypted values."""
 
 Converter = Callable[[Any, str], Any]
@@ -21,7 +21,7 @@ Converter = Callable[[Any, str], Any]
 def converted(row: TaskRow, field: str, convert: Converter) -> Any:
     """Return the content of `field`, with `convert` applied to each part that encryption covers.
 
-    Those parts are the task's arguments, its return value and its tracebacks.
+    Those parts are the task's arguments, its return value, its tracebacks and its progress note.
     """
     content, context = getattr(row, field), f"task:{row.pk}"
     if field == "call":
@@ -31,6 +31,8 @@ def converted(row: TaskRow, field: str, convert: Converter) -> Any:
         return [each | {"traceback": convert(each["traceback"], context)} for each in content]
     if field == "value" and content is not None:
         return convert(content, f"{context}:value")
+    if field == "progress" and content is not None:
+        return content | {"note": convert(content["note"], f"{context}:note")}
     return content
 
 

@@ -16,7 +16,14 @@ from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.database import is_postgresql
-from coordination.django_tasks import batched_results, remote_results, results, return_values
+from coordination.django_tasks import (
+    attempt_control,
+    batched_results,
+    remote_results,
+    results,
+    return_values,
+)
+from coordination.django_tasks.attempt_control import AttemptControl
 from coordination.django_tasks.attempt_recorder import AttemptRecorder, UnstorableResult
 from coordination.django_tasks.batched_results import Start, Success
 from coordination.django_tasks.core.attempt_rules import (
@@ -107,6 +114,7 @@ class TaskHandler(Handler):
     are saved by the one that acks it. With the queue in another store, each takes a statement.
     """
 
+    is_interruptible = True
     limits_attempts = True  # only the task's code has its limit
 
     def __init__(
@@ -148,6 +156,7 @@ class TaskHandler(Handler):
         self._maintainer.add(
             {delivery.receipt: original_of(delivery.id) for delivery in deliveries}
         )
+        self._maintainer.watcher.add(attempts)
         if not self._is_batched:
             return
         started = batched_results.started_by(companion) if companion else {}
@@ -207,6 +216,8 @@ class TaskHandler(Handler):
         attempt.progress.label = self.label(attempt.delivery)
         row = None
         with suppress(*DATABASE_ERRORS):
+            if self._control(attempt).end_if_stopped(error):
+                return
             row = self._recorder(attempt).running_row()
         self._fail(attempt, row, error)
 
@@ -233,7 +244,7 @@ class TaskHandler(Handler):
             else:
                 _postpone_unsaved(attempt, error)
             return
-        if row is not None:
+        if row is not None and self._control(attempt).begin(row):
             self._run_task(attempt, row)
 
     def call_task(self, attempt: HandlerAttempt, run: Callable[[], bool], *, what: str) -> bool:
@@ -242,6 +253,9 @@ class TaskHandler(Handler):
 
     def _recorder(self, attempt: HandlerAttempt) -> AttemptRecorder:
         return AttemptRecorder(attempt, self._maintainer)
+
+    def _control(self, attempt: HandlerAttempt) -> AttemptControl:
+        return AttemptControl(attempt, self._maintainer, atomic=self.atomic)
 
     def _shares_statements(self, store: QueueStore) -> bool:
         return self._is_batched and store.database == self._using
@@ -299,6 +313,8 @@ class TaskHandler(Handler):
         row = results.after_last_attempt(delivery.id, attempt=delivery.attempts, using=self._using)
         if row is None:
             return False
+        if row.stop_request is not None and row.finished_at is None:
+            return False  # it is cancelled instead of started
         lost = attempts_of(row.receipt)
         # The row may show the queue's limit. Ask the code only once: its import may crash.
         if delivery.attempts == lost + 1 and not _policy_for(delivery).is_last(lost):
@@ -357,11 +373,13 @@ class TaskHandler(Handler):
         except BaseException as error:
             if attempt.progress.is_timed_out:
                 raise
-            self._handle_error(attempt, row, error)
+            if not self._control(attempt).end_if_stopped(error):
+                self._handle_error(attempt, row, error)
             return
         if attempt.progress.is_timed_out:
             return
         if has_succeeded:
+            self._control(attempt).save_progress()
             self._succeed(attempt, row, result)
         else:
             self._undo_start(attempt, row)
@@ -404,10 +422,10 @@ class TaskHandler(Handler):
         task = result.task
 
         def run() -> Any:
-            attempt.restart_timeout()
+            attempt_control.start_timeout(attempt, task)
             attempt.make_current(task.func)
             task_started.send(sender=type(task.get_backend()), task_result=result)
-            call = partial(_call_task, task, result, attempt.delivery.headers.get(TENANTS_HEADER))
+            call = partial(_call_task, attempt, task, result)
             returned = call_eagerly(call, what=f"task {task.module_path}")
             return return_values.to_stored(returned, task)
 
@@ -484,6 +502,7 @@ class TaskHandler(Handler):
     def _undo_start(
         self, attempt: HandlerAttempt, row: TaskRow, free_run: FreeRun | None = None
     ) -> None:
+        self._control(attempt).discard_progress()
         if _is_started_by_batch(attempt):
             attempt.attachment.free_run = free_run  # `before_settle` writes the row
         else:
@@ -597,10 +616,9 @@ def _hand_back(attempt: HandlerAttempt, sender: str, pace: RetryPace) -> None:
     attempt.delivery.nack(delay=FOREIGN_TASK_DELAY_S * attempt.delivery.attempts, error=error)
 
 
-def _call_task(
-    task: Task[..., Any], result: TaskResult[..., Any], schemas: dict[str, str] | None
-) -> Any:
+def _call_task(attempt: HandlerAttempt, task: Task[..., Any], result: TaskResult[..., Any]) -> Any:
+    schemas = attempt.delivery.headers.get(TENANTS_HEADER)
     context = [TaskContext(task_result=result)] if task.takes_context else []
     active = tenants.resolve(schemas) if schemas else tenants.current()
     with tenants.activated(active), running_task(task.module_path):
-        return task.call(*context, *result.args, **result.kwargs)
+        return attempt_control.call_task(attempt, task, *context, *result.args, **result.kwargs)

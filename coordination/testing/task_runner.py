@@ -1,6 +1,6 @@
 """Run a test's waiting tasks in its own thread, with the worker's handler.
 
-The worker's batches, heartbeats and timeouts are left out. They need other threads and connections,
+The worker's batches and heartbeats are left out. They need other threads and connections,
 which cannot see the rows of a `TestCase`.
 """
 
@@ -31,6 +31,7 @@ from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.queues.stores.publishing import Publication
 from coordination.testing import commits, delays
+from coordination.testing.task_attempts import supervised
 
 BROKER_WAIT_S: Final = 0.2
 
@@ -115,7 +116,8 @@ class TaskRunner:
         self._runs[delivery.id] += 1
         attempt = HandlerAttempt(delivery)
         attempt.outage = self._outages.get(delivery.id)
-        settlement = _SandboxAttemptRunner(handler).run(attempt)
+        with supervised(attempt, timeout_s=handler.timeout_s):
+            settlement = _SandboxAttemptRunner(handler).run(attempt)
         self._outages[delivery.id] = attempt.outage
         if settlement is not None:
             runs = self._runs[delivery.id]
@@ -156,6 +158,7 @@ class _SandboxHandler(TaskHandler):
         maintainer.shutdown.set()  # a test must not wait for the end of an outage
         atomic = worker_options(backend, queue_name).atomic
         super().__init__(maintainer, backend.accepted_nodes(), atomic=atomic)
+        self.timeout_s = worker_options(backend, queue_name).timeout
         self._database = backend.database
         self._started = started
         self.interruption: BaseException | None = None

@@ -38,6 +38,8 @@ class TaskEvent(Enum):
     FAIL_FINALLY = auto()
     POSTPONE = auto()
     """The attempt does not count, so its start is undone."""
+    STOP = auto()
+    """The worker has ended the attempt, because the row has a request to stop."""
     CANCEL = auto()
     RETRY = auto()
     REDRIVE = auto()
@@ -97,11 +99,12 @@ TRANSITIONS: Final[Mapping[TaskEvent, TaskTransition]] = {
     TaskEvent.START: TaskTransition(_UNSUCCESSFUL - {TaskState.CANCELLED}, TaskState.RUNNING),
     # The first success counts, even if its worker was presumed dead.
     TaskEvent.SUCCEED: TaskTransition(_UNSUCCESSFUL, TaskState.SUCCESSFUL),
-    # These four also need the receipt of the row's latest attempt.
+    # These five also need the receipt of the row's latest attempt.
     TaskEvent.HEARTBEAT: TaskTransition(_IN_ATTEMPT, TaskState.RUNNING),
     TaskEvent.FAIL: TaskTransition(_IN_ATTEMPT, TaskState.RETRYING),
     TaskEvent.FAIL_FINALLY: TaskTransition(_IN_ATTEMPT, TaskState.FAILED),
     TaskEvent.POSTPONE: TaskTransition(_IN_ATTEMPT, TaskState.WAITING),
+    TaskEvent.STOP: TaskTransition(_IN_ATTEMPT, TaskState.CANCELLED),
     # An operator, or the project's code.
     TaskEvent.CANCEL: TaskTransition(QUEUED, TaskState.CANCELLED),
     TaskEvent.RETRY: TaskTransition(_GIVEN_UP | {TaskState.CANCELLED}, TaskState.WAITING),

@@ -4,8 +4,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from coordination.exceptions import HandlerTimeout
 from coordination.kernel.callables import layers
 from coordination.queues.client.delivery import Delivery, progress_of
+from coordination.queues.client.interruption import AttemptInterruption
 from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.resent_ids import original_of
@@ -26,14 +28,20 @@ class HandlerAttempt:
     ending = AttemptEnding.DONE
     """What an ack of this attempt means for health. It is copied back from a child process."""
     run_s = 0.0
+    timeout_s: float | None = None
+    """How long the handler may run."""
+    report: Any = None
+    """The handler's latest report of its progress. It reaches the parent while a child runs."""
     is_error_examined = False
     """Whether it is decided if the handler's exception uses the attempt."""
     _stoppers: tuple[Callable[[], object], ...] = ()
     _restart_timer: Callable[[float], object] | None = None
+    _share_report: Callable[[Any], object] | None = None
 
     def __init__(self, delivery: Delivery) -> None:
         self.delivery = delivery
         self.progress = progress_of(delivery)
+        self.interruption = AttemptInterruption()
         self.reserved_at = clock.monotonic()
 
     def postpone(self, reason: str, *, delay_ms: int = POSTPONE_MS) -> None:
@@ -60,12 +68,32 @@ class HandlerAttempt:
         run = f"message:{self.delivery.queue.name}:{original_of(self.delivery.id)}"
         enter_attempt(AttemptIdentity(run=run, function=function))
 
+    def share_reports(self, share: Callable[[Any], object]) -> None:
+        """In a child process, pass each report to the parent through `share`."""
+        self._share_report = share
+
+    def set_report(self, report: object) -> None:
+        """Replace the handler's report. This does not block."""
+        self.report = report
+        if self._share_report is not None:
+            self._share_report(report)
+
     def use_timer(self, restart: Callable[[float], object] | None) -> None:
         """Set or remove the function behind `restart_timeout`."""
         self._restart_timer = restart
 
+    def set_timeout(self, seconds: float) -> None:
+        """Replace the consumer's `timeout` for this attempt, from the next `restart_timeout`.
+
+        The attempt's `Handler` must be interruptible.
+        """
+        self.timeout_s = seconds
+
     def restart_timeout(self, extra_s: float = 0) -> None:
-        """Let the attempt run for the consumer's `timeout` plus `extra_s`, from now."""
+        """Let the attempt run for `timeout_s` plus `extra_s`, from now.
+
+        The project's code starts without `extra_s`, and Concord's own work with it.
+        """
         if self._restart_timer is not None:
             self._restart_timer(extra_s)
 
@@ -73,9 +101,10 @@ class HandlerAttempt:
         """Have `time_out` call `stop` from another thread. It must not block."""
         self._stoppers += (stop,)
 
-    def time_out(self) -> None:
+    def time_out(self, error: HandlerTimeout) -> None:
         """Take the attempt away from its thread, and stop the handler as far as possible."""
         self.progress.time_out()
+        self.interruption.request(error)
         for stop in self._stoppers:
-            with suppress(RuntimeError):  # its event loop has just closed
+            with suppress(RuntimeError):  # no thread can be started
                 stop()

@@ -131,6 +131,11 @@ def run_once(
     return False
 
 
+def has_taken_effect(delivery: Delivery, *, using: str) -> bool:
+    """Return whether an attempt at the message has committed."""
+    return _try_claim(delivery, using) is Claim.DONE
+
+
 def is_running_elsewhere(delivery: Delivery, *, using: str) -> bool:
     """Return whether an earlier attempt is still in its transaction, and end that if it is old.
 
@@ -169,11 +174,15 @@ def _claim_after_lost_reply(delivery: Delivery, error: Exception, using: str) ->
         return None
     try:
         reconnect_after(error, using=using)
-        with atomic_with_commit_deadline(using):
-            claim = _claim(delivery, using)
-            transaction.set_rollback(True, using=using)
+        return _try_claim(delivery, using)
     except DATABASE_ERRORS:
         return Claim.BUSY  # the next delivery asks again
+
+
+def _try_claim(delivery: Delivery, using: str) -> Claim:
+    with atomic_with_commit_deadline(using):
+        claim = _claim(delivery, using)
+        transaction.set_rollback(True, using=using)
     return claim
 
 

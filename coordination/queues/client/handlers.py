@@ -1,11 +1,10 @@
 """The interface between a consumer and the code that it runs, and its form for a function."""
 
-import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from asgiref.sync import async_to_sync, iscoroutinefunction
+from asgiref.sync import iscoroutinefunction
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.callables import layers, named_layer, require_sync_function
@@ -27,6 +26,8 @@ class Handler:
 
     atomic: str | None = None
     """The database on which `__call__` uses `exactly_once.run_once`."""
+    is_interruptible = False
+    """Whether `__call__` may set a timeout, and runs all code through `attempt.interruption`."""
     limits_attempts = False
     """Whether `__call__`, and not the store, dead-letters a message whose last lease expired."""
 
@@ -136,12 +137,4 @@ def _call_sync(function: Callable[[Delivery], Any], attempt: HandlerAttempt) -> 
 
 
 def _call_async(function: Callable[[Delivery], Any], attempt: HandlerAttempt) -> None:
-    async_to_sync(_await)(function, attempt)
-
-
-async def _await(function: Callable[[Delivery], Any], attempt: HandlerAttempt) -> None:
-    task, loop = asyncio.current_task(), asyncio.get_running_loop()
-    assert task is not None
-    attempt.on_timeout(partial(loop.call_soon_threadsafe, task.cancel))
-    if not attempt.progress.is_timed_out:
-        await function(attempt.delivery)
+    attempt.interruption.call_async(partial(function, attempt.delivery))

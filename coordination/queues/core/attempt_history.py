@@ -29,6 +29,8 @@ class AttemptEnding(Enum):
     """The handler has rejected the message on purpose."""
     SKIPPED = auto()
     """`@locked` has not called the handler, because the lock was busy."""
+    STOPPED = auto()
+    """An operator or the project's code has stopped the handler."""
     FAILED = auto()
 
 

@@ -18,7 +18,13 @@ from tests.support.django_tasks.task_bodies import add
 pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.every_case]
 
 DAY = timedelta(days=1)
-OF_ATTEMPT = [TaskEvent.HEARTBEAT, TaskEvent.FAIL, TaskEvent.FAIL_FINALLY, TaskEvent.POSTPONE]
+OF_ATTEMPT = [
+    TaskEvent.HEARTBEAT,
+    TaskEvent.FAIL,
+    TaskEvent.FAIL_FINALLY,
+    TaskEvent.POSTPONE,
+    TaskEvent.STOP,
+]
 
 
 @pytest.fixture(params=["postgresql", "sqlite"])
@@ -69,6 +75,8 @@ def with_orm(event, row, using):
             results.fail(row, ValueError(), is_final=event is not TaskEvent.FAIL, using=using)
         case TaskEvent.POSTPONE:
             results.postpone(row, using=using)
+        case TaskEvent.STOP:
+            result_changes.end_stopped(row.pk, row.receipt, "why", has_run=True, using=using)
         case _:
             with transaction.atomic(using=using):
                 locked = result_changes.lock([row.pk], event, using=using)

@@ -33,7 +33,7 @@ def test_cancelled_task_starts_only_after_a_retry():
 
 
 def test_only_a_worker_changes_a_running_task():
-    of_workers = {"START", "HEARTBEAT", "SUCCEED", "FAIL", "FAIL_FINALLY", "POSTPONE"}
+    of_workers = {"START", "HEARTBEAT", "SUCCEED", "STOP", "FAIL", "FAIL_FINALLY", "POSTPONE"}
     assert events_of(TaskState.RUNNING) == of_workers
 
 

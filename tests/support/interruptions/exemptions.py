@@ -12,7 +12,8 @@ EXEMPT = {
         distributed_transaction.enlist FencedQuerySet.fenced Membership.still_member
         QueueBackend.queue ModelSource.verify WriteNotifyCache.close lock.register_scripts
         QueueBackend.accepted_nodes consumer periodic distributed_atomic distributed_atomic.__call__
-        AtomicTransaction.* *.column_names get_cache *Cache.reading
+        AtomicTransaction.* *.column_names get_cache *Cache.reading report_progress
+        task_options
     """,
     "It is a method of the caches, which have rows under their own names.": "get_cache.*",
     "It is redis-py's lock, with redis-py's promises.": "WriteNotifyCache.lock",

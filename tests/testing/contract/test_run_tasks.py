@@ -14,11 +14,13 @@ from django.test import TestCase, override_settings
 from django.utils import timezone
 
 from coordination import InvalidArgument, Postpone, Reject, lock
+from coordination.django_tasks import TaskCancelled, get_progress, report_progress, stop
 from coordination.django_tasks.framework import task_backends
+from coordination.exceptions import HandlerTimeout
 from coordination.testing import ConcordTestMixin
 from coordination.testing.queue_sandbox import sandbox
 from tests.support.databases import ALIASES
-from tests.support.django_tasks import policy_tasks
+from tests.support.django_tasks import long_tasks, policy_tasks
 from tests.support.django_tasks.task_queues import summary
 from tests.support.queues.stores import (
     postgresql_queues,
@@ -118,6 +120,41 @@ def test_each_task_runs_to_its_end(concord):
     assert created() == 1
     assert task_backends["default"].queue("default").stats().dead == 2
     assert concord.run_tasks() == []
+
+
+@on([TEST_CASE, "sqlite"])
+@pytest.mark.parametrize("task", [scripted, ascripted], ids=["sync", "async"])
+def test_task_reports_progress_and_is_stopped(concord, settings, task):
+    settings.TASKS = {"default": backend(USING=task_backends["default"].store, ATOMIC=True)}
+    seen = []
+
+    def work():
+        create()
+        for done in range(5):
+            report_progress(done, total=5)
+            seen.append(get_progress(result.id).done)
+            if done == 1:
+                assert stop(result.id)
+
+    result = enqueue("stopped", work, task=task)
+
+    concord.run_tasks()
+
+    assert summary(result) == ["FAILED", 1, TaskCancelled]
+    assert (seen, get_progress(result.id).done, created()) == ([0, 1], 2, 0)
+
+
+@pytest.mark.slow
+@on([TEST_CASE])
+def test_timeout_is_raised_inside_the_task(concord, settings, tmp_path):
+    settings.TASKS = {"default": backend(USING=task_backends["default"].store, MAX_ATTEMPTS=1)}
+    log = tmp_path / "log"
+    enqueued = [task.enqueue(str(log)) for task in (long_tasks.timed, long_tasks.atimed)]
+
+    concord.run_tasks()
+
+    assert [summary(result) for result in enqueued] == [["FAILED", 1, HandlerTimeout]] * 2
+    assert log.read_text().split() == ["HandlerTimeout", "CancelledError"]
 
 
 @on(EVERY_STORE)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import faulthandler
 import logging
+import math
 import os
 import pickle
 import signal
@@ -26,6 +27,7 @@ from django.db import connections
 from coordination import runtime
 from coordination.celery_support import application
 from coordination.connections.django_db import tenants
+from coordination.connections.django_db.deadlines import cancel_running_statement
 from coordination.connections.django_db.lifecycle import KEEP_S
 from coordination.connections.project_snapshot import ProjectSnapshot
 from coordination.exceptions import CoordinationError, HandlerCrashed, InvalidArgument
@@ -33,6 +35,7 @@ from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery, message_of
 from coordination.queues.client.execution.attempt_runner import AttemptRunner, abort
 from coordination.queues.client.execution.child_setup import ParentResources, set_up_child
+from coordination.queues.client.execution.shared_slots import SharedSlots
 from coordination.queues.client.execution.watchdog import timeout_error
 from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
 from coordination.queues.client.queue_handle import QueueHandle
@@ -56,6 +59,11 @@ DUMP_SIGNAL: Final = signal.SIGUSR1
 DUMP_POLL_S, DUMP_POLLS_MAX = 0.05, 40
 """How long a child gets to write its stack before it is killed."""
 DUMP_BYTES_MAX: Final = 4_000
+INTERRUPT_SIGNAL: Final = signal.SIGUSR2
+GRACE_S: Final = 5.0
+"""How long an interrupted handler gets to clean up before its child is killed."""
+RELAY_S: Final = 0.1
+"""How often the parent passes on a running handler's report, and a request to interrupt it."""
 EXIT_S: Final = 10.0
 """How long a stopping child gets to flush its logs and telemetry."""
 
@@ -112,30 +120,36 @@ def _spawner(queue: QueueHandle, handler: Handler) -> ChildStarter:
 class ChildRunner(AttemptRunner):
     """Runs the attempts of one worker thread in a child process, which it replaces as needed."""
 
-    def __init__(self, handler: Handler, server: ChildStarter, timeout_s: float | None) -> None:
+    def __init__(self, handler: Handler, server: ChildStarter) -> None:
         super().__init__(handler)
-        self._server, self._timeout_s = server, timeout_s
+        self._server = server
         self._child: _Child | None = None
 
     def run(self, attempt: HandlerAttempt) -> Settlement | None:
         """Also raises PoolBroken, before the handler has started."""
         child = self._live_child()
         try:
-            try:
-                return child.run(attempt, self._timeout_s)
-            except TimeoutError:
-                self._child, stack = None, child.kill(dumps_stack=True)[1]
-                error: CoordinationError = timeout_error(attempt.delivery, self._timeout_s or 0)
-            except (EOFError, OSError):
-                self._child, (ending, stack) = None, child.kill()
-                error = HandlerCrashed(
-                    f"The handler's process {ending}.", name=attempt.delivery.queue.name
-                )
-            if stack:
-                error.add_note(stack)
-            raise error from None  # only an error that was raised is recorded
-        except CoordinationError as failure:
-            return abort(self._handler, attempt, failure)
+            outcome = child.run(attempt, is_interruptible=self._handler.is_interruptible)
+        except TimeoutError:
+            _, stack = child.kill(dumps_stack=True)
+            error = attempt.interruption.error or timeout_error(attempt)
+        except (EOFError, OSError):
+            ending, stack = child.kill()
+            name = attempt.delivery.queue.name
+            error = HandlerCrashed(f"The handler's process {ending}.", name=name)
+        else:
+            if child.was_interrupted:
+                # An exception at an arbitrary point may leave broken state and subprocesses behind.
+                self._child = None
+                child.stop()
+            return outcome
+        self._child = None
+        if stack:
+            error.add_note(stack)
+        try:
+            raise error  # only an error that was raised is recorded
+        except type(error):
+            return abort(self._handler, attempt, error)
 
     def close(self) -> None:
         if self._child is not None:
@@ -159,26 +173,42 @@ class _Child:
 
     def __init__(self, server: ChildStarter) -> None:
         ours, theirs = socket.socketpair()
-        with ours, theirs, tempfile.TemporaryFile() as dump:
-            self._server, self._pid = server, server.start([theirs.fileno(), dump.fileno()])
+        with ours, theirs, tempfile.TemporaryFile() as dump, tempfile.TemporaryFile() as memory:
+            self._slots = SharedSlots(memory.fileno())
+            self._server = server
+            self._pid = server.start([theirs.fileno(), dump.fileno(), memory.fileno()])
             self._channel, self._dump = _connection(ours.detach()), os.dup(dump.fileno())
+        self.was_interrupted = False
 
     def has_exited(self) -> bool:
         return self._channel.poll(0)  # an idle child sends nothing
 
-    def run(self, attempt: HandlerAttempt, timeout_s: float | None) -> Settlement | None:
-        """Raises TimeoutError, and EOFError or OSError if the child has died."""
-        timed_from = clock.monotonic() + BOOKKEEPING_S
+    def run(self, attempt: HandlerAttempt, *, is_interruptible: bool) -> Settlement | None:
+        """Raises TimeoutError if the child must be killed, and EOFError or OSError if it died."""
         delivery = attempt.delivery
+        self._slots.report.clear()
+        message = message_of(delivery)
         self._channel.send(
-            (message_of(delivery), delivery.trusted_until, attempt.attachment, attempt.outage)
+            (message, delivery.trusted_until, attempt.attachment, attempt.outage, attempt.timeout_s)
         )
-        while self._channel.poll(
-            None if timeout_s is None else max(0, timed_from + timeout_s - clock.monotonic())
-        ):
+        due = _due(attempt, BOOKKEEPING_S)
+        may_interrupt = False
+        while True:
+            if may_interrupt and clock.monotonic() >= due:
+                attempt.interruption.request(timeout_error(attempt))
+            if may_interrupt and attempt.interruption.error is not None:
+                self._interrupt(attempt.interruption.error)
+                may_interrupt = False
+                due = clock.monotonic() + GRACE_S
+            if not self._wait(attempt, due, is_interruptible=is_interruptible):
+                if clock.monotonic() >= due and not may_interrupt:
+                    raise TimeoutError
+                continue
             match self._channel.recv():
-                case "restart timeout", extra_s:
-                    timed_from = clock.monotonic() + extra_s
+                case "restart timeout", timeout_s, extra_s:
+                    attempt.timeout_s = timeout_s
+                    due = _due(attempt, extra_s)
+                    may_interrupt = is_interruptible and not extra_s
                 case "warn", warning:
                     _warn_once(warning)
                 case "settle", outcome:
@@ -187,8 +217,23 @@ class _Child:
                     attempt.ending = ending
                     attempt.attachment = attachment
                     attempt.outage = outage
+                    attempt.report = None  # the child has dealt with its last one
                     return outcome  # type: ignore[no-any-return]
-        raise TimeoutError
+
+    def _wait(self, attempt: HandlerAttempt, due: float, *, is_interruptible: bool) -> bool:
+        """Wait for a message, at most until `due`. Return whether there is one."""
+        wait_s = max(0, due - clock.monotonic())
+        if not is_interruptible:
+            return self._channel.poll(None if wait_s == math.inf else wait_s)
+        has_message = self._channel.poll(min(wait_s, RELAY_S))
+        attempt.report = self._slots.report.read() or attempt.report
+        return has_message
+
+    def _interrupt(self, error: Exception) -> None:
+        self.was_interrupted = True
+        self._slots.interruption.write(error)
+        with suppress(ProcessLookupError):  # the end of the channel reports that
+            os.kill(self._pid, INTERRUPT_SIGNAL)
 
     def kill(self, *, dumps_stack: bool = False) -> tuple[str, str]:
         """Kill the child. Return how it ended, and its last stack if that is known."""
@@ -204,6 +249,7 @@ class _Child:
                 os.killpg(self._pid, signal.SIGKILL)
             ending = "ended"
         self._channel.close()
+        self._slots.close()
         stack = os.pread(self._dump, DUMP_BYTES_MAX, 0).decode(errors="replace")
         os.close(self._dump)
         return ending, stack.strip()
@@ -228,6 +274,12 @@ class _Child:
                     EXIT_S,
                 )
         self.kill()
+
+
+def _due(attempt: HandlerAttempt, extra_s: float) -> float:
+    if attempt.timeout_s is None:
+        return math.inf
+    return clock.monotonic() + attempt.timeout_s + extra_s
 
 
 @cache
@@ -266,8 +318,9 @@ def _run_spawned_child(
 
 
 def _run_child(
-    queue: QueueHandle, handler: Handler, parent: ParentResources, descriptor: int, dump: int
+    queue: QueueHandle, handler: Handler, parent: ParentResources, *descriptors: int
 ) -> None:
+    descriptor, dump, memory = descriptors
     channel = _connection(descriptor)
     # The parent notices a crash by the end of the channel, which no fork may therefore keep open.
     runtime.register(after_fork=channel.close)
@@ -278,12 +331,21 @@ def _run_child(
     with exit_handlers.run_afterwards():
         for warning in set_up_child(parent, queue=queue.name):
             channel.send(("warn", warning))  # this process's logging may need a missing thread
-        _serve(queue, handler, channel)
+        _serve(queue, handler, channel, SharedSlots(memory))
     flush_output()  # the parent kills this process as soon as the channel closes
 
 
-def _serve(queue: QueueHandle, handler: Handler, channel: Connection[Any, Any]) -> None:
+def _serve(
+    queue: QueueHandle, handler: Handler, channel: Connection[Any, Any], slots: SharedSlots
+) -> None:
     runner = AttemptRunner(handler)
+
+    def restart_timeout(extra_s: float) -> None:
+        channel.send(("restart timeout", attempt.timeout_s, extra_s))
+
+    def interrupt(*_: object) -> None:
+        if (error := slots.interruption.read()) is not None:
+            _interrupt_handler(attempt, error)
 
     def settle(outcome: Settlement) -> None:
         # On RabbitMQ, only the process that reserved a message can settle it.
@@ -291,20 +353,34 @@ def _serve(queue: QueueHandle, handler: Handler, channel: Connection[Any, Any]) 
         if (error := channel.recv()) is not None:
             raise error
 
+    if handler.is_interruptible:
+        signal.signal(INTERRUPT_SIGNAL, interrupt)
+        signal_actions.reset_in_children([INTERRUPT_SIGNAL])
     with suppress(EOFError, ConnectionError):
         while True:
             while not channel.poll(KEEP_S):
                 runner.check_connections()
             if (request := channel.recv()) is None:
                 break
-            message, trusted_until, attachment, outage = request
+            message, trusted_until, attachment, outage, timeout_s = request
             attempt = HandlerAttempt(Delivery(queue, message, trusted_until=trusted_until))
             attempt.attachment = attachment
             attempt.outage = outage
+            attempt.timeout_s = timeout_s
+            attempt.share_reports(slots.report.write)
             attempt.progress.settle_through(settle)
-            attempt.use_timer(lambda extra_s: channel.send(("restart timeout", extra_s)))
+            attempt.use_timer(restart_timeout)
             runner.check_connections()
             outcome = runner.run(attempt)
             flush_output()
             channel.send(("done", outcome, attempt.attachment, attempt.outage, attempt.ending))
     runner.close()
+
+
+def _interrupt_handler(attempt: HandlerAttempt, error: Exception) -> None:
+    """Cancel the handler, or raise `error` in it. This runs in a signal handler."""
+    attempt.interruption.request(error)
+    if attempt.interruption.is_in_sync_call:
+        for connection in connections.all(initialized_only=True):
+            cancel_running_statement(connection)  # it would block the queries of the cleanup
+        attempt.interruption.raise_error()

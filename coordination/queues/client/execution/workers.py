@@ -30,7 +30,6 @@ from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.runtime import clock
-from coordination.runtime.shutdown import background_thread
 
 logger = logging.getLogger(__name__)
 
@@ -48,6 +47,20 @@ OUTAGE_RETENTION_S: Final = 3_600.0
 
 class _Replaced(Exception):
     """The attempt has timed out, and another thread has taken this one's place."""
+
+
+class _AbandonableThread(threading.Thread):
+    """A daemon thread, which does not pass that property on to the threads that a task starts."""
+
+    _has_started = False
+
+    def run(self) -> None:
+        self._has_started = True
+        super().run()
+
+    @property
+    def daemon(self) -> bool:  # type: ignore[override]
+        return not (self._has_started and threading.current_thread() is self)
 
 
 class Workers:
@@ -73,8 +86,8 @@ class Workers:
         self._outages = _OutageMemory()
         self._numbers = count()
         self._watchdog = None
-        if options.timeout is not None and server is None:
-            self._watchdog = HandlerWatchdog(options.timeout, self._replace)
+        if server is None and (options.timeout is not None or handler.is_interruptible):
+            self._watchdog = HandlerWatchdog(self._replace)
         self.failure: CoordinationError | None = None
         """Why the consumer cannot go on."""
 
@@ -82,11 +95,8 @@ class Workers:
     def running(self) -> Iterator[None]:
         """Run the threads during the block, which must close the buffer. Then wait for them."""
         with ExitStack() as stack:
-            if (watchdog := self._watchdog) is not None:
-                run = bind_worker(watchdog.run)  # the threads that it starts inherit its context
-                stack.enter_context(
-                    background_thread(run, name="concord-timeouts", stop=watchdog.stop)
-                )
+            if self._watchdog is not None:
+                stack.enter_context(self._watchdog.running())
             stack.callback(self._settler.stalls.record_overruns, ())
             stack.callback(self._join)
             stack.callback(self._buffer.close)  # in case a thread cannot be started
@@ -106,7 +116,10 @@ class Workers:
     def _start(self, timed_out: tuple[HandlerAttempt, RunAttempt] | None = None) -> None:
         # Use plain threads: a child process forked in an executor's thread exits with a failure
         # status.
-        thread = threading.Thread(
+        # Without a timeout on the queue, the process's exit waits for the threads of a task.
+        has_own_timeouts_only = self._watchdog is not None and self._options.timeout is None
+        kind = _AbandonableThread if has_own_timeouts_only else threading.Thread
+        thread = kind(
             target=bind_worker(partial(self._serve, timed_out)),
             name=f"concord-consumer-{next(self._numbers)}",
             daemon=True if self._watchdog else None,  # a stuck one must not block the exit
@@ -137,7 +150,7 @@ class Workers:
     def _serve(self, timed_out: tuple[HandlerAttempt, RunAttempt] | None) -> None:
         runner = AttemptRunner(self._handler)
         if self._server is not None:
-            runner = ChildRunner(self._handler, self._server, self._options.timeout)
+            runner = ChildRunner(self._handler, self._server)
         try:
             if timed_out is not None:
                 self._work_through(runner, self._conclude(*timed_out, is_timed=False))
@@ -177,6 +190,7 @@ class Workers:
         started = clock.monotonic()
         activity.running[delivery] = RunningAttempt(self._handler, started, self._pool)
         if is_timed:
+            attempt.timeout_s = self._options.timeout
             attempt.outage = self._outages.pop(delivery.id)
             if delivery.suspect:
                 activity.record_expired_lease(self._handler, delivery)

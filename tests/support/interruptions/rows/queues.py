@@ -146,6 +146,12 @@ class WaitingTask(Tasks):
     def cancel(self):
         return django_tasks.cancel(self.first.id)
 
+    def stop(self):
+        return django_tasks.stop(self.first.id)
+
+    def get_progress(self):
+        return django_tasks.get_progress(self.first.id)
+
     def reconcile(self):
         with statement_deadlines():
             TaskReconciler(self.backend).step()
@@ -266,6 +272,8 @@ ROWS = [
     *rows(Tasks, "enqueue", after="ready=2"),
     *rows(Tasks, "get_result"),
     *rows(WaitingTask, "cancel", after="FAILED", returns=True, covers="cancel"),
+    *rows(WaitingTask, "stop", after="FAILED", returns=True, covers="stop"),
+    *rows(WaitingTask, "get_progress", covers="get_progress"),
     *rows(
         FailedTask,
         "retry",

@@ -1,0 +1,85 @@
+"""`report_progress()`. It does no I/O: the worker's `TaskWatcher` saves the latest report."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from decimal import Decimal
+from itertools import count
+from numbers import Integral, Real
+from typing import TYPE_CHECKING, Final
+
+from django.utils.functional import Promise
+
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
+
+if TYPE_CHECKING:
+    from coordination.queues.client.attempt import HandlerAttempt
+
+NOTE_CHARS_MAX: Final = 200
+AMOUNT_LIMIT: Final = 2**63
+
+Report = tuple[int, float, float | None, str]
+"""A report's serial number, `done`, `total` and `note`. A named tuple would be slow to pickle."""
+
+_attempt: Final = ContextVar["HandlerAttempt | None"]("concord_reporting_task", default=None)
+_serial_numbers: Final = count(1)
+
+
+def report_progress(done: float, total: float | None = None, note: str = "") -> None:
+    """Record how far the running task has come, and end it if it was stopped or has timed out.
+
+    The call does no I/O, so it suits tight loops and async tasks. `get_progress()` shows the report
+    within two seconds. Outside a worker, the call only checks its arguments.
+
+    Args:
+        done: the amount of work that is finished.
+        total: the whole amount, if it is known.
+        note: what the task is doing. It is cut to 200 characters.
+
+    Raises:
+        TaskCancelled: `stop()` or an operator has stopped the task.
+        HandlerTimeout: the task has run for longer than its timeout.
+        InvalidArgument: an argument is invalid.
+    """
+    done = _amount(done, "done")
+    if total is not None:
+        total = _amount(total, "total")
+    if type(note) is not str:
+        note = _text(note)
+    attempt = _attempt.get()
+    if attempt is not None:
+        attempt.set_report((next(_serial_numbers), done, total, note[:NOTE_CHARS_MAX]))
+        attempt.interruption.check()
+
+
+@contextmanager
+def reporting_to(attempt: HandlerAttempt) -> Iterator[None]:
+    """Have `report_progress()` apply to `attempt` during the block."""
+    token = _attempt.set(attempt)
+    try:
+        yield
+    finally:
+        _attempt.reset(token)
+
+
+def _amount(value: object, what: str) -> float:
+    if (type(value) is int or type(value) is float) and 0 <= value < AMOUNT_LIMIT:
+        return value
+    if not isinstance(value, bool) and isinstance(value, Real | Decimal):
+        with suppress(ValueError, OverflowError):
+            number = int(value) if isinstance(value, Integral) else float(value)
+            if 0 <= number < AMOUNT_LIMIT:
+                return number
+    raise InvalidArgument(
+        f"{what} must be a number from 0 to below 2**63, not {short_repr(value)}. Write it as "
+        "report_progress(3, total=10)."
+    )
+
+
+def _text(note: object) -> str:
+    if not isinstance(note, str | Promise):
+        raise InvalidArgument(f"note must be a str, not {short_repr(note)}. Pass str(note).")
+    return str.__str__(str(note))  # a subclass may not be fit to pickle

@@ -14,7 +14,7 @@ from coordination.counters.stores.tables import (
     CounterTombstone,
 )
 from coordination.django_tasks.schedule.tables import ScheduleRow
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import TaskHold, TaskKey, TaskRow
 from coordination.fencing.model import FencedModel
 from coordination.fencing.tokens import UNFENCED
 from coordination.health.records import Incident
@@ -127,6 +127,8 @@ __all__ = [
     "RollUp",
     "ScheduleRow",
     "StoreMark",
+    "TaskHold",
+    "TaskKey",
     "TaskRow",
     "Total",
     "Transaction",

@@ -28,7 +28,7 @@ CONSENSUS = frozenset({"registerrow", "acceptorcell", "consensusseat"})
 """The consensus models. Their tables exist in each PostgreSQL database that is named in
 COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
 """
-TASKS = frozenset({"taskrow", "schedulerow"})
+TASKS = frozenset({"taskrow", "taskkey", "taskhold", "schedulerow"})
 QUEUES = frozenset(
     {
         "queuerow",

@@ -9,7 +9,8 @@
 
 
 -- Mark those tasks as running that were never started, stopped or retried. Returns their ids, one
--- on each line. The worker starts any other task by itself, also one whose row is locked.
+-- on each line. The worker starts any other task by itself, also one whose row is locked, and a
+-- unique one, which a caller may hold.
 --
 --   p_receipts  {task id: receipt}
 --   p_attempt   {worker, is_last, at, timeout_s, prefetched}. A task may have been enqueued since the
@@ -35,7 +36,7 @@ BEGIN
             SELECT f.ctid FROM concord_task f
             WHERE f.id = ANY (ARRAY(SELECT jsonb_object_keys(p_receipts)))
                 AND (f.status = 'READY' AND f.started_at IS NULL AND f.retries = 0
-                        AND f.stop_request IS NULL
+                        AND f.stop_request IS NULL AND NOT f.call ? 'unique'
                     OR f.status = 'RUNNING' AND f.receipt = p_receipts ->> f.id)
             FOR UPDATE SKIP LOCKED))
         RETURNING t.id)

@@ -53,6 +53,11 @@ def receive(store: str, *, using: str) -> bool:
     return not any(source.stats().held for source in result_queues)
 
 
+def has_remote_workers(store: str) -> bool:
+    """Return whether another project's worker has ever returned a result to this project."""
+    return queue_store(store).database is None and bool(_own_queues(store))
+
+
 def _queue(name: str, store: str) -> Queue:
     # Without a dead-letter queue, a result outlasts any outage of the receiver's database.
     return queue(name, using=store, dead_letter=None)

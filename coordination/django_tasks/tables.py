@@ -135,3 +135,43 @@ class TaskRow(models.Model):
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
         """Run Django's checks, except the warning that MySQL ignores the index's condition."""
         return [message for message in super().check(**kwargs) if message.id != "models.W037"]
+
+
+class TaskKey(models.Model):
+    """The key of a unique task that callers may still join. See the package `unique`."""
+
+    task_id = ExactTextField(primary_key=True, max_length=255)
+    # Not unique, or callers would wait for each other's transactions.
+    digest = ExactTextField(max_length=64)
+    # The task's `run_after`, or 0.
+    due_ms = models.BigIntegerField()
+    priority = models.IntegerField()
+    # When the row may be pruned, if no worker has deleted it.
+    expires_ms = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_task_key"
+        default_permissions = ()
+        indexes = (
+            models.Index(fields=("digest", "due_ms"), name="concord_task_key_digest"),
+            models.Index(fields=("expires_ms",), name="concord_task_key_expires"),
+        )
+
+    def __str__(self) -> str:
+        return str(self.task_id)
+
+
+class TaskHold(models.Model):
+    """A lease with which an open transaction keeps a unique task from starting."""
+
+    id = ExactTextField(primary_key=True, max_length=255)
+    task_id = ExactTextField(max_length=255)
+    expires_ms = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_task_hold"
+        default_permissions = ()
+        indexes = (models.Index(fields=("task_id",), name="concord_task_hold_task"),)
+
+    def __str__(self) -> str:
+        return str(self.id)

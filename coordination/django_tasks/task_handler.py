@@ -55,6 +55,7 @@ from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.policy import merge
 from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.unique.starting import postpone_if_held
 from coordination.exceptions import CoordinationError
 from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.api import Delivery
@@ -295,6 +296,8 @@ class TaskHandler(Handler):
             return None
         if self.atomic and delivery.suspect and is_running_elsewhere(delivery, using=self.atomic):
             attempt.postpone(RUNNING_ELSEWHERE)
+            return None
+        if postpone_if_held(attempt, using=self._using):
             return None
         found = results.start_attempt(
             delivery.id,

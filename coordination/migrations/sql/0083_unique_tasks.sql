@@ -19,7 +19,7 @@ BEGIN
             SELECT f.ctid FROM concord_task f
             WHERE f.id = ANY (ARRAY(SELECT jsonb_object_keys(p_receipts)))
                 AND (f.status = 'READY' AND f.started_at IS NULL AND f.retries = 0
-                        AND f.stop_request IS NULL
+                        AND f.stop_request IS NULL AND NOT f.call ? 'unique'
                     OR f.status = 'RUNNING' AND f.receipt = p_receipts ->> f.id)
             FOR UPDATE SKIP LOCKED))
         RETURNING t.id)

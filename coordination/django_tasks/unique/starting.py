@@ -1,0 +1,40 @@
+"""The worker's side of a unique task: start it only once no caller holds it."""
+
+from functools import partial
+from typing import Final
+
+from coordination.django_tasks.database_retry import retry_during_outage
+from coordination.django_tasks.message_body import UNIQUE
+from coordination.django_tasks.unique.repository import UniqueRepository
+from coordination.queues.client.attempt import HandlerAttempt
+from coordination.queues.core.resent_ids import original_of
+from coordination.runtime import clock
+
+HELD_DELAY_MS: Final = 250
+PRUNE_INTERVAL_S: Final = 60
+
+_next_prune_at: dict[str, float] = {}
+"""By database. Only unique tasks prune, so that a project without any pays nothing."""
+
+
+def postpone_if_held(attempt: HandlerAttempt, *, using: str) -> bool:
+    """Close a unique task to further callers. Put it back and return True if one still holds it."""
+    delivery = attempt.delivery
+    if UNIQUE not in delivery.body:
+        return False
+    close = partial(_close, UniqueRepository(using), original_of(delivery.id))
+    is_held = retry_during_outage(close, using=using)
+    if is_held:
+        # With a reason, the release would be logged as a fault and count towards a stall.
+        attempt.postpone("", delay_ms=HELD_DELAY_MS)
+    return is_held
+
+
+def _close(repository: UniqueRepository, task_id: str) -> bool:
+    now = clock.monotonic()
+    if now >= _next_prune_at.get(repository.using, now):
+        _next_prune_at[repository.using] = now + PRUNE_INTERVAL_S
+        if repository.prune():
+            _next_prune_at[repository.using] = now
+    repository.delete_keys([task_id])
+    return repository.is_held(task_id)

@@ -1,0 +1,62 @@
+"""Unique tasks. Run as a program, this joins one whose result is in MySQL."""
+
+import json
+import secrets
+
+import django
+from django.apps import apps
+from django.core.management import call_command
+from django.db import transaction
+
+if __name__ == "__main__":
+    django.setup()
+
+from coordination.django_tasks import task_options
+from coordination.django_tasks.framework import task
+from tests.support.waiting import pass_time
+
+
+@task_options(unique="index:{key}", max_attempts=1)
+@task
+def index(key, seconds=0):
+    """Return the names of the groups that begin with `key`."""
+    groups = apps.get_model("auth.Group").objects.filter(name__startswith=str(key))
+    names = sorted(groups.values_list("name", flat=True))
+    pass_time(seconds)
+    return names
+
+
+@task_options(unique="index:{key}")
+@task
+def same_template(key):
+    return key
+
+
+@task_options(unique="order:{order[id]}")
+@task(takes_context=True)
+def ship(context, order):
+    return order
+
+
+def main():
+    from tests.support.django_tasks import unique_tasks
+    from tests.support.django_tasks.task_queues import attempt_next, summary
+    from tests.support.threads import at_once
+
+    call_command("migrate", verbosity=0)
+    name = secrets.token_hex(6)
+    unique = unique_tasks.index.using(queue_name=name)
+    backend = unique.get_backend()
+    first = unique.enqueue("a")
+    with transaction.atomic():
+        apps.get_model("auth.Group").objects.create(name="a1")
+        ids = {first.id, unique.enqueue("a").id, unique.enqueue("a").id}
+        at_once(lambda: attempt_next(backend, name))
+        (held,) = at_once(lambda: summary(first))
+    attempt_next(backend, name)
+    first.refresh()
+    print(json.dumps([len(ids), held, first.return_value, unique.enqueue("a").id in ids]))
+
+
+if __name__ == "__main__":
+    main()

@@ -84,6 +84,7 @@ function titleOf({ token, owner }, how, end) {
 const HUES = { held: "busy", released: "idle", expired: "wait", forced: "wait" };
 const REJECTED = {
   write: (values) => t("write with {token} rejected", values),
+  commit: (values) => t("commit with {token} rejected", values),
   release: (values) => t("release with {token} rejected", values),
   renewal: (values) => t("renewal with {token} rejected", values),
 };

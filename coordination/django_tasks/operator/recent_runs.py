@@ -61,7 +61,7 @@ def recent_runs(since: datetime, *, using: str) -> tuple[list[TaskRun], int]:
     Cancelled ones are left out.
     """
     tasks = listed_tasks(using).annotate(
-        attempts=attempt_count(), changed_at=Coalesce("finished_at", "last_attempted_at")
+        attempt_count=attempt_count(), changed_at=Coalesce("finished_at", "last_attempted_at")
     )
     is_recent = Q(changed_at__gte=for_database(since, using=using))
     is_unfinished = Q(changed_at__isnull=False) & ~Q(state__in=("failed", "successful"))
@@ -72,7 +72,7 @@ def recent_runs(since: datetime, *, using: str) -> tuple[list[TaskRun], int]:
     else:
         group_max = COUNT_MAX
         newest = _ranked(in_range.filter(is_cancelled=False)).filter(rank__lte=group_max + 1)
-    columns = ("pk", "task", "status", "state", "attempts", "last_attempted_at", "changed_at")
+    columns = ("pk", "task", "status", "state", "attempt_count", "last_attempted_at", "changed_at")
     return [TaskRun(*row) for row in newest.values_list(*columns)], group_max
 
 
@@ -98,7 +98,7 @@ def _newest_by_key(key: str, time: str, condition: str) -> Sql:
 
 
 def _ranked(tasks: QuerySet[Any]) -> QuerySet[Any]:
-    group = ("task", "status", Least("attempts", 2))
+    group = ("task", "status", Least("attempt_count", 2))
     rank = Window(RowNumber(), partition_by=group, order_by="-changed_at")
     ranked: QuerySet[Any] = tasks.alias(rank=rank)
     return ranked

@@ -29,6 +29,7 @@ ACTION_LABELS: Final[dict[str, Text]] = {
     Action.REQUEUE_MESSAGE: _("Requeue message"),
     Action.MOVE_MESSAGE: _("Move message"),
     Action.CANCEL_TASK: _("Cancel task"),
+    Action.STOP_TASK: _("Stop task"),
     Action.RETRY_TASK: _("Retry task"),
     Action.RUN_SCHEDULE: _("Run periodic task"),
     Action.PAUSE_SCHEDULE: _("Pause schedule"),

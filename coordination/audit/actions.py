@@ -26,6 +26,7 @@ class Action(StrEnum):
     MOVE_MESSAGE = "move_message"
 
     CANCEL_TASK = "cancel_task"
+    STOP_TASK = "stop_task"
     RETRY_TASK = "retry_task"
     RUN_SCHEDULE = "run_schedule"
     PAUSE_SCHEDULE = "pause_schedule"

@@ -25,6 +25,7 @@ GROUPS: Final = {
         *("pause_queue", "redrive_queue", "move_message", "purge_queue", "control_bulk_operation"),
         *("invalidate_cache", "flush_cache", "migrate_cache_key", "retry_transaction"),
         *("cancel_task", "retry_task", "run_schedule", "pause_schedule", "delete_counter"),
+        "stop_task",
     ),
     "concord_resolver": (
         *("view_dashboard", "retry_transaction", "resolve_transaction", "acknowledge_violation"),

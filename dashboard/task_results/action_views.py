@@ -27,9 +27,10 @@ from .result_list import GRAMMAR, filtered_database
 
 
 def denied_actions(request: HttpRequest) -> dict[str, str]:
-    """Return why the user may not cancel or retry tasks, or an empty string for either."""
+    """Return why the user may not cancel, stop or retry tasks, or an empty string for each."""
     return {
         "cancel": disabled_reason(request, Action.CANCEL_TASK),
+        "stop": disabled_reason(request, Action.STOP_TASK),
         "retry": disabled_reason(request, Action.RETRY_TASK),
     }
 
@@ -91,8 +92,10 @@ def _notice(request: HttpRequest, text: str) -> HttpResponse:
 
 _PAGE = ActionPage(_target, _return_url)
 cancel = _PAGE.view(actions.cancel)
+stop = _PAGE.view(actions.stop)
 retry = _PAGE.view(actions.retry)
 confirm_cancel = _confirmation_view(actions.cancel, "tasks-cancel")
+confirm_stop = _confirmation_view(actions.stop, "tasks-stop")
 confirm_retry = _confirmation_view(actions.retry, "tasks-retry")
 _SCHEDULE_PAGE = ActionPage(
     target=lambda request: ("schedule", request.POST.get("name", "")),

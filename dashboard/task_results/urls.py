@@ -7,8 +7,10 @@ from . import action_views, views
 urlpatterns = [
     path("task-results/", views.task_result_list, name="task-results"),
     path("task-results/cancel", action_views.cancel, name="tasks-cancel"),
+    path("task-results/stop", action_views.stop, name="tasks-stop"),
     path("task-results/retry", action_views.retry, name="tasks-retry"),
     path("task-results/confirm-cancel", action_views.confirm_cancel, name="tasks-confirm-cancel"),
+    path("task-results/confirm-stop", action_views.confirm_stop, name="tasks-confirm-stop"),
     path("task-results/confirm-retry", action_views.confirm_retry, name="tasks-confirm-retry"),
     path("task-results/<path:result_id>/", views.task_result_detail, name="task-result"),
     path("task-summary/", views.task_summary, name="task-summary"),

@@ -28,7 +28,7 @@ from coordination.translatable import Text
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskChange:
-    """The states to which Cancel or Retry applies, and its texts."""
+    """The states to which Cancel, Stop or Retry applies, and its texts."""
 
     states: tuple[str, ...]
     rule: Text
@@ -47,6 +47,16 @@ CHANGES: Final = {
         ),
         title=ngettext_lazy("Cancel {count} task", "Cancel {count} tasks", "count"),
         done=ngettext_lazy("Cancelled {count} task.", "Cancelled {count} tasks.", "count"),
+    ),
+    Action.STOP_TASK: TaskChange(
+        states=("running",),
+        rule=_("Only running tasks can be stopped."),
+        effect=_(
+            "A stopped task ends as cancelled, and does not run again unless it is retried. A task "
+            "in a thread stops only at its next call of report_progress()."
+        ),
+        title=ngettext_lazy("Stop {count} task", "Stop {count} tasks", "count"),
+        done=ngettext_lazy("Asked {count} task to stop.", "Asked {count} tasks to stop.", "count"),
     ),
     Action.RETRY_TASK: TaskChange(
         states=FAILED_STATES,
@@ -108,6 +118,12 @@ cancel = operator_action(
     Action.CANCEL_TASK,
     posted_task_ids,
     AdminAction("cancel", _("Cancel task"), applies=lambda row: row.state in READY_STATES),
+)(_change_tasks)
+
+stop = operator_action(
+    Action.STOP_TASK,
+    posted_task_ids,
+    AdminAction("stop", _("Stop task"), applies=lambda row: row.state == "running"),
 )(_change_tasks)
 
 retry = operator_action(

@@ -1,4 +1,4 @@
-"""Cancels, retries and starts tasks for an operator, and records that in the audit log."""
+"""Cancels, stops, retries and starts tasks for an operator, and records that in the audit log."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def audit_name(ids: Sequence[str]) -> str:
 
 
 def change_tasks(action: Action, ids: Sequence[str], *, actor: str, reason: str) -> BulkOutcome:
-    """Cancel or retry tasks as one audited action. Batches before an error stay applied."""
+    """Cancel, stop or retry tasks as one audited action. Batches before an error stay applied."""
     outcome = BulkOutcome(remaining=len(ids))
     metadata = {"actor": actor, "reason": reason}
     deadline = monotonic() + TIME_LIMIT_S
@@ -87,7 +87,11 @@ def _change_batch(
     """Change one batch. If one of its tasks is unusable, return its halves to try separately."""
     from coordination.django_tasks import control
 
-    change = control.cancel_many if action is Action.CANCEL_TASK else control.retry_many
+    change = {
+        Action.CANCEL_TASK: control.cancel_many,
+        Action.STOP_TASK: control.stop_many,
+        Action.RETRY_TASK: control.retry_many,
+    }[action]
     for using in databases:
         try:
             changed = change(ids, using=using, metadata=metadata)

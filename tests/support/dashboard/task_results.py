@@ -34,8 +34,8 @@ def every_status(backend: QueueBackend, queue: str) -> dict[str, str]:
 
 def task_operator():
     """Create a staff user who may perform every action on tasks."""
-    permissions = ("view_dashboard", "cancel_task", "retry_task", "run_schedule", "pause_schedule")
-    return make_user("otto", *permissions, is_staff=True)
+    permissions = ("view_dashboard", "cancel_task", "stop_task", "retry_task")
+    return make_user("otto", *permissions, "run_schedule", "pause_schedule", is_staff=True)
 
 
 def scheduled(queue: str, *values: object) -> list[str]:

@@ -55,10 +55,10 @@ class DetailData(Protocol):
 
 
 class PolledDetailView(SharedView):
-    """The in-memory state behind the live detail page of one queue or cache.
+    """The in-memory state behind the live detail page of one queue, cache or task.
 
-    Queue and cache statistics are sampled and emit no events, so they are requested on every
-    tick (once a second). The queries run only after a change; see `until_changed()`.
+    These emit no events, so they are requested on every tick (once a second). The queries for
+    queues and caches run only after a change; see `until_changed()`.
     """
 
     def __init__(self, kind: str, key: str, read: Callable[[str, int], DetailData | None]) -> None:

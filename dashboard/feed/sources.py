@@ -56,5 +56,6 @@ POLLED_QUERIES: Final[dict[str, Callable[[str, int], DetailData | None]]] = {
     "queue": queue_detail_queries.queue_detail,
     "cache": cache_queries.cache_detail,
     "history": CHARTS.read,
+    "task": live_tasks.live_task,
 }
 """The query for each type of detail page that must be polled, because no events update it."""

@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from coordination.caches.observe.records import CacheRecord
+from coordination.django_tasks import progress
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import find_task, task_values
 from coordination.locks.observe.records import LockRecord
@@ -114,6 +115,8 @@ def _task(result_id: str) -> Values:
         yield _("Positional arguments"), values.args
         yield _("Keyword arguments"), values.kwargs
         yield _("Return value"), values.value
+        if (report := progress.of_row(stored)) is not None:
+            yield _("Progress"), report.note
         for error in reversed(values.errors):
             yield error["exception_class_path"], error["traceback"]
 

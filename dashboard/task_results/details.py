@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
-from itertools import chain, repeat
+from dataclasses import dataclass, replace
 from typing import Any
 
 from coordination.django_tasks.configured_backends import TaskBackends
 from coordination.django_tasks.core import free_runs
 from coordination.django_tasks.errors import TaskCancelled
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
+from coordination.django_tasks.operator.last_errors import error_line
 from coordination.django_tasks.tables import TaskRow
-from coordination.security.redaction import redact
-from coordination.security.tracebacks import redact_traceback
+from coordination.security.redaction import redact, redact_text
+from coordination.security.tracebacks import ERROR_CHARS_MAX, redact_traceback
 
 from ..event_log.failures import FailureRow
 from ..format.timestamps import epoch_ms
 from ..limits import BODY_CHARS
+from .policies import PolicyDescription, describe_policy
+from .progress import ProgressBar, progress_bar
 from .queries import to_row
-from .rows import TaskResultRow
+from .rows import TaskResultRow, whole_ms
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +39,10 @@ class TaskRunRow:
     worker: str
     attempt: int | None = None
     free: free_runs.FreeRun | None = None
+    started_ms: int | None = None
+    duration_ms: int | None = None
+    next_ms: int | None = None
+    """When the retry after this attempt was due."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +56,11 @@ class TaskResultDetail:
     retries: int
     ending: str
     """Why the task ended, if the cause was not a failed attempt."""
+    error: str
+    """The class and message of the error, if the task has failed or waits for a retry."""
+    stop_request: str
+    progress: ProgressBar | None
+    policy: PolicyDescription
     run_after_ms: int | None
     pruned_ms: int | None
     runs: tuple[TaskRunRow, ...]
@@ -66,7 +77,7 @@ class TaskResultDetail:
 def find_task_result(backends: TaskBackends, result_id: str) -> TaskResultDetail | None:
     """Return a task's result, or None if it is unknown or was pruned. Raises DatabaseError.
 
-    The task's function is not imported, so this works even if it was renamed or removed.
+    This works even if the task's function was renamed or removed. Only its policy is then unknown.
     """
     stored = find_task(backends, result_id)
     return None if stored is None else _detail(stored)
@@ -84,21 +95,26 @@ def _detail(stored: Any) -> TaskResultDetail:
     free_run_count = free_runs.count(stored.free_runs)
     annotations = {
         "skipped": call.get("skipped"),
-        "attempts": len(stored.workers),
+        "attempt_count": len(stored.workers),
         "run_after": call["run_after"],
         "ended_at": stored.finished_at,
         "duration": duration,
     }
+    row = to_row(vars(stored) | annotations)
     return TaskResultDetail(
-        row=to_row(vars(stored) | annotations),
+        row=row,
         backend=call["backend"],
         priority=call["priority"],
         run_after_ms=run_after_ms,
         message_id=stored.message_id,
         retries=stored.retries,
         ending=redact_traceback(ending),
+        error=_latest_error(stored) if row.state in ("retrying", "failed") else "",
+        stop_request=redact_text(stored.stop_request or ""),
+        progress=progress_bar(stored),
+        policy=describe_policy(call),
         pruned_ms=epoch_ms(stored.forget_at),
-        runs=_runs(stored),
+        runs=_runs(stored, row),
         free_run_count=free_run_count,
         omitted_runs=free_run_count - len(stored.free_runs),
         args=_format_value(values.args),
@@ -108,9 +124,14 @@ def _detail(stored: Any) -> TaskResultDetail:
     )
 
 
-def _runs(stored: TaskRow) -> tuple[TaskRunRow, ...]:
+def _latest_error(stored: TaskRow) -> str:
+    errors = [error for error in stored.errors if not _is_ending(error)]
+    return error_line(errors[-1])[:ERROR_CHARS_MAX] if errors else ""
+
+
+def _runs(stored: TaskRow, row: TaskResultRow) -> tuple[TaskRunRow, ...]:
     by_position = {
-        (attempt, 0): TaskRunRow(worker=worker, attempt=attempt)
+        (attempt, 0): _timed(TaskRunRow(worker=worker, attempt=attempt), stored, row)
         for attempt, worker in enumerate(stored.workers, start=1)
     }
     for run in stored.free_runs:
@@ -118,23 +139,49 @@ def _runs(stored: TaskRow) -> tuple[TaskRunRow, ...]:
     return tuple(by_position[position] for position in sorted(by_position, reverse=True))
 
 
+def _timed(run: TaskRunRow, stored: TaskRow, row: TaskResultRow) -> TaskRunRow:
+    """Add the times of an attempt. They are kept for the latest one, and for recent failures."""
+    for failed in reversed(stored.attempts or ()):
+        if failed["number"] == run.attempt:
+            started_ms = failed["started_ms"]
+            duration_ms = None if started_ms is None else max(0, failed["ended_ms"] - started_ms)
+            return replace(
+                run, started_ms=started_ms, duration_ms=duration_ms, next_ms=failed["next_ms"]
+            )
+    if run.attempt != row.attempts:
+        return run
+    duration_ms = row.duration_ms
+    if stored.stop_request is not None and stored.finished_at and stored.last_attempted_at:
+        duration_ms = whole_ms(stored.finished_at - stored.last_attempted_at)
+    next_ms = row.due_ms if row.state == "retrying" else None
+    return replace(run, started_ms=row.attempted_ms, duration_ms=duration_ms, next_ms=next_ms)
+
+
 def _failures(stored: TaskRow) -> tuple[FailureRow, ...]:
-    """Pair the errors with their attempts: each one that ended without success left an error."""
-    errors = [error for error in stored.errors if not _is_ending(error)]
+    """Pair the errors with their attempts: each one that failed left an error."""
+    unpaired = sum(not _is_ending(error) for error in stored.errors)
     attempts = list(enumerate(stored.workers, start=1))
-    if stored.status in ("RUNNING", "SUCCESSFUL") and len(attempts) > len(errors):
+    if stored.status in ("RUNNING", "SUCCESSFUL") and len(attempts) > unpaired:
         attempts.pop()
-    return tuple(
-        FailureRow(
-            error=error["exception_class_path"],
-            traceback=redact_traceback(error["traceback"]),
-            attempt=attempt,
-            worker=worker,
+    failed_numbers = {failed["number"] for failed in stored.attempts or ()}
+    failures = []
+    for error in reversed(stored.errors):
+        if _is_ending(error):
+            # A stop ends an attempt that did not fail. A cancellation ends none.
+            if failed_numbers and len(attempts) > unpaired and len(attempts) not in failed_numbers:
+                attempts.pop()
+            continue
+        unpaired -= 1
+        attempt, worker = attempts.pop() if attempts else (1, "")
+        failures.append(
+            FailureRow(
+                error=error_line(error, with_module=True)[:ERROR_CHARS_MAX],
+                traceback=redact_traceback(error["traceback"]),
+                attempt=attempt,
+                worker=worker,
+            )
         )
-        for error, (attempt, worker) in zip(
-            reversed(errors), chain(reversed(attempts), repeat((1, ""))), strict=False
-        )
-    )
+    return tuple(failures)
 
 
 def _is_ending(error: dict[str, str]) -> bool:

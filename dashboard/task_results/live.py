@@ -1,20 +1,23 @@
-"""The queries that keep the task list live. Results emit no events, so the feed polls them."""
+"""The queries that keep the task pages live. Results emit no events, so the feed polls them."""
 
 from __future__ import annotations
 
-from typing import Final
+from dataclasses import asdict, dataclass
+from typing import Any, Final
 
 from django.db import DatabaseError
 from django.utils.translation import gettext_lazy as _
 
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import task_backends
+from coordination.django_tasks.operator.states import attempt_count, is_stopping, listed_tasks
 from coordination.runtime.clock import monotonic
 
 from ..database import QueryTimeoutError
 from ..limits import POLL_BACKOFF_FACTOR, POLL_PAUSE_MAX_S, SHARED_STATS_S, VIEWS
 from ..lists.filters import RowFilter
 from . import queries
+from .progress import ProgressBar, progress_bar
 from .result_list import filtered_database, newest_first, task_table
 from .rows import TaskResultRow
 
@@ -22,6 +25,52 @@ FirstRows = tuple[tuple[TaskResultRow, ...], bool]
 
 _recent: Final[dict[tuple[str, int], tuple[float, FirstRows | None]]] = {}
 """For each filter and limit, when to read again, and the last rows, or None after a failure."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskPageStage:
+    """The facts after whose change a task's page must be rendered again."""
+
+    state: str
+    attempts: int
+    is_stopping: bool
+
+    def to_detail_json(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskSections:
+    """The part of a task's page that its script renders."""
+
+    progress: ProgressBar | None
+
+    def to_json(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LiveTask:
+    """What the page of an unfinished task polls."""
+
+    row: TaskPageStage
+    related: TaskSections
+
+
+def live_task(result_id: str, _now_ms: int) -> LiveTask | None:
+    """Return a task's stage and progress, without reading its values. Raises DatabaseError."""
+    for using in task_backends().databases:
+        tasks = listed_tasks(using).annotate(attempt_count=attempt_count())
+        with statement_deadline(using):
+            stored = tasks.filter(pk=result_id).only("progress", "stop_request").first()
+        if stored is not None:
+            stage = TaskPageStage(
+                state=stored.state,
+                attempts=stored.attempt_count,
+                is_stopping=is_stopping(stored.state, stored.stop_request),
+            )
+            return LiveTask(row=stage, related=TaskSections(progress=progress_bar(stored)))
+    return None
 
 
 def first_rows(row_filter: RowFilter, *, now_ms: int, limit: int) -> FirstRows:

@@ -16,17 +16,25 @@ from coordination.django_tasks.operator import scopes
 from coordination.django_tasks.operator.arguments import read_arguments
 from coordination.django_tasks.operator.details import due_at
 from coordination.django_tasks.operator.last_errors import read_last_errors
-from coordination.django_tasks.operator.states import attempt_count, in_states, listed_tasks
-from coordination.django_tasks.tables import call_text
+from coordination.django_tasks.operator.states import (
+    attempt_count,
+    in_states,
+    is_stopping,
+    listed_tasks,
+)
+from coordination.django_tasks.tables import TaskRow, call_text
+from coordination.security.encryption import key_id_of
 
 from ..database import query_timeout
 from ..format.timestamps import epoch_ms, epoch_us
+from .progress import ProgressBar, progress_bar
 from .rows import TaskResultRow, whole_ms
 
 _ARGUMENT_CHARS: Final = 200
 FIELDS: Final = (
-    *("id", "state", "task", "queue_name", "attempts", "last_attempted_at", "next_attempt_at"),
+    *("id", "state", "task", "queue_name", "attempt_count", "last_attempted_at"),
     *("enqueued_at", "run_after", "started_at", "ended_at", "duration", "skipped"),
+    *("next_attempt_at", "stop_request"),
 )
 """The fields and annotations that are read for each row of the task result list.
 
@@ -38,7 +46,7 @@ def all_tasks(using: str) -> QuerySet[Any]:
     """Return a database's tasks, annotated with the columns of the list."""
     is_lost = Q(status="RUNNING") & in_states(["failed"], using=using)
     tasks: QuerySet[Any] = listed_tasks(using).annotate(
-        attempts=attempt_count(),
+        attempt_count=attempt_count(),
         run_after=call_text("run_after"),
         skipped=call_text("skipped"),
         ended_at=Case(When(is_lost, then="heard_until"), default="finished_at"),
@@ -51,14 +59,31 @@ def all_tasks(using: str) -> QuerySet[Any]:
 
 
 def with_texts(rows: Sequence[TaskResultRow], *, using: str) -> list[TaskResultRow]:
-    """Add the start of each row's arguments, and the error of a retrying or failed task."""
+    """Add the start of each row's arguments, and its progress or its error."""
     lines = read_arguments([row.id for row in rows], using=using)
     starts = {task_id: line and line[:_ARGUMENT_CHARS] for task_id, line in lines.items()}
     failing = [row.id for row in rows if row.state in ("retrying", "failed")]
     errors = read_last_errors(failing, using=using)
+    bars = _read_bars([row.id for row in rows if row.state == "running"], using)
     return [
-        replace(row, arguments=starts.get(row.id), error=errors.get(row.id, "")) for row in rows
+        replace(
+            row,
+            arguments=starts.get(row.id),
+            error=errors.get(row.id, ""),
+            progress=bars.get(row.id),
+        )
+        for row in rows
     ]
+
+
+def _read_bars(ids: Sequence[str], using: str) -> dict[str, ProgressBar | None]:
+    bars = {}
+    for stored in TaskRow.objects.using(using).filter(pk__in=ids).only("progress"):
+        # Like arguments and errors, a note is not decrypted for a list.
+        if stored.progress and key_id_of(stored.progress["note"]):
+            stored.progress["note"] = ""
+        bars[stored.pk] = progress_bar(stored)
+    return bars
 
 
 def count_by_state(using: str) -> dict[str, int]:
@@ -74,7 +99,7 @@ def to_row(record: Mapping[str, Any]) -> TaskResultRow:
         state=record["state"],
         task=record["task"],
         queue=record["queue_name"],
-        attempts=record["attempts"],
+        attempts=record["attempt_count"],
         enqueued_us=epoch_us(record["enqueued_at"]) or 0,
         due_ms=_due_ms(record),
         started_ms=epoch_ms(record["started_at"]),
@@ -82,6 +107,7 @@ def to_row(record: Mapping[str, Any]) -> TaskResultRow:
         finished_ms=epoch_ms(record["ended_at"]),
         duration_ms=whole_ms(record["duration"]),
         was_skipped=record["state"] == "successful" and bool(record["skipped"]),
+        is_stopping=is_stopping(record["state"], record["stop_request"]),
     )
 
 

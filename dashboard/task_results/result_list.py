@@ -49,7 +49,7 @@ _SORTS: Final = (
     SortColumn(key="status", label=_("Status"), by="state"),
     SortColumn(key="task", label=_("Task"), by="task"),
     SortColumn(key="queue", label=_("Queue"), by="queue_name"),
-    SortColumn(key="attempts", label=_("Attempts"), by="attempts", descending=True, css="r"),
+    SortColumn(key="attempts", label=_("Attempts"), by="attempt_count", descending=True, css="r"),
     _ENQUEUED,
     SortColumn(key="started", label=_("Started"), by="started_at", descending=True),
     SortColumn(key="finished", label=_("Finished"), by="ended_at", descending=True),

@@ -8,10 +8,16 @@ from typing import Any, Final
 
 from django.utils.translation import gettext_lazy as _
 
-from coordination.django_tasks.operator.states import FAILED_STATES, READY_STATES, STATE_LABELS
+from coordination.django_tasks.operator.states import (
+    FAILED_STATES,
+    READY_STATES,
+    STATE_LABELS,
+    STOPPING_LABEL,
+)
 
 from ..format.timestamps import now_ms
 from ..package import reverse_page
+from .progress import ProgressBar
 
 _LOOKS: Final = {
     "scheduled": ("clock", "idle", False),
@@ -24,6 +30,7 @@ _LOOKS: Final = {
 }
 """The icon and colour of each state, and whether only the icon is coloured."""
 SKIPPED_BADGE: Final = {"label": _("Skipped"), "icon": "ended", "hue": "idle", "muted": True}
+STOPPING_BADGE: Final = {"label": STOPPING_LABEL, "icon": "glass", "hue": "wait", "muted": False}
 
 
 def badge(state: str) -> dict[str, Any]:
@@ -52,6 +59,9 @@ class TaskResultRow:
     """The run time of the last attempt, once the task has finished."""
     was_skipped: bool = False
     """Whether the task succeeded without running, because `@locked` found its lock busy."""
+    is_stopping: bool = False
+    progress: ProgressBar | None = field(default=None, compare=False)
+    """The last report of a running task."""
     arguments: str | None = field(default=None, compare=False)
     """The start of the masked arguments, unless they are encrypted or too long."""
     error: str = field(default="", compare=False)
@@ -75,7 +85,7 @@ class TaskResultRow:
 
     @property
     def fingerprint(self) -> object:
-        return self, self.error
+        return self, self.error, self.progress
 
     @property
     def sort_key(self) -> tuple[int, str]:
@@ -93,6 +103,8 @@ class TaskResultRow:
     @property
     def badge(self) -> dict[str, object]:
         """The template data of the status badge."""
+        if self.is_stopping:
+            return STOPPING_BADGE
         return SKIPPED_BADGE if self.was_skipped else badge(self.state)
 
 

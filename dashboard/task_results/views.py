@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from dataclasses import asdict
 from typing import Any
 
 from django.db import DatabaseError
@@ -28,9 +29,9 @@ from ..web.page import render_page
 from ..web.permissions import viewer_required
 from .action_views import denied_actions
 from .details import TaskResultDetail, find_task_result
-from .live import discard_shared_rows
+from .live import TaskPageStage, discard_shared_rows
 from .result_list import list_page, listed_database
-from .rows import SKIPPED_BADGE, badge
+from .rows import SKIPPED_BADGE, STOPPING_BADGE, badge
 from .schedules import read_schedules
 from .summaries import summary_context
 
@@ -64,7 +65,7 @@ def task_result_list(request: HttpRequest) -> HttpResponse:
 @require_safe
 @viewer_required
 def task_result_detail(request: HttpRequest, result_id: str) -> HttpResponse:
-    """Render a task's arguments, return value and errors."""
+    """Render a task's progress, policy, attempts, values and errors."""
     backends = task_backends()
     try:
         result = find_task_result(backends, result_id)
@@ -80,7 +81,7 @@ def task_result_detail(request: HttpRequest, result_id: str) -> HttpResponse:
         title=result.row.task,
         current="task-results",
         crumbs=[(_("Task results"), reverse_page("task-results"))],
-        data={"snapshot": True, "id": result.row.id},
+        data=_detail_data(result),
         denied=denied_actions(request),
         result=result,
         row=result.row,
@@ -139,9 +140,21 @@ def schedule(request: HttpRequest) -> HttpResponse:
     )
 
 
-def _script_data() -> dict[str, Any]:
+def _detail_data(result: TaskResultDetail) -> dict[str, Any]:
+    row = result.row
+    stage = TaskPageStage(state=row.state, attempts=row.attempts, is_stopping=row.is_stopping)
     return {
-        "badges": {state: badge(state) for state in STATE_LABELS} | {"skipped": SKIPPED_BADGE},
+        "snapshot": row.status not in ("ready", "running"),
+        "id": row.id,
+        "stage": stage.to_detail_json(),
+        "progress": result.progress and asdict(result.progress),
+    }
+
+
+def _script_data() -> dict[str, Any]:
+    badges = {state: badge(state) for state in STATE_LABELS}
+    return {
+        "badges": badges | {"skipped": SKIPPED_BADGE, "stopping": STOPPING_BADGE},
         "tasks_url": reverse_page("task-results"),
     }
 

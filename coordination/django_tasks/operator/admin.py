@@ -19,7 +19,12 @@ from coordination.admin_base.operator_actions import AdminAction, OperatorAction
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids
-from coordination.django_tasks.operator.states import STATE_LABELS, listed_tasks
+from coordination.django_tasks.operator.states import (
+    STATE_LABELS,
+    STOPPING_LABEL,
+    is_stopping,
+    listed_tasks,
+)
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.text_sanitizer import note_text
 from coordination.translatable import Text
@@ -32,6 +37,10 @@ def _encodable(value: Any) -> Any:
 
 def _tracebacks(row: TaskRow) -> str:
     return "\n".join(f"{error['traceback'].rstrip()}\n" for error in reversed(row.errors))
+
+
+def _state(row: Any) -> str:
+    return "stopping" if is_stopping(row.state, row.stop_request) else str(row.state)
 
 
 # The names `args`, `kwargs`, `result` and `traceback` select how a value is masked.
@@ -52,8 +61,9 @@ TASK = AdminColumns(
         "result": _("Return value"),
         "traceback": _("traceback"),
     },
-    labels={"state": STATE_LABELS},
+    labels={"state": STATE_LABELS | {"stopping": STOPPING_LABEL}},
     readers={
+        "state": _state,
         "run_after": lambda row: due_at(row.call["run_after"]),
         "args": lambda row: _encodable(task_values(row).args),
         "kwargs": lambda row: _encodable(task_values(row).kwargs),
@@ -141,7 +151,7 @@ class TaskAdmin(InterventionAdmin):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         tasks = listed_tasks(_listed_database(request.GET.get("database")))
-        return tasks.defer("call", "value", "errors")
+        return tasks.defer("call", "value", "errors", "progress", "attempts")
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: Any = None) -> Any:
         return find_task(task_backends(), object_id)

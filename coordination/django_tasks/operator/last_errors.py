@@ -30,16 +30,18 @@ def read_last_errors(ids: Sequence[str], *, using: str) -> dict[str, str]:
         if status == "RUNNING" and state != "running":
             lines[task_id] = "WorkerVanished"  # only the next attempt saves this error
         elif error:
-            lines[task_id] = _line(error)[:LINE_CHARS_MAX]
+            lines[task_id] = error_line(error)[:LINE_CHARS_MAX]
     return lines
 
 
-def _line(error: Mapping[str, Any]) -> str:
-    """Return the error's class and message. Like arguments, it is not decrypted for a list."""
-    name: str = error["exception_class_path"].rpartition(".")[2]
+def error_line(error: Mapping[str, Any], *, with_module: bool = False) -> str:
+    """Return the error's class, and the first line of its message unless that is encrypted."""
+    class_path: str = error["exception_class_path"]
+    name = class_path.rpartition(".")[2]
+    shown_name = class_path if with_module else name
     if key_id_of(error["traceback"]):
-        return name
+        return shown_name
     line = redacted_message(error["traceback"]).strip().partition("\n")[0]
     path, _, rest = line.partition(": ")
     message = rest if path.rpartition(".")[2] == name else line
-    return f"{name}: {message}" if message else name
+    return f"{shown_name}: {message}" if message else shown_name

@@ -41,6 +41,7 @@ STATE_LABELS: Final[dict[str, Text]] = {
     "cancelled": pgettext_lazy("task status", "Cancelled"),
     "successful": pgettext_lazy("task status", "Successful"),
 }
+STOPPING_LABEL: Final = pgettext_lazy("task status", "Stopping")
 _SHOWN_STATES: Final = {
     "scheduled": {TaskState.WAITING},
     "waiting": {TaskState.WAITING},
@@ -61,6 +62,11 @@ READY_STATES: Final = _allowing(TaskEvent.CANCEL)
 """The states of a task whose result is READY. Such a task can be cancelled."""
 FAILED_STATES: Final = _allowing(TaskEvent.RETRY)
 """The states of a task whose result is FAILED. Such a task can be retried."""
+
+
+def is_stopping(state: str, stop_request: str | None) -> bool:
+    """Return whether a task was asked to stop, and still runs."""
+    return state == "running" and stop_request is not None
 
 
 def listed_tasks(using: str) -> QuerySet[Any]:

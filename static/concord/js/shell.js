@@ -14,9 +14,13 @@ import { html, render, Icon } from "./ui.js";
 const TYPING = "input:not([type=checkbox]), textarea, select, [contenteditable]";
 
 // The server renders times in UTC.
-for (const time of document.querySelectorAll("time[data-format]")) {
-  time.textContent = TIME_FORMATS[time.dataset.format](Date.parse(time.dateTime));
+export function localizeTimes() {
+  for (const time of document.querySelectorAll("time[data-format]")) {
+    time.textContent = TIME_FORMATS[time.dataset.format](Date.parse(time.dateTime));
+  }
 }
+
+localizeTimes();
 const zone = new Intl.DateTimeFormat("en-US", { timeZoneName: "shortOffset" });
 for (const spot of document.querySelectorAll("[data-zone]")) {
   spot.textContent = zone.formatToParts().find(({ type }) => type === "timeZoneName").value.replace("GMT", "UTC").replace(/\+0$/, "");

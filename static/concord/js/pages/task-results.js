@@ -8,6 +8,7 @@ import { now } from "../live/clock.js";
 import { liveList } from "../live/list.js";
 import { selection } from "../parts/list_controls.js";
 import { setUpTaskButtons } from "../task/actions.js";
+import { TaskProgress } from "../task/progress.js";
 import { TaskState, taskUrl } from "../task/state.js";
 import { html, Time } from "../ui.js";
 
@@ -24,16 +25,24 @@ function Timing({ row }) {
   return note(row.state === "retrying" ? t("next attempt {time}", { time }) : t("due {time}", { time }));
 }
 
+function badgeOf(row) {
+  if (row.is_stopping) return "stopping";
+  return row.was_skipped ? "skipped" : row.state;
+}
+
+// Mirrors the block `row` of `task-results.html`.
 function Row({ source }) {
   const row = source.value;
   return html`<tr data-id=${row.id}>
-    <td class="ps"><${TaskState} state=${row.was_skipped ? "skipped" : row.state} /><${Timing} row=${row} /></td>
-    <td class="main pm"><a class="mono" href=${taskUrl(row.id)} title=${row.task}><bdi>${row.task}</bdi></a>${row.error && html`<span class="task-error" title=${row.error}>${row.error}</span>`}</td>
+    <td class="ps"><${TaskState} state=${badgeOf(row)} /><${Timing} row=${row} /></td>
+    <td class="main pm"><a class="mono" href=${taskUrl(row.id)} title=${row.task}><bdi>${row.task}</bdi></a>${row.error && html`<span class="task-error" title=${row.error}>${row.error}</span>`}${row.progress && html`<${TaskProgress} bar=${row.progress} isRunning />`}</td>
     <td class="mono pa" title=${row.arguments}>${row.arguments ?? html`<span class="dim">${t("encrypted or too long")}</span>`}</td>
-    <td class="mono task-queue">${row.queue}</td><td class="r mono">${row.attempts}</td>
+    <td class="mono task-queue">${row.queue}</td>
+    <td class="r mono">${row.attempts}</td>
     <td class="mono pb">${moment(row.enqueued_us / 1000)}</td>
     <td class="mono">${moment(row.started_ms)}</td>
-    <td class="mono">${moment(row.finished_ms)}</td><td class="r mono">${row.duration_ms === null ? "–" : span(row.duration_ms)}</td></tr>`;
+    <td class="mono">${moment(row.finished_ms)}</td>
+    <td class="r mono">${row.duration_ms === null ? "–" : span(row.duration_ms)}</td></tr>`;
 }
 
 liveList({ idOf: (row) => row.id, before, Row, liveCounts: data.live_counts });

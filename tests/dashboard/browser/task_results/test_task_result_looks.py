@@ -61,3 +61,6 @@ def test_list_detail_and_setup_pages(web, open_tab, database, name, settings):
         expect(page.locator("details[open] pre")).to_contain_text("ValueError")
         expect(page.locator("#runs")).to_contain_text("7 earlier free runs")
         looks.take(page, "task-result")
+        page.goto(f"/task-results/{ids['failed']}/")
+        expect(page.locator(".task-reason")).to_be_visible()
+        looks.take(page, "task-failed")

@@ -1,4 +1,4 @@
-"""Cancel, Retry and Run now, in the dashboard and the admin."""
+"""Cancel, Stop, Retry and Run now, in the dashboard and the admin."""
 
 import re
 
@@ -13,7 +13,7 @@ from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.app_modules import TASK_MODULES
 from tests.support.audit_log import outcomes
-from tests.support.dashboard.task_results import cancelled, scheduled, task_operator
+from tests.support.dashboard.task_results import cancelled, scheduled, store_tasks, task_operator
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
@@ -67,6 +67,32 @@ def test_all_matching_changes_only_the_tasks_that_were_shown(
     assert (entry.action, entry.actor, entry.entry_point) == ("cancel_task", "otto", entry_point)
     assert set().union(*entry.after["changed_ids"]) == set(shown)
     assert "otto: the campaign was stopped" in client.get(f"/task-results/{shown[0]}/").text
+
+
+@pytest.mark.parametrize("entry_point", ["dashboard", "admin"])
+def test_stop_asks_only_the_running_task_and_the_pages_say_so(client, database, entry_point):
+    (running,) = store_tasks("running", 1)
+    ids = [running, *store_tasks("waiting", 1)]
+    if entry_point == "admin":
+        url = ADMIN
+        page = client.post(url, {"action": "stop", "_selected_action": ids})
+    else:
+        url = "/task-results/stop"
+        page = client.post("/task-results/confirm-stop", {"ids": " ".join(ids)})
+
+    assert "Enter a reason" in message(client, url, confirmed(page) | {"reason": ""})
+    assert message(client, url, confirmed(page)) == "Asked 1 task to stop."
+
+    assert TaskRow.objects.exclude(stop_request=None).get().pk == running
+    assert not cancelled(database)
+    (entry,) = (entry for entry in outcomes() if entry.status == "done")
+    assert (entry.action, entry.name, entry.entry_point) == ("stop_task", running, entry_point)
+    page = client.get(f"/task-results/{running}/").text
+    assert "The task is stopping" in page
+    assert "Stopped by otto: the campaign was stopped" in page
+    assert "confirm-stop" not in page
+    for listing in "/task-results/", ADMIN:
+        assert "Stopping<" in client.get(listing).text
 
 
 def test_admin_retries_a_task_from_its_page(client, either, name):

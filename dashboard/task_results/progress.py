@@ -1,0 +1,47 @@
+"""A task's progress, as its bar shows it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from fractions import Fraction
+
+from coordination.django_tasks import progress
+from coordination.django_tasks.tables import TaskRow
+from coordination.security.redaction import redact_text
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProgressBar:
+    """A task's last report. The amounts are text, because a script would round large numbers."""
+
+    done: str
+    total: str | None
+    percent: int | None
+    note: str
+    """With its secrets masked."""
+
+
+def progress_bar(stored: TaskRow) -> ProgressBar | None:
+    """Return the bar of a task that has reported its progress."""
+    report = progress.of_row(stored)
+    if report is None:
+        return None
+    return ProgressBar(
+        done=_amount(report.done),
+        total=None if report.total is None else _amount(report.total),
+        percent=None if report.total is None else _percent(report.done, report.total),
+        note=redact_text(report.note),
+    )
+
+
+def _amount(value: float) -> str:
+    if isinstance(value, int):
+        return f"{value:,}"
+    return f"{value:,.2f}".rstrip("0").removesuffix(".")
+
+
+def _percent(done: float, total: float) -> int:
+    """Round down, so that only a complete task shows 100."""
+    if done >= total:
+        return 100
+    return 100 * Fraction(str(done)) // Fraction(str(total))  # as a float, 100 * 0.29 is below 29

@@ -22,7 +22,8 @@ from coordination.queues.client.attempt import HandlerAttempt
 from coordination.runtime import clock
 from coordination.runtime.shutdown import background_thread
 
-INTERVAL_S: Final = 1.0
+INTERVAL_S: Final = 0.5
+"""The dashboard polls every second, so a report reaches a page within two."""
 SHORT_TASK_S: Final = 0.5
 """The watcher looks for a request to stop only once a task has run for this long."""
 

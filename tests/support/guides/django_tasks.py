@@ -1,17 +1,24 @@
 """Checks for the guide to Django's tasks."""
 
+import time
 from inspect import unwrap
 
 from django.core.management import call_command
 
 from coordination import queue
-from coordination.django_tasks import TaskCancelled, cancel, framework
+from coordination.django_tasks import TaskCancelled, cancel, framework, get_progress, stop
+from coordination.django_tasks.core.attempt_rules import retry_delay_ms
+from coordination.django_tasks.policy import policy_of
 from coordination.django_tasks.schedule.status import statuses
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from tests.support.docs.commands import run_until
 from tests.support.docs.django_tasks import use_backport_if_needed
 
 use_backport_if_needed()
+
+
+def export_page(page):
+    time.sleep(0.01)
 
 
 def run_worker_until_finished(result):
@@ -61,3 +68,35 @@ def check_postponed_and_rejected(sync_customer):
     postponed.refresh()
     assert (postponed.status, postponed.attempts) == ("READY", 0)
     assert cancel(postponed.id)
+
+
+def check_outlasts_two_hours(task):
+    policy = policy_of(task)
+    delays_ms = [
+        retry_delay_ms(policy, attempt=attempt, error=ConnectionError(), uniform=0)
+        for attempt in range(1, policy.max_attempts)
+    ]
+    assert sum(delays_ms) > 2 * 3_600_000
+
+
+def check_joined_until_started(first, second):
+    assert second.id == first.id
+
+    run_worker_until_finished(first)
+
+    third = first.task.enqueue(*first.args)
+    assert third.id != first.id
+    assert cancel(third.id)
+
+
+def check_progress_and_stop(result):
+    run_until(lambda: get_progress(result.id) and stop_and_see_end(result), "run-tasks")
+
+    result.refresh()
+    assert [error.exception_class for error in result.errors] == [TaskCancelled]
+    assert get_progress(result.id).total == 5000
+
+
+def stop_and_see_end(result):
+    stop(result.id)
+    return result.task.get_result(result.id).is_finished

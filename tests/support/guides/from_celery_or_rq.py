@@ -1,0 +1,67 @@
+"""Stand-ins and checks for the guide to moving from Celery or RQ."""
+
+from datetime import timedelta
+
+from django.utils import timezone
+
+from coordination.django_tasks.policy import policy_of
+from coordination.django_tasks.tables import TaskRow
+from tests.support.docs.commands import run_until
+from tests.support.docs.django_tasks import use_backport_if_needed
+
+use_backport_if_needed()
+
+FLAKY_PHOTO = 3
+resized = []
+albums = []
+reports = []
+
+
+def resize(photo_id):
+    resized.append(photo_id)
+    if photo_id == FLAKY_PHOTO and resized.count(photo_id) == 1:
+        raise ConnectionError
+
+
+def publish_album(batch):
+    albums.append(sorted(resized))
+
+
+def mail_report(address):
+    reports.append(address)
+
+
+def run_all_tasks():
+    """Run a worker in threads, which share the lists above with the checks."""
+    unfinished = TaskRow.objects.filter(finished_at=None)
+    run_until(lambda: not unfinished.exists(), "run-tasks --pool threads")
+
+
+def check_own_policy(ship_order):
+    policy = policy_of(ship_order)
+    assert (policy.max_attempts, policy.backoff_max_ms) == (10, 1_920_000)
+
+
+def check_fan_out(start_album):
+    start_album(range(10))
+    run_all_tasks()
+    assert albums == [sorted([*range(10), FLAKY_PHOTO])]
+
+    start_album([])
+    run_all_tasks()
+    assert len(albums) == 2
+
+
+def check_user_schedules(model, poller):
+    now = timezone.now()
+    day = timedelta(days=1)
+    overdue = model.objects.create(address="a@example.com", interval=day, next_run_at=now - 3 * day)
+    model.objects.create(address="b@example.com", interval=day, next_run_at=now + day)
+
+    poller.enqueue()
+    poller.enqueue()
+    run_all_tasks()
+
+    overdue.refresh_from_db()
+    assert reports == ["a@example.com"]
+    assert overdue.next_run_at == now + day

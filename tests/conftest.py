@@ -18,6 +18,7 @@ from coordination.connections.django_db import slow_waits
 from coordination.connections.postgresql import listener, pool
 from coordination.health.api import reset_health
 from coordination.management import value_locations
+from coordination.runtime.attempt_identity import current_attempt, exit_attempt
 from coordination.transactions.deciding import healing
 from coordination.transactions.participants import breakers
 from tests.support.background_work import close_caches, scoped_leases
@@ -88,6 +89,14 @@ def _stop_watching_slow_waits() -> None:
     """Keep an earlier test's block from making this test's slow statements open connections."""
     slow_waits._listeners.clear()
     healing._healers.clear()
+
+
+@pytest.fixture(autouse=True)
+def _end_attempts() -> Iterator[None]:
+    """End the attempts of handlers that a test has called without a worker's own context."""
+    yield
+    while current_attempt() is not None:
+        exit_attempt()
 
 
 @pytest.fixture(autouse=True)

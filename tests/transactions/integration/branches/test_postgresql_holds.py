@@ -261,7 +261,7 @@ def test_lock_timeout_is_a_no_vote(target, settings):
         (ballot,) = at_once(lambda: prepare(work))
 
     assert (ballot.vote, ballot.actual) == (Vote.NO, ActualOutcome.ABORTED)
-    assert ("max_length" if is_queue else "lock timeout") in ballot.reason
+    assert ("max_length" if is_queue else "waiting for another open transaction") in ballot.reason
 
 
 @pytest.mark.slow

@@ -257,8 +257,9 @@ def test_branch_finished_by_hand_is_a_violation(before, command, expected):
 
 @pytest.mark.slow
 def test_decision_outlasts_a_branch_whose_alias_leads_to_another_database(monkeypatch):
+    template = migrated_template()  # which can take longer than the commit stays in doubt
     abandon(*BANKS, before="_apply")
-    with replaced_database("bank_b", migrated_template()):
+    with replaced_database("bank_b", template):
         assert "bank_b" in audit().reason
         assert not Transaction.objects.exists()
         monkeypatch.setattr(rules, "OTHER_DATABASE_S", 0)

@@ -76,6 +76,11 @@ class AttemptRecorder:
             row.value = None
             raise UnstorableResult(error) from error
 
+    def send_rejection(self, row: TaskRow, error: InvalidTask) -> None:
+        """Fail the result of another project's task in that project. Call this before the ack."""
+        store = self._delivery.queue.store.alias
+        self._persist(partial(remote_results.send_rejection, row, store, error))
+
     def postpone(self, row: TaskRow, run: FreeRun | None) -> None:
         """Undo the attempt's start, and record the `run` if the task was called."""
         self._persist_or_log(partial(results.postpone, row, using=self._using, run=run))

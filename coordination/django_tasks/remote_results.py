@@ -1,4 +1,4 @@
-"""Returns a success to a project whose task another project has run, under ACCEPT_FROM.
+"""Returns a success or a rejection to the sender of a task that ACCEPT_FROM has admitted.
 
 The two share only the store, so the result travels in a queue. It is published before the task's
 ack: a sweeper that finds the task's message gone therefore finds the result.
@@ -9,7 +9,10 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any, Final
 
-from coordination.django_tasks import results, value_encoding
+from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.django_tasks import result_changes, results, value_encoding
+from coordination.django_tasks.core.transitions import TaskEvent
+from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.api import Queue, queue
@@ -20,6 +23,8 @@ from coordination.security.project_identity import ProjectIdentity, own_identity
 
 REPLY_TO: Final = "reply_to"
 """The key of the result queue's name, in the call of a row that the other project has inserted."""
+REJECTIONS_SUFFIX: Final = ".rejected"
+"""Rejections have their own queue, because Concord 0.6 reads each result as a success."""
 BATCH: Final = 100
 
 
@@ -42,13 +47,19 @@ def send(row: TaskRow, store: str) -> None:
     _queue(row.call[REPLY_TO], store).publish(body)
 
 
+def send_rejection(row: TaskRow, store: str, error: InvalidTask) -> None:
+    """Publish why this project does not run the first message of another project's task."""
+    _queue(row.call[REPLY_TO] + REJECTIONS_SUFFIX, store).publish({"id": row.pk, "why": str(error)})
+
+
 def receive(store: str, *, using: str) -> bool:
     """Save the results that have arrived. Return False if another sweeper still holds some."""
     result_queues = _own_queues(store)
     for source in result_queues:
+        save = _save_rejection if source.name.endswith(REJECTIONS_SUFFIX) else _save_success
         while deliveries := source.reserve(BATCH):
             for delivery in deliveries:
-                _save(delivery.body, using)
+                save(delivery.body, using)
                 delivery.ack()
     return not any(source.stats().held for source in result_queues)
 
@@ -67,10 +78,19 @@ def _own_queues(store: str) -> list[Queue]:
     own = own_identity()
     # A process that could not reach its database has sent tasks without that part.
     names = {queue_name(own), queue_name(own._replace(database=""))}
+    names |= {name + REJECTIONS_SUFFIX for name in names}
     return [_queue(name, store) for name in names.intersection(queue_store(store).names())]
 
 
-def _save(body: Mapping[str, Any], using: str) -> None:
+def _save_rejection(body: Mapping[str, Any], using: str) -> None:
+    with read_committed(using):
+        for row in result_changes.lock([body["id"]], TaskEvent.ABANDON, using=using):
+            if not row.retries:
+                results.add_error(row, InvalidTask, body["why"])
+                result_changes.end([row], TaskEvent.ABANDON, body["why"], using=using)
+
+
+def _save_success(body: Mapping[str, Any], using: str) -> None:
     started_at = for_orm(datetime.fromisoformat(body["started_at"]))
     results.succeed(
         TaskRow(id=body["id"]),

@@ -55,7 +55,7 @@ from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.policy import merge
 from coordination.django_tasks.tables import TaskRow
-from coordination.django_tasks.unique.starting import postpone_if_held
+from coordination.django_tasks.unique.starting import error_if_remote, postpone_if_held
 from coordination.exceptions import CoordinationError
 from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.api import Delivery
@@ -352,6 +352,10 @@ class TaskHandler(Handler):
 
     def _run_task(self, attempt: HandlerAttempt, row: TaskRow) -> None:
         delivery = attempt.delivery
+        if (rejection := error_if_remote(row)) is not None:
+            self._recorder(attempt).send_rejection(row, rejection)
+            self._reject(attempt, row, rejection)
+            return
         try:
             task = task_of(delivery.body)
         except InvalidTask as error:

@@ -41,7 +41,8 @@ class QueueReconciler:
         whereabouts = self._search.find(
             receipts.keys(), cancelled=cancelled, replaced=obsolete - cancelled
         )
-        if whereabouts.gone and not receive_results(self._backend):
+        has_dead_letters = bool(whereabouts.found.get(self._queue.declared.dead_letter or ""))
+        if (whereabouts.gone or has_dead_letters) and not receive_results(self._backend):
             return None
         ended = self._end_tasks(receipts, whereabouts)
         gone = whereabouts.gone | self._delete_messages(obsolete, whereabouts)

@@ -191,7 +191,7 @@ class _UniqueCaller:
 def _may_have_left(queue: Queue, message_id: str) -> bool:
     store = queue.store
     if remote_results.has_remote_workers(store.alias):
-        return True  # they record a task's start in their own database
+        return True  # one of Concord 0.6 runs the task, and records that in its own database
     declared = queue.declared
     if isinstance(store, UnlistedStore):
         return bool(store.departed(declared, [message_id])) or store.seems_empty(declared)

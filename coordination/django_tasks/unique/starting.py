@@ -3,8 +3,12 @@
 from functools import partial
 from typing import Final
 
+from coordination import conf
 from coordination.django_tasks.database_retry import retry_during_outage
-from coordination.django_tasks.message_body import UNIQUE
+from coordination.django_tasks.framework import InvalidTask
+from coordination.django_tasks.message_body import ENCODED, UNIQUE
+from coordination.django_tasks.remote_results import REPLY_TO
+from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.unique.repository import UniqueRepository
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.core.resent_ids import original_of
@@ -28,6 +32,18 @@ def postpone_if_held(attempt: HandlerAttempt, *, using: str) -> bool:
         # With a reason, the release would be logged as a fault and count towards a stall.
         attempt.postpone("", delay_ms=HELD_DELAY_MS)
     return is_held
+
+
+def error_if_remote(row: TaskRow) -> InvalidTask | None:
+    """Return an error if the task's callers could still join it, unaware that it has started."""
+    if UNIQUE not in row.call or REPLY_TO not in row.call or row.retries:
+        return None
+    return InvalidTask(
+        f"Node {conf.current().node!r} did not run the unique task "
+        f"{row.call['task'].removesuffix(ENCODED)}. A unique task needs a worker that shares its "
+        "sender's database of results, or a caller could join it after its start. Remove unique= "
+        "from its @task_options, or move it to a queue that only the sender's workers serve."
+    )
 
 
 def _close(repository: UniqueRepository, task_id: str) -> bool:

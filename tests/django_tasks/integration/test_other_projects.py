@@ -9,13 +9,13 @@ from django.db import connections
 from coordination import counter
 from coordination.celery_support import senders
 from coordination.counters import tasks as counter_tasks
-from coordination.django_tasks import ownership, task_handler
+from coordination.django_tasks import ownership, retry, task_handler
 from coordination.django_tasks.core import attempt_rules
-from coordination.django_tasks.framework import task_backends
+from coordination.django_tasks.framework import InvalidTask, task_backends
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import serialize_call
 from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import TaskHold, TaskKey, TaskRow
 from coordination.doctor import neighbours
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.runtime.retry import RetryPace
@@ -25,7 +25,8 @@ from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.deadlines import GENEROUS_S
 from tests.support.django_tasks.task_bodies import add
-from tests.support.django_tasks.task_queues import attempt_next, backend
+from tests.support.django_tasks.task_queues import attempt_next, backend, summary
+from tests.support.django_tasks.unique_tasks import same_template
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import sqlite_queues
@@ -36,6 +37,7 @@ __all__ = ["backend", "own_redis", "sqlite_queues"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 QUEUE_STORES = ["redis", "rabbitmq", "postgresql", "sqlite"]
+MODELS = (TaskRow, TaskKey, TaskHold)
 
 
 @pytest.fixture
@@ -59,10 +61,12 @@ def become(request, settings, backend, own_redis, monkeypatch):
         return backend("shared")
 
     with connections["bank_a"].schema_editor() as editor:
-        editor.create_model(TaskRow)
+        for model in MODELS:
+            editor.create_model(model)
     yield switch
     with connections["bank_a"].schema_editor() as editor:
-        editor.delete_model(TaskRow)
+        for model in MODELS:
+            editor.delete_model(model)
 
 
 def runs_next_task(*accepted):
@@ -138,6 +142,24 @@ def test_the_sender_gets_the_result_of_an_accepted_task(become):
     TaskReconciler(become("production")).step()
     result.refresh()
     assert (result.return_value, result.attempts, result.errors) == (2**70, 1, [])
+
+
+@pytest.mark.parametrize("become", ["redis", "rabbitmq"], indirect=True)
+@pytest.mark.parametrize("options", [{}, {"dead_letter": None}], ids=["dead_letter", "none"])
+def test_a_worker_with_another_database_rejects_a_unique_task(become, options):
+    become("production").queue("default").redeclare(**options)
+    result = same_template.enqueue("a")
+    attempt_next(become("staging", "bank_a"), "default", accepted_nodes=["production"])
+
+    TaskReconciler(become("production")).step()
+    assert summary(result) == ["FAILED", 0, InvalidTask]
+    assert same_template.module_path in result.errors[0].traceback
+    assert "Remove unique=" in result.errors[0].traceback
+
+    assert retry(result.id)  # no caller joins a retried task
+    attempt_next(become("staging", "bank_a"), "default", accepted_nodes=["production"])
+    TaskReconciler(become("production")).step()
+    assert summary(result)[0] == "SUCCESSFUL"
 
 
 def test_a_restored_database_keeps_its_tasks_unless_the_node_differs_too(become):

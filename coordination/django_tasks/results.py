@@ -169,12 +169,11 @@ def confirm_start(row: TaskRow, *, is_last: bool, using: str) -> bool:
 
 def after_last_attempt(message_id: str, *, attempt: int, using: str) -> TaskRow | None:
     """Return a task's row if it shows that a last attempt has started before number `attempt`."""
+    is_in_last = row_states.allowing(TaskEvent.FAIL_FINALLY, using=using) & Q(is_last=True)
+    # `retry_on`, a backoff function or a rejection can end a task before its limit.
+    has_failed = row_states.in_any({TaskState.FAILED}, using=using)
     rows = TaskRow.objects.using(using).filter(
-        row_states.allowing(TaskEvent.FAIL_FINALLY, using=using)
-        | row_states.in_any({TaskState.FAILED}, using=using),
-        pk=original_of(message_id),
-        retries=number_of(message_id),
-        is_last=True,
+        is_in_last | has_failed, pk=original_of(message_id), retries=number_of(message_id)
     )
     row = retry_during_outage(rows.exclude(receipt="").first, using=using)
     return row if row is not None and attempts_of(row.receipt) < attempt else None

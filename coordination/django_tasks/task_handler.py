@@ -316,15 +316,15 @@ class TaskHandler(Handler):
         row = results.after_last_attempt(delivery.id, attempt=delivery.attempts, using=self._using)
         if row is None:
             return False
-        if row.stop_request is not None and row.finished_at is None:
-            return False  # it is cancelled instead of started
-        lost = attempts_of(row.receipt)
-        # The row may show the queue's limit. Ask the code only once: its import may crash.
-        if delivery.attempts == lost + 1 and not _policy_for(delivery).is_last(lost):
-            return False
-        attempt.ending = AttemptEnding.FAILED
         if row.finished_at is None:
+            if row.stop_request is not None:
+                return False  # it is cancelled instead of started
+            lost = attempts_of(row.receipt)
+            # The row may show the queue's limit. Ask the code only once: its import may crash.
+            if delivery.attempts == lost + 1 and not _policy_for(delivery).is_last(lost):
+                return False
             self._recorder(attempt).fail(row, results.vanished_worker(row), delay_ms=None)
+        attempt.ending = AttemptEnding.FAILED
         if not attempt.progress.has_logged_error:
             log_dead_letters(delivery.queue.name, [delivery.id])
         if delivery.queue.declared.dead_letter is not None:

@@ -120,6 +120,20 @@ def test_task_of_a_killed_worker_obeys_its_limit(
 
 
 @pytest.mark.slow
+def test_error_outside_retry_on_is_not_retried_if_its_worker_dies_before_the_nack(anywhere, name):
+    q = anywhere.queue(name)
+    result = enqueue(policy_tasks.choosy, name)
+    attempt_next(anywhere, name)
+    q.redeclare(visibility=1)
+    handler = TaskHandler(ResultMaintainer(anywhere.database))
+    AttemptRunner(handler).run(HandlerAttempt(one(q)))
+    attempt_next(anywhere, name)
+
+    assert summary(result) == ["FAILED", 2, ConnectionError, KeyError]
+    assert q.stats().dead == 1
+
+
+@pytest.mark.slow
 def test_task_that_had_not_started_keeps_its_last_attempt(anywhere, name, worker):
     q = anywhere.queue(name)
     q.redeclare(visibility=1)

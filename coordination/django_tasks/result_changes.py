@@ -66,7 +66,12 @@ def end_stopped(id_: str, receipt: str, why: str, *, has_run: bool, using: str) 
     with read_committed(using):
         for row in _lock([id_], is_running, using):
             results.add_error(row, TaskCancelled, why)
-            _update([row], TaskEvent.STOP, {} if has_run else results.without_attempt(row), using)
+            if has_run:
+                attempts = results.attempts_with(row, ended_at=timezone.now(), next_at=None)
+                changes = {"attempts": attempts}
+            else:
+                changes = results.without_attempt(row)
+            _update([row], TaskEvent.STOP, changes, using)
 
 
 def reopen(rows: Sequence[TaskRow], event: TaskEvent, *, using: str) -> None:

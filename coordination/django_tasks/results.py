@@ -137,7 +137,7 @@ def start_attempt(
     id_ = original_of(message_id)
     retries = number_of(message_id)
     rows = TaskRow.objects.using(using).filter(pk=id_)
-    while True:  # the row may be pruned, cancelled or retried between the read and the update
+    while True:  # the row may be pruned, cancelled, stopped or retried before the update
         row = retry_during_outage(
             lambda: rows.first() or insert(new_row(id_, call), using=using), using=using
         )
@@ -147,6 +147,7 @@ def start_attempt(
         if retries < row.retries or not allows(state, TaskEvent.START):
             return None
         unchanged = Q(status=row.status, retries=row.retries, is_cancelled=row.is_cancelled)
+        unchanged &= Q(stop_request=row.stop_request)
         row.retries = retries
         # Take the arguments from the message, so that the task runs even if the row's key is gone.
         row.call = {**row.call, "args": call["args"], "kwargs": call["kwargs"]}
@@ -226,7 +227,7 @@ def fail(
     if a later attempt has started, the task has succeeded, or the row was deleted.
     """
     event = TaskEvent.FAIL_FINALLY if is_final else TaskEvent.FAIL
-    attempts = _attempts_with(row, ended_at=timezone.now(), next_at=retry_at)
+    attempts = attempts_with(row, ended_at=timezone.now(), next_at=retry_at)
 
     def record(path: str, traceback: str) -> bool:
         changes = {
@@ -377,7 +378,7 @@ def _close_previous(row: TaskRow, state: TaskState, receipt: str) -> None:
             _assign(row, without_attempt(row))
         else:
             now = timezone.now()
-            row.attempts = _attempts_with(row, ended_at=now, next_at=now)
+            row.attempts = attempts_with(row, ended_at=now, next_at=now)
             _add_vanished_worker(row)
 
 
@@ -388,13 +389,10 @@ def without_attempt(row: TaskRow) -> dict[str, Any]:
     return {"workers": [], "started_at": None, "last_attempted_at": None}
 
 
-def _add_vanished_worker(row: TaskRow) -> None:
-    add_error(row, WorkerVanished, str(vanished_worker(row)))
-
-
-def _attempts_with(
+def attempts_with(
     row: TaskRow, *, ended_at: datetime, next_at: datetime | None
 ) -> list[dict[str, int | None]]:
+    """Return the row's `attempts` with its latest attempt, which has not succeeded."""
     failed = {
         "number": len(row.workers),
         "started_ms": _to_ms(row.last_attempted_at),
@@ -402,6 +400,10 @@ def _attempts_with(
         "next_ms": _to_ms(next_at),
     }
     return [*(row.attempts or ()), failed][-ERRORS_MAX:]
+
+
+def _add_vanished_worker(row: TaskRow) -> None:
+    add_error(row, WorkerVanished, str(vanished_worker(row)))
 
 
 def _to_ms(at: datetime | None) -> int | None:

@@ -23,7 +23,8 @@ DEADLINE_MS: Final = 2_000
 CANDIDATES_MAX: Final = 10
 BATCH: Final = 500
 
-_IS_UNSTARTED: Final = "t.status = 'READY' AND t.started_at IS NULL AND t.retries = 0"
+_IS_UNSTARTED: Final = """
+t.status = 'READY' AND t.started_at IS NULL AND t.retries = 0 AND t.stop_request IS NULL"""
 _CANDIDATES: Final = f"""
 SELECT k.task_id, (SELECT t.call FROM concord_task t WHERE t.id = k.task_id AND {_IS_UNSTARTED})
 FROM concord_task_key k

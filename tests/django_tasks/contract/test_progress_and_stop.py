@@ -15,6 +15,7 @@ from coordination.django_tasks import (
     get_progress,
     reencryption,
     report_progress,
+    results,
     retry,
     stop,
     watcher,
@@ -176,6 +177,8 @@ def test_stopped_task_is_not_retried_whatever_it_raises(database, name, enqueue,
     assert summary(result) == STOPPED
     assert "stop() was called" in result.errors[0].traceback
     assert is_empty(database, name)
+    (attempt,) = TaskRow.objects.get(pk=result.id).attempts
+    assert (attempt["number"], attempt["next_ms"]) == (1, None)
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
     (history,) = [each for each in activity.histories() if name in each.queue]
     assert (list(history.failures), history.refused_ms) == ([], None)
@@ -203,6 +206,23 @@ def test_prefetched_task_does_not_start_after_its_release_until_it_is_retried(
     assert retry(result.id)
     attempt_next(database, name)
     assert finished(result).return_value == 3
+
+
+def test_stop_between_the_read_and_the_write_of_a_start_prevents_it(
+    database, name, enqueue, monkeypatch
+):
+    result = enqueue(task_bodies.add)
+    _, _, abandoned = dispatched(database, name)
+    abandoned.delivery.nack(delay=0)
+    mark_started = results.mark_started
+
+    def stop_first(*args, **kwargs):
+        assert stop(result.id)
+        mark_started(*args, **kwargs)
+
+    monkeypatch.setattr(results, "mark_started", stop_first)
+    attempt_next(database, name)
+    assert summary(result) == ["FAILED", 1, WorkerVanished, TaskCancelled]
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from django.utils import timezone
 
 from coordination import distributed_atomic, queue
 from coordination.connections.postgresql import pool
-from coordination.django_tasks import cancel, remote_results, task_handler
+from coordination.django_tasks import cancel, remote_results, results, stop, task_handler
 from coordination.django_tasks.framework import task_enqueued
 from coordination.django_tasks.tables import TaskHold, TaskKey, TaskRow
 from coordination.django_tasks.unique import holds, starting
@@ -30,6 +30,7 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies, unique_tasks
 from tests.support.django_tasks.task_queues import attempt_next, finished, summary
 from tests.support.queues import agents
+from tests.support.queues.consumption import one
 from tests.support.queues.encryption import MARKER, use_keys
 from tests.support.threads import at_once
 from tests.support.transactions.block.writes import add, list_databases
@@ -208,6 +209,20 @@ def test_change_gets_a_new_task_if_a_worker_ignores_the_hold(every_store, name, 
 
     assert first.return_value == []
     assert all_seen(every_store) == {"a1"}
+
+
+def test_stopped_task_that_waits_again_is_not_joined(database, name, index):
+    first = index("a")
+    # A worker of Concord 0.6 starts and postpones it, and ignores both its key and its stop.
+    message = one(database.queue(name))
+    using = database.database
+    row = results.start_attempt(
+        message.id, message.body, receipt=message.receipt, is_last=False, using=using
+    )
+    assert stop(first.id)
+    assert results.postpone(row, using=using)
+
+    assert index("a").id != first.id
 
 
 def test_task_that_another_project_may_be_running_is_not_joined(

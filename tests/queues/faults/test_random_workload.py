@@ -1,7 +1,8 @@
-"""Queues, tasks and a counter under random calls, rollbacks, old snapshots and server crashes.
+"""Queues, tasks and a counter under random calls, rollbacks, old snapshots, kills and crashes.
 
 Exactly the committed messages arrive, none early and each group in order. Bounds and counts are
-exact. A cancelled task never runs, and any other takes effect once.
+exact. A cancelled task never runs, and any other takes effect once. A task keeps to its own limit
+and `retry_on`, and does not start after a stop. A unique task sees every committed change.
 
 `--randomly-seed` seeds the choices of each thread, but does not fix how the threads interleave.
 """
@@ -36,13 +37,23 @@ COORDINATION["TRANSACTIONS"] = {"DEADLINE": 4}
 TASKS = {
     "default": {
         "BACKEND": "coordination.django_tasks.QueueBackend",
-        "OPTIONS": {"ATOMIC": True, "VISIBILITY": 3, "MAX_ATTEMPTS": 50, "BACKOFF": 0.1},
+        "QUEUES": ["default", "plain"],
+        "OPTIONS": {
+            "VISIBILITY": 3,
+            "BACKOFF": 0.1,
+            "QUEUES": {
+                "default": {"ATOMIC": True, "MAX_ATTEMPTS": 50},
+                "plain": {"MAX_ATTEMPTS": 2},
+            },
+        },
     }
 }
 """
+WORKER = ("concord", "run-tasks", "--concurrency", "4")
 OLD_SNAPSHOT = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
 #: The work that must commit in each round, so that a slow machine tests as much as a fast one.
 ROUND = Counter(published=200, ran=20, paired=10, added=10, cancelled=3, retried=1)
+ROUND += Counter(joined=5, stopped=4, hasty=1, patient=1, choosy=1)
 
 
 @pytest.fixture
@@ -91,6 +102,13 @@ def crash(servers):
     servers.await_ready("postgresql")
 
 
+def kill_at_next_start(worker, starts):
+    until(starts.exists)
+    size = starts.stat().st_size
+    until(lambda: starts.stat().st_size > size)
+    worker.kill()
+
+
 def wait_for_round(url, processes):
     with psycopg.connect(url, autocommit=True) as session:
 
@@ -112,17 +130,19 @@ def test_exactly_the_committed_work_is_done(request, tmp_path, bank, own_servers
     code = f"from tests.support.random_workload.workload import run; run({seed})"
 
     with (
-        running(project, "concord", "run-tasks") as worker,
         running(project, "concord", "sweep") as sweeper,
         running(project, "shell", "--no-imports", "-c", code) as workload,
-        ExitStack() as sessions,
+        ExitStack() as stack,
     ):
+        worker = stack.enter_context(running(project, *WORKER))
         for number, statement in enumerate((OLD_SNAPSHOT, "VACUUM FREEZE", OLD_SNAPSHOT)):
             if number:
                 crash(own_servers)
-            session = sessions.enter_context(closing(psycopg.connect(server.url, autocommit=True)))
+            session = stack.enter_context(closing(psycopg.connect(server.url, autocommit=True)))
             session.execute(statement)
             wait_for_round(server.url, (worker, sweeper, workload))
+            kill_at_next_start(worker, tmp_path / "starts.jsonl")
+            worker = stack.enter_context(running(project, *WORKER))
         (tmp_path / "stop").touch()
 
         assert workload.wait(300) == 0, f"seed {seed}: the captured stderr names the differences"

@@ -3,16 +3,17 @@
 import itertools
 import time
 from contextlib import suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 from django.db import transaction
 from django.utils import timezone
 
 from coordination import Message, counter, distributed_atomic, queue
-from coordination.django_tasks import cancel, retry
+from coordination.django_tasks import cancel, retry, stop
 from coordination.exceptions import OutcomeUnknown, QueueFull
+from coordination.queues.outbox.tables import OutboxMessage
 from tests.support.random_workload.models import Fact
-from tests.support.random_workload.tasks import work
+from tests.support.random_workload.tasks import choosy, hasty, index, patient, stoppable, work
 from tests.support.waiting import pass_time
 
 MAX_LENGTH = 7
@@ -39,6 +40,8 @@ class Observations:
         self.newest_in_group = {}
         self.task_ids = []
         self.cancelled_ids = []
+        self.unique_ids = set()
+        self.stopped_at = {}
         self.violations = []
 
 
@@ -84,8 +87,13 @@ class Publisher:
             record("paired", number)
             record("paired", number, using="bank")
             self.make_calls()
-        if tx.pending:
+        if tx.pending or self.has_unrelayed_messages():
             self.start_new_groups()
+
+    def has_unrelayed_messages(self):
+        """A direct publish overtakes those that a full queue or a crash has left in an outbox."""
+        rows = OutboxMessage.objects.filter(group__in=self.groups)
+        return any(rows.using(using).exists() for using in ("default", "bank"))
 
     def as_branch(self):
         """Publish and add in prepared branches, or with holds if the server cannot prepare."""
@@ -97,8 +105,8 @@ class Publisher:
             record("added", using="bank")
 
     def make_calls(self):
-        calls = (self.publish, self.enqueue, self.cancel, self.retry, self.add)
-        for call in self.chance.choices(calls, (5, 2, 2, 1, 1), k=self.chance.randint(1, 4)):
+        calls = (self.publish, self.enqueue, self.cancel, self.retry, self.add, self.change)
+        for call in self.chance.choices(calls, (5, 2, 2, 1, 1, 3), k=self.chance.randint(1, 4)):
             if self.chance.random() < 0.7:
                 call()
                 continue
@@ -158,6 +166,43 @@ class Publisher:
     def add(self):
         SOLD.add(1)
         record("added")
+
+    def change(self):
+        """Use a key for one second only, so that no later task makes up for a missed change."""
+        key = int(time.time()) + 1
+        result = index.using(run_after=datetime.fromtimestamp(key, UTC)).enqueue(key)
+        record("changed", key)
+        if result.id in self.seen.unique_ids:
+            record("joined", result.id)
+        self.seen.unique_ids.add(result.id)
+
+
+class TaskOperator:
+    """Enqueues tasks that have their own policies, and stops some at any point of their lives."""
+
+    def __init__(self, seen, chance):
+        self.seen = seen
+        self.chance = chance
+
+    def step(self):
+        self.enqueue(self.chance.choice((hasty, patient, choosy)))
+        result_id = self.enqueue(stoppable, steps=self.chance.choice((1, 6, 30)))
+        pass_time(self.chance.random())
+        if self.chance.random() < 0.7:
+            self.stop(result_id)
+
+    def enqueue(self, task, **arguments):
+        with transaction.atomic():
+            result_id = task.enqueue(**arguments).id
+            record(task.name, result_id)
+        return result_id
+
+    def stop(self, result_id):
+        with transaction.atomic():
+            if not stop(result_id):
+                return
+            record("stopped", result_id)
+        self.seen.stopped_at[result_id] = time.time()
 
 
 class Consumer:

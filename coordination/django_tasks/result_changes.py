@@ -14,10 +14,8 @@ from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import results, row_states
 from coordination.django_tasks.core.transitions import TaskEvent, TaskState, allows
 from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
-from coordination.django_tasks.message_body import UNIQUE
 from coordination.django_tasks.row_encryption import converted, with_current_key
 from coordination.django_tasks.tables import TaskRow
-from coordination.django_tasks.unique.transaction_notes import note_cancelled
 
 RowVersion = tuple[int, bool]
 """A row's `retries` and `is_cancelled`. Each cancel or retry changes one of them."""
@@ -45,10 +43,7 @@ def end(rows: Sequence[TaskRow], event: TaskEvent, why: str, *, using: str) -> N
     if event in _ERRORS:
         for row in rows:
             results.add_error(row, _ERRORS[event], why)
-    more = {}
-    if event is TaskEvent.CANCEL:
-        more = {"has_obsolete_message": True}
-        note_cancelled({row.pk for row in rows if UNIQUE in row.call})
+    more = {"has_obsolete_message": True} if event is TaskEvent.CANCEL else {}
     _update(rows, event, more, using)
 
 

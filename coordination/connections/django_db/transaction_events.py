@@ -133,17 +133,17 @@ class TransactionEvents:
             self._finish_tracker(committed=committed)
         self._end_if_manual(connection)
 
-    def _commit_guarded(self, proceed: Proceed, connection: Any) -> None:
+    def _commit_guarded(self, commit: Proceed, connection: Any) -> None:
         guards = self.next_guards
         self.next_guards = None
         if guards is None:
             guards = commit_guards.of_context() + guards_among(self.end_callbacks)
         if not guards:
-            proceed()
+            commit()
             return
         try:
             with pinning(connection, guards):
-                proceed()
+                commit()
         except LockLost:
             with suppress(django.db.Error):  # the caller of a manual `commit()` would not
                 connection.rollback()

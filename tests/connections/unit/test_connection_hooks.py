@@ -11,8 +11,8 @@ from django.db.backends.postgresql.base import DatabaseWrapper
 
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.cancelling import CancelRequest
-from coordination.connections.django_db.connection_state import HOOKS, ConnectionState
 from coordination.connections.django_db.commit_guards import PinnedCommit
+from coordination.connections.django_db.connection_state import HOOKS, ConnectionState
 from coordination.connections.django_db.deadlines import Limit
 from coordination.connections.django_db.lazy_transaction import LazyTransaction
 from coordination.connections.django_db.pipeline import Pipeline

@@ -23,7 +23,8 @@ class SharedSlot:
         """Replace the value. It must be smaller than `SLOT_BYTES`."""
         data = pickle.dumps(value)
         record = _HEADER.pack(len(data), zlib.crc32(data)) + data
-        assert len(record) <= SLOT_BYTES
+        if len(record) > SLOT_BYTES:
+            raise ValueError(f"A slot holds {SLOT_BYTES} bytes, but the value has {len(record)}.")
         self._memory[self._start : self._start + len(record)] = record
 
     def read(self) -> Any:

@@ -1,6 +1,5 @@
 """Checks for the guide to Django's tasks."""
 
-import time
 from inspect import unwrap
 
 from django.core.management import call_command
@@ -13,12 +12,13 @@ from coordination.django_tasks.schedule.status import statuses
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from tests.support.docs.commands import run_until
 from tests.support.docs.django_tasks import use_backport_if_needed
+from tests.support.waiting import pass_time
 
 use_backport_if_needed()
 
 
 def export_page(page):
-    time.sleep(0.01)
+    pass_time(0.01)
 
 
 def run_worker_until_finished(result):

@@ -82,7 +82,7 @@ class TaskRow(models.Model):
     has_obsolete_message = models.BooleanField(default=False, db_default=False)
     # The latest attempt's `done`, `total` and `note`; see `progress`.
     progress = models.JSONField(null=True)
-    # Who has asked the running task to stop, and why.
+    # Who has requested that the running task stop, and why.
     stop_request = models.TextField(null=True)
     # The most recent failed attempts, each with `number`, `started_ms`, `ended_ms` and `next_ms`.
     attempts = models.JSONField(null=True)

@@ -69,7 +69,7 @@ class RollbackCause:
     def lost_session_error(self) -> DatabaseUnavailable | None:
         """Return the error to raise if the block cannot commit because it has lost a session."""
         failure = self.find()
-        if failure is None or not _must_be_told(failure, self._members):
+        if failure is None or not _must_raise(failure, self._members):
             return None
         error = _lost_error(failure)
         error.__cause__ = failure.error
@@ -118,7 +118,7 @@ class DiscardedWrites:
         logger.warning("%s", message, stack_info=True)
 
 
-def _must_be_told(failure: FirstFailure, members: Collection[BlockDatabase]) -> bool:
+def _must_raise(failure: FirstFailure, members: Collection[BlockDatabase]) -> bool:
     """Return False for what Django would do: the code has seen its only database fail."""
     has_others = any(member.has_joined for member in members if member is not failure.member)
     return failure.is_lost and (has_others or failure.member.is_follower or failure.was_hidden)

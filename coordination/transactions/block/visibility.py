@@ -104,7 +104,8 @@ class Visibility:
         self._first_turn_at = min(self._first_turn_at, started)
         if not branches:
             return []
-        self._judge(branches, member, is_fresh=waiter.is_fresh, age_s=started - self._first_turn_at)
+        age_s = started - self._first_turn_at
+        self._mark_seen(branches, member, is_fresh=waiter.is_fresh, age_s=age_s)
         healer = healing.of(member.alias)
         for branch in branches:
             if not branch.is_coordinated and branch.age_s >= healing.SUSPECT_AGE_S:
@@ -116,7 +117,7 @@ class Visibility:
         left += [branch for branch in awaited if branch not in young]
         return self._wait_for_recovery(waiter, left, started) if left else []
 
-    def _judge(
+    def _mark_seen(
         self, branches: list[OtherBranch], member: BlockDatabase, *, is_fresh: bool, age_s: float
     ) -> None:
         """Find out which of the branches' commits the block has seen."""
@@ -136,8 +137,8 @@ class Visibility:
             branch.seen = visibility.has_seen(
                 by_tag.values(), decider=decider, may_share_lock=branch.has_readers and has_locks
             )
-            may_have_heard = is_fresh and branch.is_of_block and max(branch.age_s, 0) >= age_s
-            if branch.seen is Seen.NO and decider is None and may_have_heard:
+            may_know_of_it = is_fresh and branch.is_of_block and max(branch.age_s, 0) >= age_s
+            if branch.seen is Seen.NO and decider is None and may_know_of_it:
                 branch.seen = Seen.MAYBE
                 branch.is_hearsay = True
 

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 
 TRIAL_USES = 100
-"""The number of blocks after which their place in the code is judged by what they have done."""
+"""How many blocks from one place in the code are observed before their record is trusted."""
 
 
 def to_take_first(

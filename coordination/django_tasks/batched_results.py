@@ -17,6 +17,7 @@ from coordination.django_tasks.message_body import TaskCall
 from coordination.django_tasks.results import HEARTBEAT_TIMEOUT, enqueued_at, first_prune_at
 from coordination.django_tasks.row_encryption import converted, converted_call, with_current_key
 from coordination.django_tasks.tables import TaskRow
+from coordination.queues.core.types import RESULT_TTL_MS
 from coordination.queues.stores.companions import Companion
 from coordination.runtime.datetimes import for_orm
 from coordination.runtime.process_identity import identity
@@ -52,7 +53,14 @@ def insertion(id_: str, call: TaskCall) -> Companion:
     """Return the call that inserts a new task's row together with its message."""
     stored = converted_call(id_, call, with_current_key)
     row = [id_, stored, _text(enqueued_at(call)), _text(first_prune_at(call))]
-    return Companion("publish", "concord_task_insert", json.dumps(row))
+    # The row can stand in for the saved result of the publish only while it cannot be pruned.
+    outlasts_retries = conf.current().history_ms >= RESULT_TTL_MS
+    return Companion(
+        "publish",
+        "concord_task_insert",
+        json.dumps(row),
+        append_function="concord_task_enqueue" if outlasts_retries else None,
+    )
 
 
 def start_with_reserve(*, sender: str, is_last: bool, idle_workers: int | None) -> Companion:

@@ -135,7 +135,7 @@ def test_result_agrees_with_the_queue_after_a_kill(
     assert len(result.errors) == attempts - 1
 
 
-@pytest.mark.parametrize("function", ["concord_queue_put", RESERVE, SETTLE])
+@pytest.mark.parametrize("function", ["concord_task_enqueue", RESERVE, SETTLE])
 def test_lost_reply_costs_no_attempt(q, add, monkeypatch, django_assert_num_queries, function):
     lost = []
 

@@ -24,8 +24,12 @@ from coordination.counters.stores.postgresql.store import (
 )
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
 
-CREATE_HOLD = "SELECT * FROM concord_counter_create_hold(%s, %s, %s, %s, %s, %s)"
-APPLY_HOLD = "SELECT concord_counter_apply_hold(%s, %s, %s, %s, %s, %s, %s::jsonb)"
+CREATE_HOLD = """
+SELECT * FROM concord_counter_create_hold(%(name)s, %(shards)s, %(limits)s, %(wait_ms)s, %(branch)s,
+    %(amount)s)"""
+APPLY_HOLD = """
+SELECT concord_counter_apply_hold(%(node)s, %(name)s, %(initial)s, %(wait_ms)s, %(branch)s,
+    %(kind)s, %(note)s)"""
 DELETE_HOLD = "DELETE FROM concord_counter_hold WHERE name = %s AND branch = %s RETURNING amount"
 LIST_HOLDS = "SELECT name, branch, amount FROM concord_counter_hold ORDER BY at_us"
 
@@ -42,11 +46,15 @@ class PostgresCounterHolds:
         if remaining_ms() <= 0:
             return HoldState.LATE
         store = self._counters
-        limits = encode_limits(rules)
-        wait_ms = store.wait_ms(joined=store.joined)
-        ((status, value, version),) = store.run(
-            CREATE_HOLD, rules.name, rules.shards, limits, wait_ms, branch, amount, name=rules.name
-        )
+        params = {
+            "name": rules.name,
+            "shards": rules.shards,
+            "limits": encode_limits(rules),
+            "wait_ms": store.wait_ms(joined=store.joined),
+            "branch": branch,
+            "amount": amount,
+        }
+        ((status, value, version),) = store.run(CREATE_HOLD, params, name=rules.name)
         if status == SHARDED:
             raise sharded_error(rules.name, store=store.alias)
         if ChangeStatus(status) is ChangeStatus.EXCEEDED:
@@ -56,15 +64,20 @@ class PostgresCounterHolds:
 
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
         store = self._counters
-        kind = EVENT_KINDS[CounterOperation.ADD]
-        note = json.dumps(event_note(rules))
-        wait_ms = store.wait_ms(joined=store.joined)
-        params = (store.node, rules.name, rules.initial, wait_ms, branch, kind, note)
-        ((applied,),) = store.run(APPLY_HOLD, *params, name=rules.name)
+        params = {
+            "node": store.node,
+            "name": rules.name,
+            "initial": rules.initial,
+            "wait_ms": store.wait_ms(joined=store.joined),
+            "branch": branch,
+            "kind": EVENT_KINDS[CounterOperation.ADD],
+            "note": json.dumps(event_note(rules)),
+        }
+        ((applied,),) = store.run(APPLY_HOLD, params, name=rules.name)
         return HoldState.APPLIED if applied else HoldState.GONE
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        self._counters.run(DELETE_HOLD, rules.name, branch, name=rules.name)
+        self._counters.run(DELETE_HOLD, (rules.name, branch), name=rules.name)
         return HoldState.CANCELLED
 
     def forget(self, rules: CounterRules, *, branch: str) -> None:

@@ -29,8 +29,62 @@
 -- History is read with concord_recent_counter_events, in observing/storage/functions.sql.
 
 
+-- Add to a counter that the caller declares with one shard. The arguments and the results are those
+-- of concord_counter_change, which handles every case but a new addition that succeeds.
+-- Called by StoredCounter.change().
+CREATE OR REPLACE FUNCTION concord_counter_add(
+    p_node text, p_name text, p_limits bigint[], p_wait_ms bigint, p_kind text, p_number bigint,
+    p_call text, p_said text, p_kept_ms bigint, p_note jsonb,
+    OUT ending text, OUT value bigint, OUT version bigint, OUT said text
+) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan
+-- This clause makes PostgreSQL restore the caller's lock_timeout when the function returns.
+SET lock_timeout = 0 AS $$
+DECLARE
+    c concord_counter;
+    is_usual boolean;
+    ignored text;
+BEGIN
+    ignored := set_config('lock_timeout', p_wait_ms::text, true);
+    -- Updating at once is cheaper than locking first, and rarely has to be undone.
+    UPDATE concord_counter r SET value = r.value + p_number, version = r.version + 1
+    WHERE r.name = p_name AND r.shard = 0 AND r.value + p_number BETWEEN p_limits[2] AND p_limits[3]
+    RETURNING * INTO c;
+    IF FOUND THEN
+        is_usual := NOT (
+            EXISTS (SELECT FROM concord_counter r WHERE r.name = p_name AND r.shard > 0)
+            OR EXISTS (SELECT FROM concord_counter_hold h WHERE h.name = p_name)
+            OR EXISTS (SELECT FROM concord_counter_tombstone t WHERE t.name = p_name));
+        IF is_usual AND p_kept_ms > 0 THEN
+            INSERT INTO concord_counter_answer (name, call, ending, value, version, said, until_us)
+            VALUES (p_name, p_call, 'done', c.value, c.version, p_said,
+                concord_now_us() + p_kept_ms * 1000)
+            ON CONFLICT DO NOTHING;
+            is_usual := FOUND;
+        END IF;
+        IF is_usual THEN
+            c := concord_counter_emit(c, c.value - p_number, p_node, p_kind, p_call, p_note);
+            ending := 'done';
+            value := c.value;
+            version := c.version;
+            said := p_said;
+            RETURN;
+        END IF;
+        UPDATE concord_counter r SET value = r.value - p_number, version = r.version - 1
+        WHERE r.name = p_name AND r.shard = 0;
+    END IF;
+    SELECT r.ending, r.value, r.version, r.said INTO ending, value, version, said
+    FROM concord_counter_change(
+        p_node => p_node, p_name => p_name, p_shards => 1, p_limits => p_limits,
+        p_wait_ms => p_wait_ms, p_shard => 0, p_verb => 'add', p_kind => p_kind,
+        p_number => p_number, p_expected => NULL, p_call => p_call, p_said => p_said,
+        p_kept_ms => p_kept_ms, p_note => p_note) r;
+END $$;
+
+
 -- Apply one change, or return the saved result of the first call with the same op id.
--- Called by StoredCounter.change() and concord_counter_change_many.
+-- Called by StoredCounter.change(), concord_counter_add and concord_counter_change_many.
 --
 --   p_limits    the initial, lowest and highest value
 --   p_wait_ms   how long to wait for the row lock
@@ -537,10 +591,6 @@ $$;
 
 -- Update a locked counter row, and emit its event.
 -- Called by concord_counter_change, concord_counter_delete and concord_counter_apply_hold.
---
--- The event's name is "<store alias> <name> [<shard>]". A name with a space goes in braces, as in
--- `quote_name` (kernel/names.py), so that the counter "a 1" differs from shard 1 of the counter
--- "a".
 CREATE OR REPLACE FUNCTION concord_counter_write(
     INOUT c concord_counter, p_node text, p_kind text, p_call text, p_value bigint, p_note jsonb
 ) LANGUAGE plpgsql AS $$
@@ -551,6 +601,20 @@ BEGIN
     c.version := c.version + 1;
     UPDATE concord_counter r SET value = c.value, version = c.version
         WHERE r.name = c.name AND r.shard = c.shard;
+    c := concord_counter_emit(c, before, p_node, p_kind, p_call, p_note);
+END $$;
+
+
+-- Emit the event of a counter row that was just updated, and return the row.
+-- Called by concord_counter_add and concord_counter_write.
+--
+-- The event's name is "<store alias> <name> [<shard>]". A name with a space goes in braces, as in
+-- `quote_name` (kernel/names.py), so that the counter "a 1" differs from shard 1 of the counter
+-- "a".
+CREATE OR REPLACE FUNCTION concord_counter_emit(
+    INOUT c concord_counter, p_before bigint, p_node text, p_kind text, p_call text, p_note jsonb
+) LANGUAGE plpgsql AS $$
+BEGIN
     -- An event with this version exists only if the row was deleted outside Concord.
     INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
     VALUES (p_kind, 'counter',
@@ -559,7 +623,7 @@ BEGIN
             nullif(c.shard, 0)),
         c.version, clock_timestamp(), split_part(p_node, ' ', 2), coalesce(p_note->>'actor', ''),
         p_note || jsonb_build_object(
-            'id', p_call, 'before', before, 'after', c.value, 'shard', c.shard))
+            'id', p_call, 'before', p_before, 'after', c.value, 'shard', c.shard))
     ON CONFLICT (object, name, version) DO NOTHING;
 END $$;
 

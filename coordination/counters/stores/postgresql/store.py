@@ -23,6 +23,7 @@ from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.row_waits import Subject
 from coordination.connections.postgresql.joined_call import JoinedCall
 from coordination.connections.postgresql.pool import CONNECT_MS, DEADLINE_MS, PostgreSQLPool
+from coordination.connections.statements import Params
 from coordination.counters.core.events import (
     counter_key,
     event_note,
@@ -71,14 +72,23 @@ FROM concord_recent_counter_events(ARRAY(
     FROM (SELECT 0 AS shard UNION SELECT shard FROM concord_counter WHERE name = %s) shards), %s)
 ORDER BY at DESC, version DESC LIMIT %s
 """
-CHANGE = """
-SELECT * FROM concord_counter_change(
-    %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s::jsonb)
+ADD = """
+SELECT * FROM concord_counter_add(%(node)s, %(name)s, %(limits)s, %(wait_ms)s, %(kind)s, %(number)s,
+    %(op_id)s, %(signature)s, %(result_ttl_ms)s, %(note)s)
 """
-CHANGE_MANY = "SELECT * FROM concord_counter_change_many(%s, %s, %s, %s, %s, %s::jsonb)"
-DELETE = (
-    "SELECT * FROM concord_counter_delete(%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s::jsonb)"
-)
+CHANGE = """
+SELECT * FROM concord_counter_change(%(node)s, %(name)s, %(shards)s, %(limits)s, %(wait_ms)s,
+    %(shard)s, %(operation)s, %(kind)s, %(number)s, %(expected)s, %(op_id)s, %(signature)s,
+    %(result_ttl_ms)s, %(note)s)
+"""
+CHANGE_MANY = """
+SELECT * FROM concord_counter_change_many(%(node)s, %(name)s, %(shards)s, %(limits)s, %(wait_ms)s,
+    %(changes)s)
+"""
+DELETE = """
+SELECT * FROM concord_counter_delete(%(node)s, %(name)s, %(shards)s, %(limits)s, %(wait_ms)s,
+    %(kind)s, %(expected)s, %(op_id)s, %(signature)s, %(result_ttl_ms)s, %(held_ttl_ms)s, %(note)s)
+"""
 CLEAN_UP = "SELECT concord_counter_clean_up()"
 CLEAN_UP_WITH_TOMBSTONES = f"{CLEAN_UP}, concord_counter_remove_unobserved(%s, %s, %s)"
 
@@ -102,7 +112,7 @@ class PostgresCounterStore:
     def cell(self, rules: CounterRules) -> "PostgresCounter":
         return PostgresCounter(self, rules)
 
-    def run(self, sql: str, *params: Value, name: str | None = None) -> Rows:
+    def run(self, sql: str, params: Params = (), *, name: str | None = None) -> Rows:
         """Run a statement, in the caller's transaction if one is open, and return its rows.
 
         `name` is the counter that the statement may have to wait for.
@@ -145,21 +155,31 @@ class PostgresCounter:
     def __init__(self, store: PostgresCounterStore, rules: CounterRules) -> None:
         self._store = store
         self._rules = rules
-        self._common = (store.node, rules.name, rules.shards, encode_limits(rules))
+        self._common: dict[str, Value] = {
+            "node": store.node,
+            "name": rules.name,
+            "shards": rules.shards,
+            "limits": encode_limits(rules),
+        }
 
     def read(self) -> CounterReading:
         rules = self._rules
         ((value, version, is_deleted),) = self._store.run(
-            READ, rules.initial, rules.name, rules.name, name=rules.name
+            READ, (rules.initial, rules.name, rules.name), name=rules.name
         )
         return CounterReading(rules.initial if is_deleted else value, version)
 
     def change(self, change: CounterChange) -> ChangeResult:
         joined = self._store.joined
+        arguments = self._arguments(change, joined=joined)
         if change.operation is CounterOperation.DELETE:
-            (row,) = self._delete(change, joined=joined)
+            sql = DELETE
+            arguments["held_ttl_ms"] = 0 if change.op_id else arguments["result_ttl_ms"]
+        elif change.operation is CounterOperation.ADD and self._rules.shards == 1:
+            sql = ADD
         else:
-            (row,) = self._write(CHANGE, *self._arguments(change, joined=joined), joined=joined)
+            sql = CHANGE
+        (row,) = self._write(sql, arguments, joined=joined)
         self._maybe_clean_up(1)
         return self._parse_result(row)
 
@@ -168,8 +188,8 @@ class PostgresCounter:
     ) -> list[ChangeResult | CoordinationError]:
         """Apply the changes in order, in one statement. Each succeeds or is rejected on its own."""
         joined = self._store.joined
-        requests = [self._arguments(change, joined=joined) for change in changes]
-        rows = self._write(CHANGE_MANY, json.dumps(requests), joined=joined)
+        requests = [list(self._arguments(change, joined=joined).values()) for change in changes]
+        rows = self._write(CHANGE_MANY, {"changes": json.dumps(requests)}, joined=joined)
         self._maybe_clean_up(len(changes))
         return [self._parse_result(row) for row in rows]
 
@@ -177,7 +197,7 @@ class PostgresCounter:
         """Return the latest changes in the event log, newest first."""
         name = self._rules.name
         key = counter_key(self._store.alias, name)
-        rows = self._store.run(HISTORY, key, name, limit, limit, name=name)
+        rows = self._store.run(HISTORY, (key, name, limit, limit), name=name)
         return [
             history_entry(
                 json.loads(data),
@@ -189,36 +209,23 @@ class PostgresCounter:
             for kind, version, at_us, node, data in rows
         ]
 
-    def _write(self, sql: str, *params: Value, joined: bool) -> Rows:
-        wait_ms = self._store.wait_ms(joined=joined)
-        return self._store.run(sql, *self._common, wait_ms, *params, name=self._rules.name)
+    def _write(self, sql: str, arguments: dict[str, Value], *, joined: bool) -> Rows:
+        params = {**self._common, **arguments, "wait_ms": self._store.wait_ms(joined=joined)}
+        return self._store.run(sql, params, name=self._rules.name)
 
-    def _delete(self, change: CounterChange, *, joined: bool) -> Rows:
-        result_ttl_ms = _result_ttl_ms(change, joined=joined)
-        return self._write(
-            DELETE,
-            EVENT_KINDS[change.operation],
-            change.expected,
-            change.id,
-            change.signature,
-            result_ttl_ms,
-            0 if change.op_id else result_ttl_ms,
-            json.dumps(_storable(event_note(self._rules, change))),
-            joined=joined,
-        )
-
-    def _arguments(self, change: CounterChange, *, joined: bool) -> tuple[Value, ...]:
-        result_ttl_ms = _result_ttl_ms(change, joined=joined)
-        return (
-            *(
-                self._preferred_shard(change),
-                change.operation.value,
-                EVENT_KINDS[change.operation],
-                change.number,
-            ),
-            *(change.expected, change.id, change.signature, result_ttl_ms),
-            json.dumps(_storable(event_note(self._rules, change))),
-        )
+    def _arguments(self, change: CounterChange, *, joined: bool) -> dict[str, Value]:
+        """Return a change's arguments, in the order that `concord_counter_change_many` reads."""
+        return {
+            "shard": self._preferred_shard(change),
+            "operation": change.operation.value,
+            "kind": EVENT_KINDS[change.operation],
+            "number": change.number,
+            "expected": change.expected,
+            "op_id": change.id,
+            "signature": change.signature,
+            "result_ttl_ms": _result_ttl_ms(change, joined=joined),
+            "note": json.dumps(_storable(event_note(self._rules, change))),
+        }
 
     def _preferred_shard(self, change: CounterChange) -> int:
         if self._rules.shards == 1 or change.operation is not CounterOperation.ADD:

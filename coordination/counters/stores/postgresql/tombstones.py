@@ -26,10 +26,11 @@ class PostgresCounterTombstones:
 
     def expired(self, age_ms: int) -> Iterator[Sequence[Tombstone]]:
         after_us = 0
-        while rows := self._counters.run(EXPIRED, after_us, age_ms, PAGE_TOMBSTONES):
+        while rows := self._counters.run(EXPIRED, (after_us, age_ms, PAGE_TOMBSTONES)):
             yield [Tombstone(name, version) for name, version, _ in rows]
             after_us = rows[-1][-1]
 
     def remove(self, tombstones: Sequence[Tombstone]) -> list[str]:
         versions = {tombstone.name: tombstone.version for tombstone in tombstones}
-        return [name for (name,) in self._counters.run(REMOVE, json.dumps(versions), self.alias)]
+        removed = self._counters.run(REMOVE, (json.dumps(versions), self.alias))
+        return [name for (name,) in removed]

@@ -28,7 +28,7 @@ class PostgresCounterStateReader:
         """Return the value and version of every shard of the counters in `cells`, in one query."""
         names = "\n".join(sorted({cell.name for cell in cells}))
         readings = {}
-        for name, shard, value, version, is_deleted in self._counters.run(READ, names):
+        for name, shard, value, version, is_deleted in self._counters.run(READ, (names,)):
             reading_class = TombstoneReading if is_deleted else CounterReading
             readings[CounterShardKey(name, shard)] = reading_class(value, version)
         return readings

@@ -16,7 +16,6 @@ from functools import cache, partial
 from random import random
 from typing import Any
 
-from coordination import conf
 from coordination.connections import per_test_namespace
 from coordination.connections.django_db import database, row_waits, testcase
 from coordination.connections.django_db.database import Statement
@@ -50,6 +49,7 @@ from coordination.queues.stores import sql_codec
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.expired_leases import log_dead_letters
 from coordination.queues.stores.option_resolution import decode_declaration
+from coordination.queues.stores.postgresql import publish_calls
 from coordination.queues.stores.postgresql.commit_wakeups import wake_after_commit
 from coordination.queues.stores.postgresql.repair import QueueRepair
 from coordination.queues.stores.protocol import StaleSnapshot
@@ -72,12 +72,6 @@ MESSAGES_PER_CLEANUP_SHARE = 10
 CALLS_PER_CLEANUP_MAX = 500
 """A batch that stands for more calls than this is followed by several cleanups."""
 
-FIRST_USE = "SELECT set_config('concord.first_use', %s, true)"
-"""SQL that marks an op id as new, so that `publish` does not look up a saved result for it.
-
-Under SERIALIZABLE, that lookup would conflict with concurrent publishers. See
-`concord_queue_told` in `functions/results.sql`.
-"""
 RESERVE = """concord_queue_reserve(%(node)s, %(queue)s, %(op)s, %(result_ttl_ms)s, %(count)s,
     %(visibility_us)s, %(max_attempts)s, %(dead_letter)s, %(channel)s, %(waiter_ttl_us)s)"""
 TRIAL_WRITE = """
@@ -151,32 +145,28 @@ class PostgreSQLQueues(SqlQueues):
         joined = database.in_transaction(self._using)
         wait_ms = self._wait_ms(deadline_ms, joined=joined)
         started = clock.monotonic()
-        call = partial(
-            self._call_publish,
-            queue=queue.name,
-            joined=joined,
-            deadline_ms=deadline_ms,
-            companion=companion,
-        )
-        saved = None
+        call = partial(self._call_publish, queue=queue.name, joined=joined, deadline_ms=deadline_ms)
         # `coordination.testing` needs the saved result, which shows that a publish was committed.
         needs_result = suffix or result_ttl_ms != RESULT_TTL_MS or per_test_namespace.current
-        if not needs_result and queue.max_length is None and _is_one_plain_message(batch):
-            # A call in a transaction is never retried, so it saves no result.
-            ttl_ms = 0 if joined else result_ttl_ms
-            saved = call("concord_queue_put", queue.name, op, ttl_ms, *_put_arguments(batch[0], op))
-        if saved != "ok":
-            args = (
-                *(queue.name, op, result_ttl_ms, suffix, queue.max_length),
-                conf.current().queues.dedup_window_ms,
-                "false" if joined else "true",
-                *sql_codec.encode_batch(batch),
-                wait_ms,
+        if not needs_result and queue.max_length is None and publish_calls.is_plain(batch):
+            statements = publish_calls.append(
+                batch[0], companion, node=self._node, queue=queue.name, op=op, joined=joined
             )
-            new_op = None if suffix else op
-            saved = self._with_redeclare(
-                lambda: call("concord_queue_publish", *args, new_op=new_op), queue
+        else:
+            statements = publish_calls.publish(
+                batch,
+                companion,
+                node=self._node,
+                queue=queue,
+                op=op,
+                joined=joined,
+                result_ttl_ms=result_ttl_ms,
+                suffix=suffix,
+                wait_ms=wait_ms,
             )
+        saved = self._with_redeclare(lambda: call(statements), queue)
+        if companion:
+            companion.result = saved
         if saved == "blind":
             raise self._stale_snapshot(
                 queue, "has a max_length, and other messages may have been published"
@@ -427,32 +417,16 @@ class PostgreSQLQueues(SqlQueues):
         return self._run_operation(sql, (self._node, *args), deadline_ms)
 
     def _call_publish(
-        self,
-        function: str,
-        *args: Value,
-        queue: str,
-        joined: bool,
-        deadline_ms: int | None,
-        companion: Companion | None,
-        new_op: str | None = None,
+        self, statements: Sequence[Statement], *, queue: str, joined: bool, deadline_ms: int | None
     ) -> str:
-        """Call a function that publishes, in the caller's transaction if `joined`.
-
-        `new_op` is the op id, if no earlier call can have used it.
-        """
-        params = (self._node, *args, *([companion.argument] if companion else ()))
-        wrapper = companion.function if companion else None
-        sql = _function_sql(function, len(params), wrapper)
+        """Run the statements of `publish_calls`, in the caller's transaction if `joined`."""
         if joined:
-            setup = [Statement(FIRST_USE, (new_op,))] if new_op else []
-            result = self._run_in_transaction(queue, *setup, Statement(sql, _storable(params)))
-        else:
-            result = self._run_operation(sql, params, deadline_ms)
-        if companion:
-            companion.result = result
-        return result
+            storable = (Statement(each.sql, _storable(each.params)) for each in statements)
+            return self._run_in_transaction(queue, *storable)
+        (statement,) = statements
+        return self._run_operation(statement.sql, statement.params, deadline_ms)
 
-    def _run_operation(self, sql: str, params: Sequence[Value], deadline_ms: int | None) -> str:
+    def _run_operation(self, sql: str, params: Params, deadline_ms: int | None) -> str:
         result: str = first_value(self._rows(sql, params, deadline_ms=deadline_ms))
         return result
 
@@ -535,28 +509,8 @@ class PostgreSQLQueues(SqlQueues):
 
 
 @cache
-def _function_sql(function: str, params: int, companion: str | None = None) -> str:
-    """Return the statement that calls a function. The last parameter is that of any `companion`."""
-    placeholders = ["%s"] * params
-    argument = placeholders.pop() if companion else ""
-    call = f"{function}({','.join(placeholders)})"
-    return f"SELECT {companion}({call},{argument})" if companion else f"SELECT {call}"
-
-
-def _is_one_plain_message(batch: Sequence[OutgoingMessage]) -> bool:
-    if len(batch) != 1:
-        return False
-    (message,) = batch
-    is_timed = message.delay_ms or message.due_us or message.expires_ms
-    return not (is_timed or message.group or message.dedup)
-
-
-def _put_arguments(message: OutgoingMessage, op: str) -> tuple[Value, ...]:
-    """Return the message and its event's data, as `concord_queue_put` takes them."""
-    event: dict[str, Any] = {"op": op, "ids": [message.id]}
-    if message.priority:
-        event |= {"priorities": [message.priority], "dues": [0], "groups": [""]}
-    return message.id, message.headers, message.body, message.priority, json.dumps(event)
+def _function_sql(function: str, params: int) -> str:
+    return f"SELECT {function}({','.join(['%s'] * params)})"
 
 
 def _storable(params: Params) -> Params:

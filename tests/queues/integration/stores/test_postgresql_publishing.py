@@ -6,9 +6,10 @@ from django.db import transaction
 from coordination import queue
 from coordination.connections import bounded_pool
 from coordination.connections.postgresql.process_pool import drop_all, pool_of
+from coordination.exceptions import OutcomeUnknown
 from coordination.queues.stores.postgresql import store as postgresql_store
 from coordination.testing.child_processes import die, start
-from tests.support.connections.pool_statements import statements
+from tests.support.connections.pool_statements import interrupt_once, statements
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import balanced, drained
 from tests.support.queues.postgresql_store import events, proxy, store, warm
@@ -117,6 +118,37 @@ def test_short_function_records_the_same_event_as_the_general_one(statements, pr
     short_id = q.publish("x", priority=priority)
     q.publish("x", priority=priority, op_id="general")
 
-    assert sum("concord_queue_put" in sql for sql in statements) == 1
+    assert sum("concord_queue_append" in sql for sql in statements) == 1
     short, (kind, general) = events("a")[-2:]
     assert short == (kind, general | {"op": short_id, "ids": [short_id]})
+
+
+@pytest.mark.core
+def test_short_and_general_functions_count_each_message_once_in_one_transaction():
+    q = warm("a")
+    with transaction.atomic():
+        q.publish("short")
+        q.publish_many(["general"] * 2)
+        with transaction.atomic():
+            q.publish("rolled back")
+            transaction.set_rollback(True)
+        q.publish("general", delay=60)
+        q.publish("short", priority=9)
+
+    stats = q.stats()
+    assert (stats.ready, stats.delayed) == (4, 1)
+    assert q.store.find_damaged() == []
+    balanced(q)
+
+
+def test_retry_of_a_single_message_succeeds_although_the_queue_was_paused_meanwhile(monkeypatch):
+    q = warm("a")
+
+    def pause_and_lose_reply():
+        q.pause()
+        raise OutcomeUnknown("the reply was lost")
+
+    interrupt_once(monkeypatch, "concord_queue_append", after=pause_and_lose_reply)
+    q.publish("x")
+
+    assert (q.stats().publishing_paused, q.stats().ready) == (True, 1)

@@ -51,7 +51,7 @@ END $$;
 -- wrote to. It inserts a row instead of updating a shared one, so that transactions neither wait
 -- for nor conflict with each other.
 -- Called by the triggers concord_queue_depth_insert, _update, _delete and _truncate, after each
--- statement on concord_queue_message.
+-- statement on concord_queue_message but that of concord_queue_append.
 CREATE OR REPLACE FUNCTION concord_queue_track_depth() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     v_path text;

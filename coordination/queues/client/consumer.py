@@ -1,8 +1,9 @@
 """The consumer behind `Queue.run()`.
 
 The calling thread reserves one message for each idle worker thread, and prefetches more while the
-handlers are fast. A worker that finds no next message acks all finished ones in one call. If the
-handlers turn slow, the calling thread sends those acks and releases the prefetched messages.
+handlers are fast. A worker that finds no next message waits briefly for the rest of its batch, and
+acks all finished ones in one call. If the handlers turn slow, the calling thread sends those acks
+and releases the prefetched messages.
 
 A crash costs every reserved message an attempt. A message on its last attempt therefore never waits
 for a worker or for its ack. `suspect_gate` has the rules for a message that may have caused one.
@@ -294,13 +295,11 @@ class QueueConsumer:
         return [each for each in attempts if each not in postponed]
 
     def _adapt_prefetch(self) -> None:
-        handled, handler_s = self._buffer.take_timings()
+        timings = self._buffer.take_timings()
         limit = prefetch_rules.prefetch_limit(
             self._declared, body_bytes_max=conf.current().queues.body_bytes_max
         )
-        self._prefetch = prefetch_rules.next_prefetch(
-            self._prefetch, handled=handled, handler_s=handler_s, limit=limit
-        )
+        self._prefetch = prefetch_rules.next_prefetch(self._prefetch, timings, limit=limit)
         if prefetch_rules.has_collapsed(self._prefetch, peak=self._peak_prefetch):
             self._requeue_store_prefetch()
         self._peak_prefetch = max(self._peak_prefetch, self._prefetch)

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Generic, TypeVar
 
 from coordination import runtime
-from coordination.queues.core.prefetch_rules import PREFETCH_MAX
+from coordination.queues.core.prefetch_rules import PREFETCH_MAX, HandlerTimings, shared_ack_wait_s
 from coordination.runtime import clock
 
 M = TypeVar("M")
@@ -34,16 +34,21 @@ class PrefetchBuffer(Generic[M]):
         """Idle workers wait on this condition."""
         self._changed = threading.Condition(self._mutex)
         """The reserving thread waits on this condition."""
+        self._batch_finished = threading.Condition(self._mutex)
+        """Workers with acks to send wait on this condition."""
         self._assigned: deque[M] = deque()
         """The messages for which a worker was idle. They start even after the deadline."""
         self._prefetched: deque[M] = deque()
+        self._unfinished: set[M] = set()
+        """The messages of the latest batch whose handlers have not finished."""
         self._deadline = 0.0
         self._unacked: list[M] = []
         self._acks_in_transit = 0
         self._busy = 0
         """The number of workers that are running a handler or sending acks."""
         self._handling = 0
-        self._handled, self._handler_s = 0, 0.0
+        self._timings = HandlerTimings()
+        self._last_finish = 0.0
         self._closed = False
 
     def is_closed(self) -> bool:
@@ -80,26 +85,38 @@ class PrefetchBuffer(Generic[M]):
             self._changed.notify()
             return None
 
-    def finish(self, *, to_ack: M | None, handler_s: float | None) -> M | None:
+    def finish(self, message: M, *, needs_ack: bool, handler_s: float | None) -> M | None:
         """Record the end of a handler call, and return the worker's next message.
 
-        If the result is None, the worker must send the waiting acks and then call `mark_idle`.
+        If the result is None, the worker must call `wait_for_batch`, send the waiting acks, and
+        then call `mark_idle`.
 
         Args:
-            to_ack: the handled message, or None if it needs no ack.
+            needs_ack: False if the handled `message` is already settled.
             handler_s: the call's duration, which is used to decide how many messages to prefetch.
                 None leaves this call out of that decision.
         """
         with self._mutex:
+            now = clock.monotonic()
             self._handling -= 1
-            if to_ack is not None:
-                self._unacked.append(to_ack)
+            self._unfinished.discard(message)
+            if not self._unfinished:
+                self._batch_finished.notify_all()
+            if needs_ack:
+                self._unacked.append(message)
             if handler_s is not None:
-                self._handled += 1
-                self._handler_s += handler_s
-            if self._is_empty() or self.is_closed() or clock.monotonic() >= self._deadline:
+                gap_s = now - self._last_finish
+                self._timings = self._timings.with_call(handler_s, since_previous_s=gap_s)
+                self._last_finish = now
+            if self._is_empty() or self.is_closed() or now >= self._deadline:
                 return None
             return self._start_next()
+
+    def wait_for_batch(self) -> None:
+        """Wait briefly for the batch's other handlers, so that one call can send all acks."""
+        with self._mutex:
+            if self._unacked and self._unfinished and self._is_empty():
+                self._batch_finished.wait(shared_ack_wait_s(self._timings))
 
     def mark_idle(self) -> None:
         """Count this worker as idle."""
@@ -118,6 +135,7 @@ class PrefetchBuffer(Generic[M]):
         with self._mutex:
             self._assigned.extend(assigned)
             self._prefetched.extend(prefetched)
+            self._unfinished = {*assigned, *prefetched}
             self._deadline = deadline
             self._filled.notify(len(assigned) + len(prefetched))
 
@@ -160,13 +178,13 @@ class PrefetchBuffer(Generic[M]):
         """Remove and return the prefetched messages that no worker has started to handle."""
         with self._mutex:
             unstarted, self._prefetched = self._prefetched, deque()
+            self._unfinished.difference_update(unstarted)
         return list(unstarted)
 
-    def take_timings(self) -> tuple[int, float]:
-        """Return the number of finished handler calls and their total seconds, and reset both."""
+    def take_timings(self) -> HandlerTimings:
+        """Return the timings of the finished handler calls, and reset them."""
         with self._mutex:
-            timings = self._handled, self._handler_s
-            self._handled, self._handler_s = 0, 0.0
+            timings, self._timings = self._timings, HandlerTimings()
         return timings
 
     def close(self) -> list[M]:

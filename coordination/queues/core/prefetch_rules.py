@@ -3,15 +3,36 @@
 The *prefetch* is the number of messages that a consumer reserves beyond one for each idle thread.
 """
 
+from typing import NamedTuple
+
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import BATCH_BYTES_MAX, Declaration
 
 PREFETCH_MAX = 64
 """The largest prefetch. It equals the size of a block in Redis, which is cheapest to take whole."""
 PREFETCH_WORK_S = 0.025
-"""The seconds that one thread should need for all prefetched messages."""
+"""The seconds that a consumer should need for all prefetched messages, and a handler for one."""
 HOLD_S = 0.1
 """The seconds for which a message may wait in the consumer for its handler, or for its ack."""
+SHARED_ACK_S = 0.005
+"""The seconds for which a thread may wait for the rest of its batch, to ack all in one call."""
+
+
+class HandlerTimings(NamedTuple):
+    """The handler calls that have finished since the last batch."""
+
+    calls: int = 0
+    total_s: float = 0.0
+    elapsed_s: float = 0.0
+    """Like `total_s`, but the time during which calls overlapped counts once."""
+
+    def with_call(self, duration_s: float, *, since_previous_s: float) -> "HandlerTimings":
+        """Add a call that has finished `since_previous_s` after the previous one."""
+        return HandlerTimings(
+            calls=self.calls + 1,
+            total_s=self.total_s + duration_s,
+            elapsed_s=self.elapsed_s + min(duration_s, since_previous_s),
+        )
 
 
 def prefetch_limit(declared: Declaration, *, body_bytes_max: int) -> int:
@@ -25,23 +46,30 @@ def prefetch_limit(declared: Declaration, *, body_bytes_max: int) -> int:
     return min(PREFETCH_MAX, BATCH_BYTES_MAX // body_bytes_max)
 
 
-def next_prefetch(previous: int, *, handled: int, handler_s: float, limit: int) -> int:
+def next_prefetch(previous: int, timings: HandlerTimings, *, limit: int) -> int:
     """Return how many messages to prefetch in the next batch, based on the handlers' speed.
 
-    The number at most doubles from one batch to the next, but can drop by any amount.
-
-    Args:
-        previous: the prefetch of the last batch.
-        handled: the number of handler calls that have finished since then.
-        handler_s: the total duration of those calls.
-        limit: the result of `prefetch_limit`.
+    The number at most doubles from `previous`, but can drop by any amount. `limit` is the result of
+    `prefetch_limit`.
     """
-    if handled == 0:
+    if timings.calls == 0:
         return min(previous, limit)
+    allowed_s = PREFETCH_WORK_S * timings.calls
+    if timings.total_s > allowed_s:
+        return 0  # however many threads there are, none may be free soon
     grown = min(max(1, 2 * previous), limit)
-    if grown * handler_s <= PREFETCH_WORK_S * handled:
+    # Not the total, which includes the threads' waits for each other's GIL.
+    if grown * timings.elapsed_s <= allowed_s:
         return grown
-    return int(PREFETCH_WORK_S * handled / handler_s)
+    return int(allowed_s / timings.elapsed_s)
+
+
+def shared_ack_wait_s(timings: HandlerTimings) -> float:
+    """Return how long a thread without a next message waits for its batch before it sends the acks.
+
+    Slower handlers would not finish in that time, so their threads do not wait.
+    """
+    return SHARED_ACK_S if timings.total_s < SHARED_ACK_S * timings.calls else 0.0
 
 
 def batch_size(*, idle_threads: int, prefetch: int) -> int:

@@ -66,6 +66,38 @@ def test_fast_handler_gets_batches_in_order(q: Queue, calls: QueueCallLog) -> No
 
 
 @pytest.mark.sample(2)
+@pytest.mark.core(1)
+def test_threads_ack_their_batch_in_one_call(
+    q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(prefetch_rules, "SHARED_ACK_S", DEADLINE_S)
+    all_started = threading.Barrier(4)
+
+    def handler(message: Delivery) -> None:
+        all_started.wait(DEADLINE_S)
+        pass_time(0.02 * message.body)
+
+    q.publish_many(range(4))
+    with running(q, handler, concurrency=4):
+        until(lambda: q.stats().held == 0)
+    assert len(calls.settled) <= len(calls.reserved)
+    balanced(q)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.core(1)
+def test_slow_handler_holds_back_no_ack_of_its_batch(q: Queue) -> None:
+    go_on = threading.Event()
+    q.publish_many(range(4))
+    with running(q, lambda message: message.body or go_on.wait(2 * DEADLINE_S), concurrency=4):
+        try:
+            until(lambda: q.stats().held == 1)
+        finally:
+            go_on.set()
+    balanced(q)
+
+
+@pytest.mark.sample(2)
 def test_slow_handler_gets_one_message_at_a_time(
     q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,37 +3,60 @@
 import pytest
 
 from coordination.queues.core.prefetch_rules import (
+    SHARED_ACK_S,
+    HandlerTimings,
     batch_size,
     has_collapsed,
     next_prefetch,
     prefetch_limit,
+    shared_ack_wait_s,
 )
 from coordination.queues.core.types import Declaration
 
 KIB = 1024
 
 
+def timings(each_s: float, *, threads: int = 1) -> HandlerTimings:
+    """Return the timings of ten rounds, in which all threads finish a call together."""
+    result = HandlerTimings()
+    for gap_s in [3600.0, *[0.0] * (threads - 1)] * 10:
+        result = result.with_call(each_s, since_previous_s=gap_s)
+    return result
+
+
 def test_prefetch_doubles_up_to_the_limit_while_handlers_are_fast() -> None:
     sizes = [0]
     for _ in range(8):
-        sizes.append(next_prefetch(sizes[-1], handled=1, handler_s=0.0, limit=64))
+        sizes.append(next_prefetch(sizes[-1], timings(0), limit=64))
     assert sizes == [0, 1, 2, 4, 8, 16, 32, 64, 64]
 
 
 @pytest.mark.parametrize(
     ("each_s", "expected"), [(0.0001, 64), (0.002, 12), (0.02, 1), (0.026, 0), (3600, 0)]
 )
-def test_prefetch_shrinks_at_once_to_what_one_thread_handles_soon(
-    each_s: float, expected: int
-) -> None:
-    assert next_prefetch(64, handled=10, handler_s=10 * each_s, limit=64) == expected
+def test_prefetch_shrinks_at_once_to_what_is_handled_soon(each_s: float, expected: int) -> None:
+    assert next_prefetch(64, timings(each_s), limit=64) == expected
+
+
+@pytest.mark.parametrize("threads", [1, 4, 16])
+def test_waiting_for_the_gil_does_not_shrink_the_prefetch(threads: int) -> None:
+    assert next_prefetch(64, timings(0.0006 * threads, threads=threads), limit=64) == 41
+
+
+def test_slow_handlers_get_no_prefetch_however_many_threads_run_them() -> None:
+    assert next_prefetch(64, timings(0.026, threads=100), limit=64) == 0
+
+
+def test_only_fast_handlers_wait_to_share_an_ack() -> None:
+    waits = [shared_ack_wait_s(each) for each in (timings(0.001), timings(0.01), HandlerTimings())]
+    assert waits == [SHARED_ACK_S, 0, 0]
 
 
 @pytest.mark.parametrize(("previous", "limit", "expected"), [(0, 64, 0), (8, 64, 8), (8, 0, 0)])
 def test_prefetch_does_not_grow_without_a_measurement(
     previous: int, limit: int, expected: int
 ) -> None:
-    assert next_prefetch(previous, handled=0, handler_s=0, limit=limit) == expected
+    assert next_prefetch(previous, HandlerTimings(), limit=limit) == expected
 
 
 @pytest.mark.parametrize(

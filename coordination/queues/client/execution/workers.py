@@ -169,6 +169,7 @@ class Workers:
         run = runner.run if self._watchdog is None else partial(self._run_timed, runner)
         while attempt is not None:
             attempt = self._conclude(attempt, partial(run, attempt))
+        self._buffer.wait_for_batch()
         self.send_acks()
         self._buffer.mark_idle()
 
@@ -215,7 +216,8 @@ class Workers:
             self._settler.settle([attempt], [outcome])
         activity.running.pop(delivery, None)
         return self._buffer.finish(
-            to_ack=attempt if waits else None,
+            attempt,
+            needs_ack=waits,
             # Last attempts are never prefetched, so a run of them must not raise the prefetch.
             handler_s=clock.monotonic() - started if is_timed and not is_last else None,
         )

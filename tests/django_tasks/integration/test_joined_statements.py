@@ -2,9 +2,11 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import pytest
 from django.db import transaction
+from django.db.models import F
 
 from coordination.django_tasks import results
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
@@ -228,13 +230,16 @@ def test_heartbeats_and_pruning_use_no_connection_of_django(q, add, django_asser
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_heartbeat", [False, True])
-def test_crash_leaves_no_error_on_a_task_that_was_only_prefetched(q, add, has_heartbeat):
+@pytest.mark.parametrize("heartbeat", ["none", "at once", "late"])
+def test_crash_leaves_no_error_on_a_task_that_was_only_prefetched(q, add, heartbeat):
     q.redeclare(visibility=0.2)
     assigned, prefetched = add.enqueue(), add.enqueue()
     worker = SteppedWorker(q)
     worker.reserve(2, idle_workers=1)
-    if has_heartbeat:  # no message waits in a worker for that long
+    if heartbeat != "none":
+        # No message waits in a worker for 15 seconds. "At once" must hold on a slow machine too.
+        age = timedelta(seconds=15 if heartbeat == "late" else -15)
+        TaskRow.objects.update(heard_until=F("heard_until") - age)
         worker.handler._maintainer.step()
     pass_time(0.2)
     q.redeclare(visibility=30)
@@ -242,4 +247,4 @@ def test_crash_leaves_no_error_on_a_task_that_was_only_prefetched(q, add, has_he
 
     blamed = ["SUCCESSFUL", 2, WorkerVanished]
     assert summary(assigned) == blamed
-    assert summary(prefetched) == (blamed if has_heartbeat else ["SUCCESSFUL", 1])
+    assert summary(prefetched) == (blamed if heartbeat == "late" else ["SUCCESSFUL", 1])

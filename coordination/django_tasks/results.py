@@ -86,6 +86,8 @@ def new_row(id_: str, call: TaskCall) -> TaskRow:
         receipt="",
         is_last=False,
         forget_at=first_prune_at(call),
+        # Its default would create a connection object, which each later task would have to check.
+        stop_request=None,
     )
 
 

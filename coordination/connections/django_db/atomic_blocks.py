@@ -33,11 +33,13 @@ def open_aliases() -> list[str]:
 
     The block that Django's `TestCase` wraps around a test does not count.
     """
-    return [
-        each.alias
-        for each in connections.all(initialized_only=True)
-        if each.in_atomic_block and not testcase.wraps_directly(each)
-    ]
+    aliases = []
+    for connection in connections.all(initialized_only=True):
+        if (dormant := patches.trapped_alias(connection)) is not None:
+            aliases.append(dormant)
+        elif connection.in_atomic_block and not testcase.wraps_directly(connection):
+            aliases.append(connection.alias)
+    return aliases
 
 
 @contextmanager

@@ -29,6 +29,7 @@ class LazyTransaction:
 
     `on_begin` is called once the transaction is open, and `on_failure` if it must then begin again.
     With `is_nested`, the connection already has a transaction, and only savepoints are postponed.
+    `pid` is the process that has begun the block.
     """
 
     def __init__(
@@ -38,12 +39,13 @@ class LazyTransaction:
         on_failure: Callable[[], None],
         *,
         is_nested: bool,
+        pid: int,
     ) -> None:
         self._connection = connection
         self._state = patches.state_of(connection)
         self._on_begin = on_begin
         self._on_failure = on_failure
-        self._pid = os.getpid()
+        self._pid = pid
         self._guarded_session: Any = None
         self._held_session: Any = None
         """A session that keeps a pooler's server connection. Django does not see it meanwhile."""
@@ -233,7 +235,7 @@ class LazyTransaction:
 
     # Shortcuts for an unused connection, whose `Atomic` would change only these attributes
 
-    def enter_unused(self, level: Any) -> bool:
+    def enter_unused(self, level: Any, *, is_logged: bool) -> bool:
         """Do what `level.__enter__()` does. Return False if that method itself must be called."""
         connection = self._connection
         if not self._is_untouched():
@@ -247,7 +249,7 @@ class LazyTransaction:
             connection.savepoint_state += 1
             sid = f"s{abs(threading.get_ident())}_x{connection.savepoint_state}"
             self._unsent_savepoints.append(sid)
-            if not self.logs_savepoints:
+            if not is_logged:
                 self._unlogged_savepoints.add(sid)
             connection.savepoint_ids.append(sid)
         else:

@@ -8,7 +8,7 @@ private names used here still exist.
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import ContextDecorator
 from functools import cache, partial, wraps
 from pkgutil import resolve_name
@@ -403,6 +403,77 @@ def restore_session_attribute(connection: Any) -> None:
 def session_of(connection: Any) -> Any:
     """Return the driver's connection or None, without ever connecting."""
     return vars(connection).get("connection")
+
+
+def thread_connections(aliases: Sequence[str], known: Any) -> list[Any]:
+    """Return `connections[alias]` for each alias. `known` is the result of one such lookup.
+
+    Django's own lookup checks for an event loop each time, which adds up with many databases.
+    """
+    storage = getattr(connections._connections, "_storage", None)  # type: ignore[attr-defined]
+    stored = getattr(storage, "__dict__", {})
+    if stored.get(known.alias) is not known:  # an event loop or a library keeps them elsewhere
+        stored = {}
+    return [stored[alias] if alias in stored else connections[alias] for alias in aliases]
+
+
+_untrapped_classes: dict[type, type] = {}
+
+
+@cache
+def _trap_class(original: type) -> type:
+    def springing(access: Callable[..., Any]) -> Callable[..., Any]:
+        def method(target: object, *args: Any) -> Any:
+            if (trap := _trap_of(target)) is not None:
+                alias, on_access = trap
+                on_access(alias)
+            remove_traps([target])
+            return access(target, *args)
+
+        return method
+
+    namespace = {
+        "__slots__": (),
+        "__module__": original.__module__,
+        "concord_trap": None,  # for an instance that `type(connection)(...)` creates
+        "__getattribute__": springing(getattr),
+        "__setattr__": springing(setattr),
+        "__delattr__": springing(delattr),
+    }
+    subclass = type(original.__name__, (original,), namespace)
+    _untrapped_classes[subclass] = original
+    return subclass
+
+
+def _trap_of(target: object) -> tuple[str, Callable[[str], None]] | None:
+    is_trapped = type(target) in _untrapped_classes
+    return object.__getattribute__(target, "concord_trap") if is_trapped else None
+
+
+def trap_access(targets: Mapping[str, Any], on_access: Callable[[str], None]) -> None:
+    """Call `on_access(alias)` before the next access to each object, until `remove_traps`.
+
+    Code may read `in_atomic_block` of a connection that it has kept, or use psycopg's connection,
+    and neither has a hook. Each object therefore has a subclass of its own class meanwhile.
+    """
+    for alias, target in targets.items():
+        # A registry would keep the sessions of a thread that has ended inside a block.
+        target.concord_trap = (alias, on_access)
+        target.__class__ = _trap_class(target.__class__)
+
+
+def remove_traps(targets: Iterable[Any]) -> None:
+    """Undo `trap_access` for those objects on which it is in effect."""
+    for target in targets:
+        if (subclass := type(target)) in _untrapped_classes:
+            object.__setattr__(target, "__class__", _untrapped_classes[subclass])
+            target.concord_trap = None
+
+
+def trapped_alias(target: object) -> str | None:
+    """Return the alias that `trap_access` has for the object, if any, without accessing it."""
+    trap = _trap_of(target)
+    return None if trap is None else trap[0]
 
 
 # Additional connections

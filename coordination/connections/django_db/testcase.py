@@ -5,6 +5,8 @@ However, statements that read or change the test's uncommitted rows must still r
 connection, because no other connection can see those rows.
 """
 
+from collections.abc import Iterable
+
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -26,9 +28,14 @@ def wraps(connection: BaseDatabaseWrapper) -> bool:
     return bool(blocks) and getattr(blocks[0], "_from_testcase", False)
 
 
+def allowed(candidates: Iterable[BaseDatabaseWrapper]) -> list[BaseDatabaseWrapper]:
+    """Return the connections, apart from those that a running test's `databases` leave out."""
+    return [each for each in candidates if type(each.connect).__name__ != "_DatabaseFailure"]
+
+
 def forbids(connection: BaseDatabaseWrapper) -> bool:
     """Return whether the running test has left this database out of its `databases`."""
-    return type(connection.connect).__name__ == "_DatabaseFailure"
+    return not allowed([connection])
 
 
 def is_innermost(using: str) -> bool:

@@ -244,6 +244,8 @@ def with_open_blocks() -> list[BaseDatabaseWrapper]:
 
 
 def _has_open_block(connection: BaseDatabaseWrapper) -> bool:
+    if patches.trapped_alias(connection) is not None:  # a follower, which need not wake for this
+        return False
     is_open = not connection.closed_in_transaction and any(
         not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks
     )

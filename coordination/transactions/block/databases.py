@@ -49,6 +49,8 @@ from coordination.transactions.core.block_states import (
 class Block(Protocol):
     """What a database reports to its block."""
 
+    pid: int
+
     def on_join(self, member: "BlockDatabase") -> None: ...
 
     def on_statement(self, member: "BlockDatabase", sql: object) -> None: ...
@@ -95,6 +97,7 @@ class BlockDatabase:
         self.entry_hooks: list[CommitHook] = []
         """The hooks that wrappers of `Atomic` registered when the outermost level was entered."""
         self._block: Block | None = block
+        self._pid = block.pid
         self._error: BaseException | None = None
         self._older_rollback_error = connection.rollback_exc
         self._first_row_changes = 0
@@ -189,7 +192,11 @@ class BlockDatabase:
 
     def _postpone(self) -> None:
         self._lazy = LazyTransaction(
-            self.connection, self._note_join, self._undo_join, is_nested=self.is_in_test_case
+            self.connection,
+            self._note_join,
+            self._undo_join,
+            is_nested=self.is_in_test_case,
+            pid=self._pid,
         )
         self._lazy.logs_transaction = not self.is_follower
 
@@ -268,13 +275,12 @@ class BlockDatabase:
         """Return the number of levels that are open."""
         return len(self._exits)
 
-    def enter(self, *, savepoint: bool, is_named: bool, is_observed: bool) -> None:
+    def enter(self, *, savepoint: bool, is_named: bool) -> None:
         """Open a level.
 
         Args:
             savepoint: as for `atomic()`.
             is_named: the project has asked for this level, so its savepoint counts as a query.
-            is_observed: a library wraps `Atomic`, and must see the level.
         """
         level = transaction.Atomic(self.alias, savepoint, False)
         if (lazy := self._lazy) is None:
@@ -282,11 +288,18 @@ class BlockDatabase:
         else:
             try:
                 lazy.logs_savepoints = is_named
-                if is_observed or not lazy.enter_unused(level):
-                    level.__enter__()
+                level.__enter__()
             finally:
                 lazy.logs_savepoints = True
         self.adopt(level.__exit__)
+
+    def enter_if_unused(self, *, savepoint: bool, is_named: bool) -> bool:
+        """Like `enter`, but unseen by wrappers of `Atomic`. Return False if `enter` is needed."""
+        level = transaction.Atomic(self.alias, savepoint, False)
+        if self._lazy is None or not self._lazy.enter_unused(level, is_logged=is_named):
+            return False
+        self.adopt(level.__exit__)
+        return True
 
     def adopt(self, leave: Callable[..., object]) -> None:
         """Add a level that is already open, and that `leave` exits."""

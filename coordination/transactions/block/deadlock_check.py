@@ -5,7 +5,7 @@ blocks a session in another, therefore names its waiting session in the `applica
 idle ones. It then follows the waits and these links through all of its databases.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any
 
 import django.db
@@ -63,12 +63,16 @@ class _SessionGraph:
         return str(server)
 
 
-def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
-    """Raise the driver's deadlock error if the slow statement in `waiting` must give up."""
+def check(
+    waiting: BlockDatabase, members: Collection[BlockDatabase], aliases: Iterable[str]
+) -> None:
+    """Raise the driver's deadlock error if the slow statement in `waiting` must give up.
+
+    `aliases` has all databases of the block. `members` lacks the dormant ones.
+    """
     if not waiting.connection.in_atomic_block:
         return  # a COMMIT must not be cancelled
-    others = [member for member in members if member is not waiting]
-    joined = [member for member in others if member.has_joined]
+    joined = [member for member in members if member is not waiting and member.has_joined]
     if any(member.connection.vendor == "sqlite" for member in joined):
         _check_recovery(waiting)
     for member in joined:
@@ -87,9 +91,10 @@ def check(waiting: BlockDatabase, members: Collection[BlockDatabase]) -> None:
         _query(member, _SET_LINK, _LINK + own)
     for member in joined:
         graph.read(member.alias)
-    for member in others:  # the cycle may pass through a database that this block has not used
-        if member not in joined and graph.has_unread_link():
-            graph.read(member.alias)
+    used = {member.alias for member in (waiting, *joined)}
+    for alias in aliases:  # the cycle may pass through a database that this block has not used
+        if alias not in used and graph.has_unread_link():
+            graph.read(alias)
     if is_victim(own, graph.blockers, graph.links):
         finding = "deadlock detected"
     elif min(waited_s, blocked_s, clock.monotonic() - waiting.statement_started) >= SUSPECT_AFTER_S:

@@ -8,6 +8,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections.django_db import atomic_blocks, patches
 from coordination.connections.django_db.connection_state import Proceed
+from coordination.connections.django_db.dormant import DormantConnections
 from coordination.connections.django_db.transaction_events import CommitHook, has_failed
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.swallowed_errors import DiscardedWrites, RollbackCause
@@ -17,15 +18,23 @@ T = TypeVar("T")
 
 
 class Levels:
-    """The nested `atomic()` blocks that are open. Each is open on every database of the block."""
+    """The nested `atomic()` blocks that are open. Each is open on every database of the block.
+
+    A dormant database gets its levels when it wakes. It has no mark for rollback and no savepoint
+    of the project's own, so all wake before either would reach them.
+    """
 
     def __init__(self) -> None:
         self.members: dict[str, BlockDatabase] = {}
+        """A database that wakes replaces this dict, because any statement may wake one."""
+        self.dormant = DormantConnections()
         self.joined: list[BlockDatabase] = []
         self.cause = RollbackCause(self.members.values())
         self.is_observed = patches.is_atomic_observed()
         self._listed: list[Any] = []
         self.depth = 0
+        self._savepoints: tuple[bool, ...] = ()
+        """The `savepoint` argument of each level, including one that is being entered."""
         self._exits = 0
         self.is_repeating = False
         """Whether a call is being repeated on each database, where it must not spread again."""
@@ -42,12 +51,40 @@ class Levels:
         self.registered_hooks = []
         try:
             for _ in range(self.depth):
-                self.alone(
-                    member.enter, savepoint=True, is_named=False, is_observed=self.is_observed
-                )
+                self._enter_on(member, savepoint=True, is_named=False)
         finally:
             # A wrapper of `Atomic` expects its hook to run before the project's, which may raise.
             self.registered_hooks += earlier
+
+    def add_woken(self, member: BlockDatabase, order: Sequence[str]) -> None:
+        """Add a listed database as if it had been in the block from its start.
+
+        `order` has the aliases of all listed members. It breaks ties in the order of commits.
+        """
+        for savepoint in self._savepoints:
+            self._enter_on(member, savepoint=savepoint, is_named=False)
+        found = {**self.members, member.alias: member}
+        members = {alias: found[alias] for alias in order if alias in found} | found
+        self._listed = [each.connection for each in members.values() if each.is_listed]
+        self.cause.members = members.values()
+        self.members = members
+
+    def covers(self, alias: str) -> bool:
+        """Return whether the database is in the block, dormant or not."""
+        return alias in self.members or alias in self.dormant.connections
+
+    def has_several(self) -> bool:
+        """Return whether the block covers more than one database."""
+        return len(self.members) + len(self.dormant.connections) > 1
+
+    def member(self, alias: str) -> BlockDatabase:
+        """Return a database that the block covers, and wake it if necessary."""
+        self.dormant.wake(alias)
+        return self.members[alias]
+
+    def _enter_on(self, member: BlockDatabase, *, savepoint: bool, is_named: bool) -> None:
+        if self.is_observed or not member.enter_if_unused(savepoint=savepoint, is_named=is_named):
+            self.alone(member.enter, savepoint=savepoint, is_named=is_named)
 
     def alone(self, call: Callable[..., T], *args: Any, **kwargs: Any) -> T:
         """Run `call`, whose savepoints stay on the connection that it names."""
@@ -65,6 +102,7 @@ class Levels:
         """
         if self._first_marked() is not None:
             self.cause.find()
+            self.dormant.wake_all()
             for connection in self._listed:
                 connection.needs_rollback = True
 
@@ -73,22 +111,27 @@ class Levels:
     ) -> None:
         """Open a level on each database but `entered`, which has it. An error undoes all."""
         done = [] if entered is None else [entered]
-        was_repeating = self.is_repeating
+        with self.dormant.lock:
+            self._savepoints = (*self._savepoints[: self.depth], savepoint)
+            members = self.members
         try:
-            self.is_repeating = True
-            for alias, member in self.members.items():
+            for alias, member in members.items():
                 if member is not entered:
-                    is_named = alias in named
-                    member.enter(
-                        savepoint=savepoint, is_named=is_named, is_observed=self.is_observed
-                    )
+                    self._enter_on(member, savepoint=savepoint, is_named=alias in named)
                     done.append(member)
         except BaseException as error:
-            _exit_all(done, error, self.is_observed)
+            woken = [each for each in self._drop_level(error) if each.alias not in members]
+            self.alone(_exit_all, done + woken, error, self.is_observed)
             raise
-        finally:
-            self.is_repeating = was_repeating
         self.depth += 1
+
+    def _drop_level(self, error: BaseException | None) -> Iterable[BlockDatabase]:
+        """End the level beyond `depth` for the dormant databases. Return those that have it."""
+        if error is not None and not self._savepoints[-1]:  # which marks every database
+            self.dormant.wake_all()
+        with self.dormant.lock:
+            self._savepoints = self._savepoints[: self.depth]
+            return self.members.values()
 
     def note_exit(self, alias: str) -> None:
         """Note that a level which names this database ends, where Django would commit it."""
@@ -108,7 +151,7 @@ class Levels:
         elif error is not None and named is not None:
             self.cause.blame(named, error)
         # A failed transaction goes first: it cannot release its savepoint, so all roll back.
-        ordered = sorted(self.members.values(), key=lambda m: (m.can_commit(), not m.has_joined))
+        ordered = sorted(self._drop_level(error), key=lambda m: (m.can_commit(), not m.has_joined))
         own_marks = marked - self.marked_by_level
         self.marked_by_level = set()
         self.alone(_exit_all, ordered, error, self.is_observed)
@@ -152,7 +195,7 @@ class Levels:
 
     def get_rollback(self, proceed: Proceed, connection: Any) -> bool:
         """Return whether any listed database is marked."""
-        return proceed() or any(other.needs_rollback for other in self._listed_with(connection))
+        return proceed() or (self._spreads(connection) and self._first_marked() is not None)
 
     def set_rollback(self, proceed: Proceed, connection: Any, rollback: bool) -> None:
         """Set or clear the mark of every listed database."""
@@ -171,7 +214,7 @@ class Levels:
         """Reject a statement if any listed database has failed."""
         if connection.needs_rollback:
             self.cause.require_sessions()
-        elif not self.is_repeating and connection in self._listed:
+        elif self._spreads(connection):
             self._require_unmarked()
             self._require_no_failed_statement(besides=connection)
         proceed()
@@ -212,10 +255,15 @@ class Levels:
             raise
         return result
 
+    def _spreads(self, connection: Any) -> bool:
+        """Return whether a call on `connection` concerns all listed databases."""
+        return not self.is_repeating and connection in self._listed
+
     def _listed_with(self, connection: Any) -> list[Any]:
         """Return the other connections that behave as one database with `connection`."""
-        if self.is_repeating or connection not in self._listed:
+        if not self._spreads(connection):
             return []
+        self.dormant.wake_all()
         return [other for other in self._listed if other is not connection]
 
     def _require_unmarked(self) -> None:

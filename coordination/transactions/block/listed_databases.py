@@ -44,9 +44,8 @@ def connections_with(connection: Any) -> list[Any]:
     if _is_changing_schema.get() or context.current() is not None or testcase.forbids(connection):
         return []
     runtime.check_fork()
-    found = [connection]
-    found += [connections[alias] for alias in aliases() if alias != connection.alias]
-    allowed = [other for other in found if not testcase.forbids(other)]
+    found = testcase.allowed(patches.thread_connections(aliases(), connection))
+    allowed = [connection, *[other for other in found if other is not connection]]
     if not any(map(database.has_transaction, allowed)):
         return allowed
     if any(map(has_own_transaction, allowed)):

@@ -2,11 +2,13 @@
 
 Each level of a block is one of Django's `Atomic` objects on each of its databases, so libraries
 that wrap `Atomic` see every database. `levels` keeps them in step, `databases` postpones each real
-transaction until its first use, and `ending` commits or rolls back.
+transaction until its first use, and `ending` commits or rolls back. A listed database gets no
+levels while it is `dormant`.
 """
 
 import logging
 import math
+import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
@@ -86,6 +88,7 @@ class OpenBlock:
         origin: FrameType | None = None,
         deadline_ms: int | None = None,
     ) -> None:
+        self.pid = os.getpid()
         self._name = name
         self._origin = origin
         self._is_explicit = origin is None
@@ -96,17 +99,23 @@ class OpenBlock:
         self._joined = self._levels.joined
         self._keep_alive = KeepAlive(self._joined, due=self._due)
         self._visibility = Visibility(self._levels)
-        self._pool_order = PoolOrder(self._levels.members, origin or name)
+        self._pool_order = PoolOrder(self._levels, origin or name)
         self._join_callbacks: list[Callable[[Any], None]] = []
         self._write_watch: WriteWatch | None = None
         self._watched_depth = 0
         self._request_aliases: Sequence[str] = ()
-        self.databases = self._levels.members
+        self._listed_order: Sequence[str] = ()
+        """The aliases that an `atomic()` began with, if some of them were dormant."""
         self._handle: AtomicTransaction | None = None
         self._is_open = True
         self._deadlock = ""
         patches.before_each_statement(_watch_statement)
         patches.after_each_error(_note_error)
+
+    @property
+    def databases(self) -> dict[str, BlockDatabase]:
+        """The block's databases, apart from the dormant ones."""
+        return self._levels.members
 
     @cached_property
     def name(self) -> str:
@@ -125,6 +134,7 @@ class OpenBlock:
     def handle(self) -> AtomicTransaction:
         """What `as tx` gives. It needs the name, which a plain commit of `atomic()` does not."""
         if self._handle is None:
+            self._levels.dormant.wake_all()  # a participant or a queue may name any of them
             self._handle = AtomicTransaction(self.name, self.databases)
         return self._handle
 
@@ -134,14 +144,16 @@ class OpenBlock:
 
     def database_for_messages(self, preferred: str | None) -> str:
         """Return the database whose commit publishes a message: `preferred`, if it takes part."""
-        member = self.databases.get(preferred or "") or max(
+        if preferred is not None and self._levels.covers(preferred):
+            return preferred
+        member = max(
             self.databases.values(), key=lambda member: (member.has_seen_write, member.is_used)
         )
         return member.alias
 
     def claim_queues(self, using: str) -> bool:
         """Return whether a message may bypass the outbox, to a queue in the database `using`."""
-        return self._messages.claim_queues(self.databases[using])
+        return self._messages.claim_queues(self._levels.member(using))
 
     def add_outbox_write(self, write: OutboxWrite) -> None:
         """Note outbox rows, which the commit may move to another database."""
@@ -149,7 +161,7 @@ class OpenBlock:
 
     def note_acquisition(self, store: str) -> None:
         """Note that the block has acquired a lock that is stored in this database."""
-        if store in self.databases:
+        if self._levels.covers(store):
             self._visibility.note_acquisition(store)
 
     def nested_durable_error(self) -> RuntimeError:
@@ -169,9 +181,15 @@ class OpenBlock:
     def begin_atomic(self, atomic: Any, listed: Sequence[Any], inner: AtomicMethods) -> None:
         """Begin the block for Django's `atomic`, which names the first connection of `listed`."""
         try:
-            self._add_listed(listed)
+            levels = self._levels
+            if levels.is_observed or testcase.wraps(listed[0]):
+                self._add_listed(listed)
+            else:
+                self._add(listed[0], is_listed=True)
+                self._listed_order = [connection.alias for connection in listed]
+                levels.dormant.watch(listed[1:], self._add_woken)
             if aliases := listed_databases.take_request_aliases():
-                self._request_aliases = [alias for alias in aliases if alias in self.databases]
+                self._request_aliases = list(filter(levels.covers, aliases))
             self.enter_atomic(atomic, listed[0], inner)
         except BaseException as error:
             self.abandon(error)
@@ -195,7 +213,7 @@ class OpenBlock:
         levels.enter(savepoint=atomic.savepoint, entered=member)
         if levels.depth == 1:
             for alias in self._request_aliases:
-                self.databases[alias].take_pooled_connection()
+                levels.member(alias).take_pooled_connection()
             member.expect_use()
         member.exit_through(atomic.__exit__)
 
@@ -252,6 +270,15 @@ class OpenBlock:
         if self._is_explicit:
             self._limit_statements(member)
 
+    def _add_woken(self, connection: Any) -> None:
+        if connection.alias in self.databases:
+            return
+        if connection.in_atomic_block:  # an interrupted call has left some levels
+            patches.take_atomic_state(connection)
+        member = BlockDatabase(connection, self, is_listed=True, is_lazy=True, is_follower=True)
+        member.attach(self, self._levels)
+        self._levels.add_woken(member, self._listed_order)
+
     def on_statement(self, member: BlockDatabase, sql: object) -> None:
         """Look after the other databases, before a statement runs in this one."""
         if self._levels.is_repeating or not self._is_open:
@@ -300,8 +327,9 @@ class OpenBlock:
         )
 
     def _check_deadlock(self, waiting: BlockDatabase) -> None:
+        aliases = dict.fromkeys([*self._listed_order, *self.databases])
         try:
-            deadlock_check.check(waiting, self.databases.values())
+            deadlock_check.check(waiting, self.databases.values(), aliases)
         except DeadlockDetected as error:
             self._deadlock = error_lines.of_exception(error)
             raise
@@ -366,6 +394,7 @@ class OpenBlock:
 
     def _ending(self) -> BlockEnding:
         self._is_open = False
+        self._levels.dormant.close()
         if self._handle is not None:
             enlistments_of(self._handle).is_open = False
         self._join_callbacks.clear()

@@ -6,7 +6,7 @@ others need. A block therefore first takes the earlier connections that it may n
 """
 
 import math
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable
 from dataclasses import dataclass, field
 from functools import partial
 from types import FrameType
@@ -20,6 +20,7 @@ from coordination.connections.django_db.errors import discard
 from coordination.connections.django_db.pending_query import PendingQuery
 from coordination.transactions.block import labels
 from coordination.transactions.block.databases import BlockDatabase
+from coordination.transactions.block.levels import Levels
 from coordination.transactions.core import pool_order
 
 SITES_MAX = 10_000
@@ -41,10 +42,8 @@ _is_behind_pooler: dict[str, bool] = {}
 class PoolOrder:
     """The server connections of one block."""
 
-    def __init__(
-        self, members: Mapping[str, BlockDatabase], origin: FrameType | str | None
-    ) -> None:
-        self._members = members
+    def __init__(self, levels: Levels, origin: FrameType | str | None) -> None:
+        self._levels = levels
         self._origin = origin
         self._begun: list[str] = []
 
@@ -58,7 +57,7 @@ class PoolOrder:
         if alias in self._begun or not _note_pooler(member.connection):
             return
         order = sorted(connections.settings, key=lambda each: each != DEFAULT_DB_ALIAS)
-        order = [each for each in order if each in self._members]
+        order = [each for each in order if self._levels.covers(each)]
         if len(_sites) >= SITES_MAX:
             _sites.clear()
         site = _sites.setdefault(_site_of(self._origin), _Site())
@@ -69,12 +68,12 @@ class PoolOrder:
         earlier = order[: order.index(alias)]
         for other in pool_order.to_take_first(
             [each for each in earlier if _is_behind_pooler.get(each, True)],
-            named=[each for each in earlier if self._members[each].is_named],
+            named=[each.alias for each in self._levels.members.values() if each.is_named],
             returned_to=site.returned_to,
             uses=site.uses,
         ):
             if other not in self._begun:
-                _hold(self._members[other])
+                _hold(self._levels.member(other))
 
 
 def _site_of(origin: FrameType | str | None) -> Hashable:

@@ -37,7 +37,7 @@ class RollbackCause:
     """Why a block is marked for rollback. The mark itself soon spreads to every database."""
 
     def __init__(self, members: Collection[BlockDatabase]) -> None:
-        self._members = members
+        self.members = members
         self._failure: FirstFailure | None = None
         self.requested_on: set[Any] = set()
         """The connections that `set_rollback(True)` has marked."""
@@ -49,13 +49,13 @@ class RollbackCause:
             return None
         if self._failure is None or not self._failure.is_lost:
             # Django swallows the error of a failed ROLLBACK TO SAVEPOINT.
-            for member in self._members:
+            for member in self.members:
                 if (error := member.lost_session_error()) is not None:
                     was_hidden = self._failure is not None
                     self._failure = FirstFailure(member, error, is_lost=True, was_hidden=was_hidden)
                     break
         if self._failure is None:
-            failed = [member for member in self._members if not member.can_commit()]
+            failed = [member for member in self.members if not member.can_commit()]
             failures = [FirstFailure(member, member.latest_error()) for member in failed]
             self._failure = max(failures, key=_gravity, default=None)
         return self._failure
@@ -63,13 +63,13 @@ class RollbackCause:
     def blame(self, named: BlockDatabase, error: BaseException) -> None:
         """Note the error that ends a level on `named`. Without a savepoint, it marks them all."""
         if self.find() is None and not self.requested_on:
-            sources = (member for member in self._members if member.has_raised(error))
+            sources = (member for member in self.members if member.has_raised(error))
             self._failure = FirstFailure(next(sources, named), error)
 
     def lost_session_error(self) -> DatabaseUnavailable | None:
         """Return the error to raise if the block cannot commit because it has lost a session."""
         failure = self.find()
-        if failure is None or not _must_raise(failure, self._members):
+        if failure is None or not _must_raise(failure, self.members):
             return None
         error = _lost_error(failure)
         error.__cause__ = failure.error

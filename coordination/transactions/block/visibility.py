@@ -83,7 +83,7 @@ class Visibility:
             return []
         stuck: list[OtherBranch] = []
         connection = member.connection
-        may_be_shared = len(self._levels.members) > 1 and connection.vendor == "postgresql"
+        may_be_shared = self._levels.has_several() and connection.vendor == "postgresql"
         if may_be_shared and not member.is_in_test_case:
             is_fresh = member.has_empty_transaction or held_session.is_idle(connection)
             can_query = may_query and atomic_blocks.is_idle_in_transaction(connection)

@@ -164,9 +164,9 @@ def test_deadlock_across_databases_is_detected(name, monkeypatch):
         barrier.wait(DEADLINE_S)
         second()
 
-    def check_only_counter(waiting, members):
+    def check_only_counter(waiting, *args):
         if waiting.alias == "default":
-            check(waiting, members)
+            check(waiting, *args)
 
     # Only the block that waits for the counter can become the victim.
     check = deadlock_check.check

@@ -88,6 +88,19 @@ def unreachable(using):
         yield
 
 
+@contextmanager
+def more_aliases(names, **options):
+    for alias in names:
+        connections.settings[alias] = connections.settings["bank_b"] | options
+    try:
+        yield
+    finally:
+        for alias in names:
+            connections[alias].close()
+            del connections[alias]
+            del connections.settings[alias]
+
+
 def closing(call):
     """Run `call`, and close the connections of this thread."""
     try:

@@ -1,6 +1,6 @@
 """A listed database changes little for code that does not use it."""
 
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial, partialmethod
 
 import pytest
@@ -17,6 +17,7 @@ from tests.support.transactions.block.writes import (
     assert_audited,
     four_ledgers,
     list_databases,
+    more_aliases,
     on_each_pair,
     unreachable,
     visible,
@@ -33,19 +34,6 @@ BOTH = ("default", "bank_a")
 @pytest.fixture(autouse=True)
 def _listed(four_ledgers, settings):
     list_databases(settings, *BOTH, LITE)
-
-
-@contextmanager
-def more_aliases(names, **options):
-    for alias in names:
-        connections.settings[alias] = connections.settings["bank_b"] | options
-    try:
-        yield
-    finally:
-        for alias in names:
-            connections[alias].close()
-            del connections[alias]
-            del connections.settings[alias]
 
 
 @pytest.mark.parametrize("written", [BOTH[:1], BOTH])

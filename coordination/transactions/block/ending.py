@@ -109,7 +109,10 @@ class BlockEnding:
             if member.events.end_callbacks:
                 self._guards += transaction_events.guards_among(member.events.end_callbacks)
         if not self._guards:
-            self._commit(enlistments, created)
+            if len(self._members) == 1 and created is None:
+                self._commit_only_database(self._members[0])
+            else:
+                self._commit(enlistments, created)
             return
         commit_guards.require_held(self._guards)
         try:
@@ -216,6 +219,14 @@ class BlockEnding:
         self._is_detached = True
 
     # Committing
+
+    def _commit_only_database(self, member: BlockDatabase) -> None:
+        """Commit the usual `atomic()`, which has no choice of how."""
+        self.is_shared = False
+        if member.events.before_commit and member.is_used:
+            transaction_events.announce_commit(member.connection)
+        self._detach()
+        self._commit_alone(member)
 
     def _commit_alone(self, written: BlockDatabase) -> None:
         try:

@@ -8,17 +8,16 @@ only during `confirmed`. Passing `producer=` would not do, because chains and ch
 import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from contextvars import ContextVar, copy_context
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from celery import current_app
 
 from coordination import runtime
-from coordination.connections import celery_patches
-from coordination.connections.celery_broker import CONNECTIONS_MAX, BoundedCall, broker_of
+from coordination.connections import celery_patches, thread_pools
+from coordination.connections.celery_broker import BoundedCall, CallThreads, broker_of
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
-from coordination.runtime.semaphore import SignalSafeSemaphore
 
 logger = logging.getLogger(__name__)
 
@@ -80,7 +79,7 @@ def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
     for name in _SUBSCRIPTIONS:
         celery_patches.divert(app.backend, name, lambda *_, **__: None, when=_is_confirming)
     for name in _CHORD_WRITES:
-        celery_patches.divert(app.backend, name, _chord_writer.write, when=_is_confirming)
+        celery_patches.divert(app.backend, name, _write_chord, when=_is_confirming)
     producer, previous = _ConfirmingProducer(app), _producer.get()
     try:
         _producer.set(producer)
@@ -103,19 +102,10 @@ def _acquire_producer(original: Callable[..., Any], producer: Any = None) -> Any
     return original(producer or _producer.get())
 
 
-class _ChordWriter:
-    """Registers chords with the result backend, within the timeout of a message."""
-
-    def __init__(self) -> None:
-        self._reset()
-        runtime.register(reset=self._reset)
-
-    def _reset(self) -> None:
-        self._slots = SignalSafeSemaphore(CONNECTIONS_MAX)
-
-    def write(self, original: Callable[..., T], *args: Any, **kwargs: Any) -> T:
-        work = partial(copy_context().run, original, *args, **kwargs)
-        return BoundedCall("Celery's result backend").run(work, slots=self._slots)
+_chord_threads = CallThreads()
 
 
-_chord_writer = _ChordWriter()
+def _write_chord(original: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+    """Register a chord with the result backend, within the timeout of a message."""
+    work = thread_pools.bind(partial(original, *args, **kwargs))
+    return BoundedCall("Celery's result backend").run(work, threads=_chord_threads)

@@ -1,7 +1,7 @@
 """Concord's own connections to Celery's broker. Each call ends in time, and messages are confirmed.
 
 kombu has no timeout for a whole operation, and it blocks for good on a frozen RabbitMQ. Each call
-therefore runs in a thread of its own, which the caller stops waiting for. A call never starts to
+therefore runs in a background thread, which the caller stops waiting for. A call never starts to
 publish after that. The connections of the project's Celery app are neither used nor changed.
 """
 
@@ -9,6 +9,7 @@ import atexit
 import queue
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from amqp.exceptions import ChannelError, MessageNacked
@@ -17,22 +18,68 @@ from kombu import Producer, compression, serialization
 from coordination import runtime
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines
-from coordination.runtime.semaphore import SignalSafeSemaphore
 
 T = TypeVar("T")
 
 TIMEOUT_S = 5.0
 """The longest time for one call, from connecting to the confirm."""
 CONNECTIONS_MAX: Final = 10
-"""The most calls at a time. A call that the caller has abandoned counts until its thread ends."""
+"""The most calls at a time. A call that the caller has abandoned counts until it ends."""
+IDLE_S = 1.0
+"""How long a thread waits for another call before it ends."""
 BLOCKED_S = 60.0
 """How long a connection that RabbitMQ has blocked waits for the end of the alarm."""
 _NO_ROUTE: Final = 312
 _ALARM: Final = "RabbitMQ blocks publishers, because it is short of memory or disk space"
 
 
+class CallThreads:
+    """Up to `CONNECTIONS_MAX` threads that run blocking calls. An idle one serves the next call."""
+
+    def __init__(self) -> None:
+        self._reset()
+        self._threads = [
+            runtime.BackgroundThread(
+                "concord-broker", self._serve, has_work=self._has_work, joined=False
+            )
+            for _ in range(CONNECTIONS_MAX)
+        ]
+        runtime.register(reset=self._reset)
+
+    def _reset(self) -> None:
+        self._waiting: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        self._unfinished: set[Callable[[], None]] = set()
+
+    def submit(self, job: Callable[[], None]) -> None:
+        """Run `job` in a thread. Raises RuntimeError if none can start; `job` may still run."""
+        runtime.check_fork()
+        self._unfinished.add(job)
+        self._waiting.put(job)
+        # One thread for each job, so that no job waits behind one that hangs.
+        for thread in self._threads[: len(self._unfinished)]:
+            thread.start()
+
+    def _has_work(self) -> bool:
+        return not self._waiting.empty()
+
+    def _serve(self) -> None:
+        # gevent's patching replaces both, but this thread must not use the replacements.
+        waiting, unfinished = self._waiting, self._unfinished
+        is_last = False
+        while not is_last:
+            try:
+                job = waiting.get(timeout=IDLE_S)
+            except queue.Empty:
+                return
+            is_last = runtime.pausing()
+            try:
+                job()
+            finally:
+                unfinished.discard(job)
+
+
 class BoundedCall:
-    """One call to a blocking client library, which runs in a thread of its own."""
+    """One call to a blocking client library, which runs in another thread."""
 
     def __init__(self, server: str, timeout_s: float | None = None) -> None:
         self._server = server
@@ -47,15 +94,15 @@ class BoundedCall:
         """The seconds for which the caller will still wait."""
         return max(0.0, self._until - clock.monotonic())
 
-    def run(self, work: Callable[[], T], *, slots: SignalSafeSemaphore) -> T:
-        """Return the result of `work`, which runs once one of the `slots` is free.
+    def run(self, work: Callable[[], T], *, threads: CallThreads) -> T:
+        """Return the result of `work`, which runs once one of the `threads` is free.
 
         Raises StoreUnavailable, Unroutable, or OutcomeUnknown if a message may have arrived.
         """
         if not self.left_s:
             raise self._error(TimeoutError("the deadline has passed"))
         try:
-            runtime.start_thread(lambda: self._work(work, slots), "concord-broker", joined=False)
+            threads.submit(partial(self._work, work))
             result, error = self._replies.get(timeout=self.left_s)
         except queue.Empty:
             result, error = None, TimeoutError("timed out")
@@ -79,15 +126,13 @@ class BoundedCall:
                 raise TimeoutError("timed out")
             self.writes += 1
 
-    def _work(self, work: Callable[[], object], slots: SignalSafeSemaphore) -> None:
-        if not slots.acquire(timeout=self.left_s):
+    def _work(self, work: Callable[[], object]) -> None:
+        if not self.left_s:
             return
         try:
             self.finish(work())
         except Exception as error:  # noqa: BLE001 - each broker's client has its own errors
             self.finish(None, error)
-        finally:
-            slots.release()
 
     def _error(self, error: Exception) -> CoordinationError:
         reason = (str(error) or type(error).__name__).rstrip(".")
@@ -128,6 +173,9 @@ class _Session:
         if self._kind == "amqp":
             # Unlike the option `read_timeout`, this also works under gevent and within a frame.
             self.connection.connection.sock.settimeout(TIMEOUT_S)
+        elif self._kind == "redis":
+            channel = self.connection.default_channel
+            channel.Client = _reusing_clients(channel.Client)
 
     def publish(self, call: BoundedCall, body: Any, options: Mapping[str, Any]) -> None:
         """Declare the message's queue, publish the message, and wait for the broker's confirm."""
@@ -175,6 +223,18 @@ class _Session:
             self.connection.release()
 
 
+def _reusing_clients(create: Callable[..., T]) -> Callable[..., T]:
+    """Wrap a Redis client class. kombu calls it for each command, and that is slow."""
+    clients: dict[object, T] = {}
+
+    def client(*, connection_pool: object, **options: Any) -> T:
+        if connection_pool not in clients:
+            clients[connection_pool] = create(connection_pool=connection_pool, **options)
+        return clients[connection_pool]
+
+    return client
+
+
 class Broker:
     """A pool of connections to one Celery broker. Thread-safe, and safe after a fork."""
 
@@ -182,13 +242,13 @@ class Broker:
         """Take the address and the options from `template`, an unopened kombu connection."""
         template.get_transport_cls()  # imports the client library before any deadline starts
         self._template, self._idle_max = template, idle_max
+        self._threads = CallThreads()
         self._reset()
         runtime.register(reset=self._reset)
 
     def _reset(self) -> None:
         self._idle: list[_Session] = []
         self._busy: set[_Session] = set()
-        self._slots = SignalSafeSemaphore(CONNECTIONS_MAX)
 
     def read(self, query: Callable[[Any], T], *, timeout_s: float) -> T:
         """Return the result of `query` on a kombu connection. Raises StoreUnavailable."""
@@ -224,11 +284,11 @@ class Broker:
         if self._idle:
             with suppress(CoordinationError):
                 call = BoundedCall("The Celery broker", deadlines.CLEANUP_S)
-                call.run(lambda: self._close_idle(are_healthy=True), slots=self._slots)
+                call.run(lambda: self._close_idle(are_healthy=True), threads=self._threads)
 
     def _run(self, call: BoundedCall, work: Callable[[_Session], T]) -> T:
         runtime.check_fork()
-        return cast("T", call.run(lambda: self._serve(call, work), slots=self._slots))
+        return cast("T", call.run(lambda: self._serve(call, work), threads=self._threads))
 
     def _serve(self, call: BoundedCall, work: Callable[[_Session], object]) -> None:
         pooled = self._take_idle()

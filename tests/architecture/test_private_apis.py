@@ -89,7 +89,7 @@ PRIVATE = {
     },
     "kombu": {
         "kombu:Connection": "_reraise_as_library_errors",
-        "kombu.transport.redis:Channel": "_brpop_start _in_poll _lookup",
+        "kombu.transport.redis:Channel": "_brpop_start _in_poll _lookup self.Client",
         "kombu.transport.redis:QoS": "restore_visible",
     },
     "psycopg": {

@@ -84,7 +84,6 @@ def test_threads_that_start_on_demand_use_the_shared_class():
     assert found <= {
         "alerts/delivery.py",
         "alerts/mail.py",
-        "connections/celery_broker.py",
         "connections/http.py",
         "connections/sqlite/revocable_transaction.py",
         "connections/thread_pools.py",

@@ -1,6 +1,7 @@
 """A Celery task counts as sent only once the broker has confirmed it, and no send waits long."""
 
 import secrets
+import threading
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 
@@ -91,6 +92,30 @@ def test_silent_broker_fails_each_send_by_the_deadline(app, network, monkeypatch
     until(lambda: waiting(app) == 2)
     send()
     assert waiting(app) == 3
+
+
+def test_sends_reuse_their_threads(app, monkeypatch):
+    threads, publish = set(), celery_broker._Session.publish
+
+    def noting(*args):
+        threads.add(threading.current_thread())
+        publish(*args)
+
+    monkeypatch.setattr(celery_broker._Session, "publish", noting)
+    for _ in range(3 * celery_broker.CONNECTIONS_MAX):
+        send()
+
+    assert len(threads) <= celery_broker.CONNECTIONS_MAX
+
+
+def test_call_does_not_wait_behind_one_that_hangs():
+    threads, answer = celery_broker.CallThreads(), threading.Event()
+    try:
+        with pytest.raises(StoreUnavailable):
+            celery_broker.BoundedCall("Silent", SHORT_S).run(answer.wait, threads=threads)
+        assert celery_broker.BoundedCall("Healthy").run(lambda: "reply", threads=threads) == "reply"
+    finally:
+        answer.set()
 
 
 def test_nothing_is_sent_after_the_deadline(app):

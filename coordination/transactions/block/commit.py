@@ -55,6 +55,7 @@ from coordination.transactions.core.types import (
     NewTransaction,
     Outcome,
     Protocol,
+    TransactionSnapshot,
     Vote,
 )
 from coordination.transactions.errors import RETRYABLE, unknown_outcome_error
@@ -68,6 +69,8 @@ from coordination.transactions.participants.effect_providers import CounterLike,
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.pending_begin import PendingBegin
 
+VOTE_WAIT_MS = 50
+"""How long the server waits for the participants' votes. After that, the caller polls."""
 VOTE_POLL_MIN_S = 0.003
 VOTE_POLL_MAX_S = 0.1
 
@@ -91,6 +94,8 @@ class BlockTransaction:
         self._written: Written = {}
         self._failure: Exception | None = None
         self._started = 0.0
+        self._snapshot: TransactionSnapshot | None = None
+        """The transaction after its latest votes, if that is known without another read."""
         self._unrecorded: Sequence[BranchResult] = ()
         self._record_by = math.inf
         self._wait_for_record: Callable[[], None] | None = None
@@ -308,6 +313,8 @@ class BlockTransaction:
             )
             group.prepare()
             self._driver.record_status(group.status)
+            if self._snapshot is not None:
+                self._snapshot = group.snapshot_after_decision(self._snapshot)
         if works and works[-1].form is Form.PIVOT and self._driver.outcome is None:
             last = self._aged(works[-1])
             ballot = adopted_branches.commit_last_resource(last, self._databases[last.using])
@@ -315,14 +322,17 @@ class BlockTransaction:
 
     def _wait_for_participants(self, works: Sequence[BranchWork]) -> list[BranchWork]:
         """Return the block's branches once all others have voted yes, and otherwise none."""
+        wait_ms = deadlines.cap_ms(2 * VOTE_WAIT_MS) // 2  # leaves time for the reply
         while works and self._driver.outcome is None and not deadlines.is_over():
-            for snapshot in store().snapshots([self.gid]):
+            for snapshot in store().await_votes(self.gid, own=len(works), wait_ms=wait_ms):
                 votes = {branch.vote for branch in snapshot.branches if not branch.is_of_block}
                 if snapshot.outcome is not None or Vote.NO in votes:
                     works = []
                 elif None not in votes:
+                    self._snapshot = snapshot
                     # A nested transaction may have changed the last agent's form.
                     return [replace(w, form=snapshot.branches[w.seq - 1].form) for w in works]
+            wait_ms = 0
             waited_s = clock.monotonic() - self._started
             time.sleep(min(VOTE_POLL_MIN_S + waited_s / 10, VOTE_POLL_MAX_S))
         self._driver.wait_decided()
@@ -330,7 +340,9 @@ class BlockTransaction:
 
     def _apply(self, new: NewTransaction) -> None:
         """Finish the branches, in the order of `block_order`."""
-        if self.has_branches:
+        if self._snapshot is not None and self._snapshot.outcome is Outcome.COMMITTED:
+            snapshot = self._snapshot
+        elif self.has_branches:
             (snapshot,) = store().snapshots([self.gid])
         else:
             snapshot = saga_progress.after_begin(new)
@@ -345,7 +357,9 @@ class BlockTransaction:
         self._driver.record_applied(result.seq for result in results if not result.actual.heuristic)
         self._unrecorded = results
         self._record_by = deadlines.cap(math.inf)
-        if not self.has_branches:
+        finished = {result.seq for result in results}
+        has_ended = all(branch.finished or branch.seq in finished for branch in snapshot.branches)
+        if has_ended or not self.has_branches:
             return
         self._start_recording()
         self.wait_until_recorded()

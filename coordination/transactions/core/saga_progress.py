@@ -1,4 +1,4 @@
-"""Derive a saga's snapshot from what this process has written, to save reading it back.
+"""Derive a transaction's snapshot from what this process has written, to save reading it back.
 
 A derived snapshot is one that a read could have returned right after the write. It may be out of
 date when it is used, like any other snapshot.
@@ -60,7 +60,7 @@ def after_votes(
     *,
     elapsed_ms: int,
 ) -> TransactionSnapshot | None:
-    """Compute a saga's snapshot after the votes `ballots` were recorded, to save a database read.
+    """Compute the snapshot after the votes `ballots` were recorded, to save a database read.
 
     `status` is the database's reply to the votes, and `elapsed_ms` is the age of `before`.
 

@@ -27,6 +27,7 @@ from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.runtime import clock
 from coordination.transactions.branches import last_agent, xa
 from coordination.transactions.branches.xa_attempt import XaAttempt
+from coordination.transactions.core import saga_progress
 from coordination.transactions.core.types import (
     SKIPPED_REASON,
     ActualOutcome,
@@ -35,6 +36,7 @@ from coordination.transactions.core.types import (
     Form,
     Mode,
     Outcome,
+    TransactionSnapshot,
     TransactionStatus,
     Vote,
 )
@@ -396,6 +398,23 @@ class BranchGroup:
             for work in self.works
             if work.seq not in voted and not work.may_have_run
         ]
+
+    def snapshot_after_decision(self, before: TransactionSnapshot) -> TransactionSnapshot | None:
+        """Return the transaction after this group's votes decided it, or None if it must be read.
+
+        `before` is a snapshot in which only this group's votes are missing.
+        """
+        is_retry = any(work.attempt > 1 for work in self.works)  # the stored votes may differ
+        if self.status is None or not self.status.decided_now or is_retry:
+            return None
+        voted = {ballot.seq for ballot in self.ballots}
+        last_agents = [
+            last_agent.committed_by_vote(work, has_signatures=False, returned={})
+            for work in self.works
+            if work.seq not in voted
+        ]
+        ballots = [*self.ballots, *last_agents]
+        return saga_progress.after_votes(before, ballots, self.status, elapsed_ms=self._elapsed_ms)
 
     # Step 4: finish
 

@@ -19,6 +19,9 @@ SELECT concord_begin(%(key)s, 'test', '3pc', 'n', NULL, '', 9000, 9000, '', NULL
     'test', 'database', 0);
 SELECT concord_claim(%(key)s, '{1}');
 SELECT concord_claim_branches(%(key)s, '{1}');
+SELECT concord_claim_work(%(key)s, '{1}', 'message');
+SELECT concord_await_votes(%(key)s, 0, 0);
+SELECT concord_snapshots(ARRAY[%(key)s]);
 SELECT concord_note(%(key)s, 'branch.failed', 1, '{}', 'error', 0, 'test');
 SELECT concord_vote(%(key)s, '[{"seq": 1, "vote": "yes", "reason": "", "after_commit": false}]',
     false, 9000, 'test');

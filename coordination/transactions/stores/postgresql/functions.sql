@@ -15,7 +15,11 @@
 --
 -- The operations' SET clauses force index scans. A connection caches a plan until the table is next
 -- analyzed, and a plan made for an empty table would read all of it. JIT is off because a disabled
--- plan type has a cost that would trigger compilation.
+-- plan type has a cost that would trigger compilation. Some force generic plans, because PostgreSQL
+-- would otherwise plan their statements again in every call.
+--
+-- These functions run on Django's connections, where Concord prepares no statement by default. A
+-- query on the path of every commit is therefore a function too, whose plan the session caches.
 --
 -- Names (`Form` in transactions/core/types.py describes the roles of branches):
 --   seq            a branch's number within its transaction
@@ -168,13 +172,14 @@ END $$;
 -- Count a new attempt at each branch in p_seqs, and return the data needed to run it, with the
 -- outcome and the time left. Unknown branches are omitted. The claim excludes no other worker. It
 -- commits without waiting for the disk, because only the count could be lost.
--- Called by CoordinatorStore.claim_many().
+-- Called by concord_claim_work, and by releases up to 0.6.0.
 CREATE OR REPLACE FUNCTION concord_claim_branches(p_gid text, p_seqs int[]) RETURNS TABLE (
     seq int, participant text, "using" text, mode text, form text, args jsonb, vote text,
     actual text, after_commit boolean, attempt int, outcome text, remaining_ms bigint,
     electorate int, period int, protocol text, result jsonb, has_references boolean
 ) LANGUAGE plpgsql
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     v_has_references boolean;
 BEGIN
@@ -200,6 +205,32 @@ BEGIN
         concord_electorate(t), t.period, t.protocol::text, c.result, v_has_references
     -- With c.transaction_id, a plan that was cached for a small table could read all its rows.
     FROM claimed c JOIN concord_transaction t ON t.gid = p_gid ORDER BY c.seq;
+END $$;
+
+
+-- concord_claim_branches, with two facts about the transaction. Unless p_message is empty, it is the
+-- id of the message that requests the branches, and a repeated id claims none.
+-- Called by CoordinatorStore.claim_many().
+CREATE OR REPLACE FUNCTION concord_claim_work(p_gid text, p_seqs int[], p_message text)
+RETURNS TABLE (
+    seq int, participant text, "using" text, mode text, form text, args jsonb, vote text,
+    actual text, after_commit boolean, attempt int, outcome text, remaining_ms bigint,
+    electorate int, period int, protocol text, result jsonb, has_references boolean,
+    was_swept boolean, is_in_block boolean
+) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    IF p_message <> '' THEN
+        UPDATE concord_transaction t
+        SET claimed_messages = coalesce(t.claimed_messages, '[]') || to_jsonb(p_message)
+        WHERE t.gid = p_gid AND NOT coalesce(t.claimed_messages @> to_jsonb(p_message), false);
+        IF NOT FOUND THEN RETURN; END IF;
+    END IF;
+    RETURN QUERY
+    SELECT c.*, t.attempts > 0, EXISTS (SELECT FROM concord_branch b
+        WHERE b.transaction_id = p_gid AND starts_with(b.participant, 'concord.atomic:'))
+    FROM concord_transaction t, concord_claim_branches(t.gid, p_seqs) AS c WHERE t.gid = p_gid;
 END $$;
 
 
@@ -245,7 +276,8 @@ CREATE OR REPLACE FUNCTION concord_vote(
     outcome text, reason text, decided_now boolean, mailbox text, pending int, unfinished int,
     ended boolean, register text, period int, electorate int, due text
 ) LANGUAGE plpgsql
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     v_was text;  -- the outcome before this call
     v_node text;
@@ -342,6 +374,56 @@ BEGIN
         ended := outcome IS NOT NULL AND unfinished = 0;
     END IF;
     RETURN NEXT;
+END $$;
+
+
+-- Wait up to p_wait_ms until the transaction is decided, or at most p_own votes are missing. A poll
+-- in here costs a small fraction of one from the caller.
+-- Called by CoordinatorStore.await_votes().
+CREATE OR REPLACE FUNCTION concord_await_votes(p_gid text, p_own int, p_wait_ms int)
+RETURNS void LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    v_until timestamptz := clock_timestamp() + p_wait_ms * interval '1 millisecond';
+    v_is_waiting boolean;
+BEGIN
+    LOOP
+        SELECT t.outcome IS NULL AND t.pending > p_own INTO v_is_waiting
+            FROM concord_transaction t WHERE t.gid = p_gid;
+        EXIT WHEN v_is_waiting IS NOT TRUE OR clock_timestamp() >= v_until;
+        PERFORM pg_sleep(0.0005);  -- which PostgreSQL rounds up to a millisecond
+    END LOOP;
+END $$;
+
+
+-- Read transactions, with one row for each branch, in the order of gid and seq.
+-- Called by CoordinatorStore.snapshots() and await_votes().
+CREATE OR REPLACE FUNCTION concord_snapshots(p_gids text[]) RETURNS TABLE (
+    gid text, node text, protocol text, outcome text, expired boolean, ended boolean,
+    continue_due boolean, deadline_ms bigint, remaining_ms bigint, register text, period int,
+    seq smallint, participant text, branch_node text, "using" text, mode text,
+    form text, vote text, actual text, after_commit boolean, precommitted boolean,
+    after jsonb, due boolean, begun boolean, has_failed boolean
+) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    RETURN QUERY
+    SELECT t.gid::text, t.node::text, t.protocol::text, t.outcome::text,
+        t.deadline_at <= clock_timestamp(), t.ended_at IS NOT NULL,
+        t.then_signature IS NOT NULL AND t.continued_at IS NULL,
+        (extract(epoch FROM t.deadline_at - t.created_at) * 1000)::bigint,
+        (extract(epoch FROM t.deadline_at - clock_timestamp()) * 1000)::bigint,
+        t.register::text, t.period,
+        b.seq, b.participant::text, b.node::text, b."using"::text, b.mode::text,
+        b.form::text, b.vote::text, b.actual::text, b.after_commit,
+        b.precommitted_at IS NOT NULL, b.after, coalesce(b.next_at <= clock_timestamp(), true),
+        b.attempts > 0 OR b.last_error <> '', b.next_at IS NOT NULL
+    -- With a plain join, a plan that was cached for a small table could read all its rows.
+    FROM concord_transaction t,
+        LATERAL (SELECT * FROM concord_branch r WHERE r.transaction_id = t.gid OFFSET 0) b
+    WHERE t.gid = ANY(p_gids) ORDER BY t.gid, b.seq;
 END $$;
 
 

@@ -11,7 +11,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from coordination.connections.django_db import database, isolation
+from django.db import connections
+
+from coordination.connections.django_db import database, held_session, isolation, patches
 from coordination.connections.django_db.database import (
     ConnectionLost,
     Statement,
@@ -25,7 +27,6 @@ from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.core.results import REFERENCES, sources, substitute
 from coordination.transactions.core.types import (
-    BLOCK_PARTICIPANT,
     SKIPPED_REASON,
     BeginResult,
     BranchBallot,
@@ -81,18 +82,7 @@ SELECT (data ->> 'claims')::int FROM concord_event_row
 WHERE object = 'transaction' AND name = %s AND data @> jsonb_build_object('seq', %s::int)
     AND data -> 'claims' IS NOT NULL
 ORDER BY version DESC LIMIT 1"""
-_IS_IN_BLOCK = f"""(SELECT bool_or(starts_with(b.participant, '{BLOCK_PARTICIPANT}'))
-    FROM concord_branch b WHERE b.transaction_id = t.gid)"""  # noqa: S608
-CLAIM = f"""
-SELECT c.*, t.attempts > 0, {_IS_IN_BLOCK}
-FROM concord_transaction t, concord_claim_branches(t.gid, %s::int[]) AS c WHERE t.gid = %s"""  # noqa: S608
-CLAIM_ONCE = f"""
-WITH unseen AS (
-    UPDATE concord_transaction SET claimed_messages = coalesce(claimed_messages, '[]') || message
-    FROM to_jsonb(%s::text) AS message
-    WHERE gid = %s AND NOT coalesce(claimed_messages @> message, false) RETURNING gid, attempts)
-SELECT c.*, t.attempts > 0, {_IS_IN_BLOCK}
-FROM unseen t, concord_claim_branches(t.gid, %s::int[]) AS c"""  # noqa: S608
+CLAIM = "SELECT * FROM concord_claim_work(%s,%s::int[],%s)"
 ENLIST = "SELECT * FROM concord_enlist(%s,%s,%s::jsonb,%s,%s)"
 ARGUMENTS = """
 SELECT seq, participant, args FROM concord_branch WHERE transaction_id = %s AND seq = ANY(%s)"""
@@ -137,17 +127,8 @@ UPDATE concord_branch b SET next_at = NULL FROM t
 WHERE b.transaction_id = t.gid AND b.actual IS NULL"""
 CLEAR_RETRY_TIMES = """
 UPDATE concord_branch SET next_at = NULL WHERE transaction_id = %s AND next_at IS NOT NULL"""
-SNAPSHOTS = """
-SELECT t.gid, t.node, t.protocol, t.outcome, t.deadline_at <= clock_timestamp(),
-    t.ended_at IS NOT NULL, t.then_signature IS NOT NULL AND t.continued_at IS NULL,
-    (extract(epoch FROM t.deadline_at - t.created_at) * 1000)::bigint,
-    (extract(epoch FROM t.deadline_at - clock_timestamp()) * 1000)::bigint, t.register, t.period,
-    b.seq, b.participant, b.node, b."using", b.mode, b.form, b.vote, b.actual,
-    b.after_commit, b.precommitted_at IS NOT NULL, b.after,
-    coalesce(b.next_at <= clock_timestamp(), true), b.attempts > 0 OR b.last_error <> '',
-    b.next_at IS NOT NULL
-FROM concord_transaction t JOIN concord_branch b ON b.transaction_id = t.gid
-WHERE t.gid = ANY(%s) ORDER BY t.gid, b.seq"""
+SNAPSHOTS = "SELECT * FROM concord_snapshots(%s::text[])"
+AWAIT_VOTES = "SELECT concord_await_votes(%s,%s,%s)"
 # Only unfinished transactions have `next_at`, which limits the scan.
 UNFINISHED = """
 SELECT gid FROM concord_transaction WHERE next_at IS NOT NULL AND gid > %s ORDER BY gid LIMIT %s"""
@@ -416,7 +397,7 @@ class CoordinatorStore:
         """
         gids = sorted(seqs_by_gid)
         replies = self._query_all(
-            *(_claim_statement(gid, list(seqs_by_gid[gid]), message_id) for gid in gids)
+            *(Statement(CLAIM, (gid, list(seqs_by_gid[gid]), message_id)) for gid in gids)
         )
         rows_by_gid = zip(gids, replies, strict=True)
         works = [work_of(gid, row) for gid, rows in rows_by_gid for row in rows]
@@ -542,6 +523,20 @@ class CoordinatorStore:
         """Read transactions with their branches in gid order, omitting unknown gids."""
         return snapshots_of(self._query(SNAPSHOTS, list(gids)))
 
+    def await_votes(self, gid: str, *, own: int, wait_ms: int) -> list[TransactionSnapshot]:
+        """Like `snapshots`, after waiting up to `wait_ms` for an outcome or all but `own` votes.
+
+        The server does the waiting. Behind a pooler it does not, because the workers may need that
+        session in order to vote.
+        """
+        session = patches.session_of(connections[self.using])
+        is_direct = not (session is None or session.closed or held_session.seems_pooled(session))
+        if not (wait_ms and is_direct):
+            return self.snapshots([gid])
+        wait = Statement(AWAIT_VOTES, (gid, own, wait_ms))
+        _, rows = self._query_all(wait, Statement(SNAPSHOTS, ([gid],)))
+        return snapshots_of(rows)
+
     def readable_snapshots(self, gids: Collection[str]) -> list[TransactionSnapshot]:
         """Read transactions like `snapshots`, but skip those that this Concord version cannot
         parse.
@@ -629,12 +624,6 @@ class CoordinatorStore:
                 raise
             replies = database.run(self.using, *statements)
         return [reply.rows for reply in replies]
-
-
-def _claim_statement(gid: str, seqs: list[int], message_id: str) -> Statement:
-    if message_id:
-        return Statement(CLAIM_ONCE, (message_id, gid, seqs))
-    return Statement(CLAIM, (seqs, gid))
 
 
 def _results_json(gid: str, results: Sequence[BranchResult]) -> str:

@@ -1,5 +1,6 @@
 """Participants that join a block, and writes in the block of `distributed_transaction`."""
 
+import re
 import threading
 from contextlib import contextmanager, nullcontext, suppress
 
@@ -17,6 +18,10 @@ from coordination import (
     participant,
     queue,
 )
+from coordination.connections.django_db.pipeline import Pipeline
+from coordination.transactions.block import commit
+from coordination.transactions.stores.backends import store
+from tests.support.connections.pgbouncer import pool
 from tests.support.transactions import broker
 from tests.support.transactions.block.writes import (
     add,
@@ -30,7 +35,7 @@ from tests.support.transactions.ledger import amount
 from tests.support.transactions.saga_runs import by_workers, sweep_until_it_ended, work_off
 from tests.support.waiting import until
 
-__all__ = ["four_ledgers"]
+__all__ = ["four_ledgers", "pool"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 BOTH = ("default", "bank_a")
@@ -65,6 +70,51 @@ def test_participant_shares_the_outcome(where, written, commits):
         assert {*visible(*written, "bank_b")} == {100 + commits}
     sweep_until_it_ended(tx.gid)
     assert_audited()
+
+
+@pytest.fixture
+def steps(monkeypatch):
+    """Return a list that receives the main step of each request that this thread sends."""
+    steps, send, caller = [], Pipeline.send, threading.current_thread()
+    step = re.compile(r"concord_(begin|await_votes|snapshots|seal|vote|finish)|COMMIT PREPARED")
+
+    def noting(self, connection, statements, **options):
+        if threading.current_thread() is caller:
+            sql = " ".join(statement.sql for statement in statements)
+            steps.append(found[0] if (found := step.search(sql)) else sql)
+        return send(self, connection, statements, **options)
+
+    monkeypatch.setattr(Pipeline, "send", noting)
+    monkeypatch.setattr(commit, "VOTE_WAIT_MS", 60_000)
+    return steps
+
+
+def test_block_reads_a_workers_vote_once_and_nothing_after_its_decision(steps):
+    with in_a_worker(), distributed_atomic("default") as tx:
+        add("default")
+        tx.enlist("test.b.add", cents=1)
+
+    assert steps[steps.index("concord_begin") :] == [
+        "concord_begin",
+        "concord_await_votes",
+        "concord_seal",
+        "concord_vote",
+        "COMMIT PREPARED",
+        "COMMIT PREPARED",
+        "concord_finish",
+    ]
+    assert store().status(tx.gid).ended
+    assert_audited()
+
+
+@pytest.mark.parametrize("pool", [2], indirect=True)
+def test_waiting_block_leaves_a_poolers_last_session_to_the_worker(pool, steps):
+    with in_a_worker(), distributed_atomic("default") as tx:
+        add("default")
+        tx.enlist("test.b.add", cents=1)
+
+    assert "concord_await_votes" not in steps
+    assert visible("default", "bank_b") == [101, 101]
 
 
 @contextmanager

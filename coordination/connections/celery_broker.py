@@ -39,12 +39,10 @@ class CallThreads:
     def __init__(self) -> None:
         self._reset()
         self._threads = [
-            runtime.BackgroundThread(
-                "concord-broker", self._serve, has_work=self._has_work, joined=False
-            )
+            runtime.BackgroundThread("concord-broker", self._serve, has_work=self._has_work)
             for _ in range(CONNECTIONS_MAX)
         ]
-        runtime.register(reset=self._reset)
+        runtime.register(reset=self._reset, pause=self._wake_all)
 
     def _reset(self) -> None:
         self._waiting: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
@@ -58,6 +56,11 @@ class CallThreads:
         # One thread for each job, so that no job waits behind one that hangs.
         for thread in self._threads[: len(self._unfinished)]:
             thread.start()
+
+    def _wake_all(self) -> None:
+        for thread in self._threads:
+            if thread.is_running:
+                self._waiting.put(lambda: None)
 
     def _has_work(self) -> bool:
         return not self._waiting.empty()

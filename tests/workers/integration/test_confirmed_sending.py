@@ -12,6 +12,7 @@ from coordination.celery_support import routing
 from coordination.connections import celery_broker
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
 from coordination.runtime import clock, deadlines
+from coordination.runtime.threads import paused
 from tests.support.connections.own_redis import own_redis
 from tests.support.deadlines import SHORT_S
 from tests.support.partitions.network import Network
@@ -116,6 +117,13 @@ def test_call_does_not_wait_behind_one_that_hangs():
         assert celery_broker.BoundedCall("Healthy").run(lambda: "reply", threads=threads) == "reply"
     finally:
         answer.set()
+
+
+def test_idle_threads_end_before_a_fork_or_gevents_patching():
+    threads = celery_broker.CallThreads()
+    thread = celery_broker.BoundedCall("Healthy").run(threading.current_thread, threads=threads)
+    with paused(keep_sessions=False):
+        assert not thread.is_alive()
 
 
 def test_nothing_is_sent_after_the_deadline(app):

@@ -1,13 +1,15 @@
 """The AppConfig of the `coordination` app."""
 
 import select
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
+from importlib import import_module
+from threading import Event
 from typing import Any
 
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
 from django.db.models.signals import post_migrate, pre_migrate
-from django.utils.module_loading import autodiscover_modules
+from django.utils.module_loading import module_has_submodule
 from django.utils.translation import gettext_lazy
 
 if not hasattr(select, "poll"):
@@ -31,18 +33,17 @@ class CoordinationConfig(AppConfig):
         from coordination.transactions.block import interception
 
         interception.install()
+        _connect_upcalls()  # another app's `ready()` may run first
 
     def ready(self) -> None:
         """Set up Celery, and register the checks, signal receivers and every app's participants."""
         # The imports that look unused register checks, receivers and fork hooks.
         from coordination import checks  # noqa: F401
         from coordination.audit import groups
-        from coordination.celery_support import application
         from coordination.connections import fork_resets  # noqa: F401
         from coordination.connections.django_db import patches
         from coordination.django_tasks import receivers  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
-        from coordination.locks.client import caller_context  # noqa: F401
         from coordination.management import (
             abandoned_data_warning,
             dump_and_flush_hooks,
@@ -53,14 +54,7 @@ class CoordinationConfig(AppConfig):
         from coordination.routers import overrule_routers
         from coordination.runtime import testmode
         from coordination.security import telemetry
-        from coordination.workers import (  # noqa: F401
-            attempt_reports,
-            celery_heartbeat,
-            celery_worker,
-            connection_reuse,
-        )
 
-        _connect_upcalls()
         telemetry.install()
         patches.import_first_in_shell(self.name)
         patches.override_allow_migrate(overrule_routers)
@@ -71,21 +65,78 @@ class CoordinationConfig(AppConfig):
         post_migrate.connect(abandoned_data_warning.warn_after_migrate, sender=self)
         testmode.remember_development_databases()
         _check_failpoints_are_allowed()
+        _set_up_celery()
+        self._import_participants()
+
+    def _import_participants(self) -> None:
+        """Import every other app's `participants`. Concord's own are imported on first use."""
+        for config in self.apps.get_app_configs():
+            if config is not self and module_has_submodule(config.module, "participants"):
+                import_module(f"{config.name}.participants")
+
+
+def _set_up_celery() -> None:
+    """Connect to Celery now if the project uses it, and to any app that it creates later."""
+    from coordination.celery_support.usage import is_celery_in_use
+    from coordination.connections import celery_patches
+
+    if is_celery_in_use():
+        from coordination.celery_support import application
+
+        _connect_celery_signals()
         application.install()
-        autodiscover_modules("participants")
+    # The project may import Celery and create its app later, for example in wsgi.py.
+    celery_patches.call_for_each_new_app(f"{__name__}:adopt_celery_app")
+    celery_patches.call_for_each_finalized_app(_connect_celery_signals)
+
+
+def adopt_celery_app(app: Any) -> None:
+    """Connect Concord to a new Celery app. Celery calls this function as a fixup."""
+    from coordination.celery_support import application
+
+    _connect_celery_signals()
+    application.adopt_if_current(app)
+
+
+def _connect_celery_signals(_app: object = None) -> None:
+    from coordination.workers import celery_integration  # noqa: F401
 
 
 def _connect_upcalls() -> None:
     from coordination.runtime import upcalls
-    from coordination.workers import stall_reports
 
-    upcalls.report_stalls.connect(stall_reports.report_while_stalled)
     # These import their modules on first use, because most processes never call them.
+    upcalls.load_builtin_participants.connect(_load_builtin_participants)
     upcalls.lock_replay_record.connect(_lock_replay_record)
     upcalls.ping_store.connect(_ping_store)
     upcalls.read_schedules.connect(_read_schedules)
     upcalls.record_refused_commit.connect(_record_refused_commit)
+    upcalls.report_attempts.connect(_report_attempts)
+    upcalls.report_expiries.connect(_report_expiries)
+    upcalls.report_stalls.connect(_report_stalls)
     upcalls.value_locations.connect(_value_locations)
+
+
+def _load_builtin_participants() -> None:
+    from coordination import participants  # noqa: F401
+
+
+def _report_attempts() -> None:
+    from coordination.workers.attempt_reports import reporter
+
+    reporter.request()
+
+
+def _report_expiries(histories: tuple[Any, ...]) -> None:
+    from coordination.workers.attempt_reports import reporter
+
+    reporter.save_expiries(histories)
+
+
+def _report_stalls(queue: str, read: Callable[[], Sequence[Any]], stop: Event) -> None:
+    from coordination.workers.stall_reports import report_while_stalled
+
+    report_while_stalled(queue, read, stop)
 
 
 def _record_refused_commit(grant: Any) -> None:

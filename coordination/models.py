@@ -1,5 +1,7 @@
 """Imports every primitive's models, so that Django discovers them."""
 
+from typing import TYPE_CHECKING
+
 from coordination.alerts.tables import AlertDelivery
 from coordination.audit.tables import AuditEntry, AuditHead
 from coordination.caches.observe.records import CacheBucket, CacheRecord
@@ -15,10 +17,9 @@ from coordination.counters.stores.tables import (
 )
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import TaskHold, TaskKey, TaskRow
-from coordination.fencing.model import FencedModel
-from coordination.fencing.tokens import UNFENCED
 from coordination.health.records import Incident
 from coordination.history.records import HistoryBucket
+from coordination.kernel.exports import lazy_exports
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.observe.records import (
     LockDeadlock,
@@ -61,8 +62,23 @@ from coordination.transactions.stores.tables import (
     Transaction,
     Witness,
 )
-from coordination.versions.model import VersionedModel
 from coordination.versions.stores.tables import OptimisticValue
+
+if TYPE_CHECKING:
+    from coordination.fencing.model import FencedModel
+    from coordination.fencing.tokens import UNFENCED
+    from coordination.versions.model import VersionedModel
+else:
+    # The abstract models need their engines, which only a project that subclasses them should load.
+    __getattr__ = lazy_exports(
+        "coordination",
+        {
+            "FencedModel": "fencing.model",
+            "UNFENCED": "fencing.tokens",
+            "VersionedModel": "versions.model",
+        },
+        exporter=__name__,
+    )
 
 __all__ = [
     "UNFENCED",

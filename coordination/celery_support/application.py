@@ -13,7 +13,7 @@ from django.apps import apps
 from django.conf import settings
 
 from coordination.celery_support import default_routes
-from coordination.connections import celery_compat, celery_patches
+from coordination.connections import celery_compat
 from coordination.kernel.urls import is_well_formed
 
 NO_BROKER: Final = "no Celery broker is configured (CELERY_BROKER_URL)"
@@ -47,8 +47,6 @@ def install() -> None:
         app = _create()
     if app is not None:
         adopt(app)
-    # The project may create its app later, for example in wsgi.py.
-    celery_patches.call_for_each_new_app(f"{__name__}:adopt_if_current")
 
 
 def adopt(app: Any) -> None:
@@ -65,8 +63,7 @@ def adopt(app: Any) -> None:
 def adopt_if_current(app: Any) -> None:
     """Add Concord's routes to a new Celery app, and make it the default app (see `adopt`).
 
-    Celery calls this function, as a fixup, for every app that is created. An app with
-    `set_as_current=False` is skipped, because such an app is only a client of another broker.
+    An app with `set_as_current=False` is skipped, because it is only a client of another broker.
     """
     if app.set_as_current:
         adopt(app)

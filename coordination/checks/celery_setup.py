@@ -3,12 +3,10 @@
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from celery import current_app
 from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
 
-from coordination.celery_support import application
+from coordination.celery_support.usage import is_celery_in_use
 from coordination.checks.registration import TAG, with_settings
-from coordination.connections import celery_compat
 from coordination.doctor import broker
 from coordination.kernel.settings.values import (
     Settings,
@@ -26,6 +24,13 @@ def check_celery(settings: Settings) -> Iterator[CheckMessage]:
     Celery must have a broker if one is needed, redeliver interrupted tasks, accept only JSON, and
     reuse database connections.
     """
+    if not (settings.participants or is_celery_in_use()):
+        return
+    from celery import current_app
+
+    from coordination.celery_support import application
+    from coordination.connections import celery_compat
+
     has_workers = application.has_broker() or current_app.conf.task_always_eager
     if settings.participants and not has_workers:
         yield Warning(
@@ -159,6 +164,10 @@ def check_result_backend_on_deploy(settings: Settings) -> Iterator[CheckMessage]
 
 
 def _check_results() -> Iterator[CheckMessage]:
+    from celery import current_app
+
+    from coordination.celery_support import application
+
     app: Any = current_app
     if not application.has_broker() or app.conf.task_always_eager:
         return

@@ -60,12 +60,13 @@ def _packages_in_use(settings: Settings) -> Iterator[tuple[optional_packages.Opt
 @with_settings
 def check_beat_versions(_: Settings) -> Iterator[CheckMessage]:
     """Check the versions of Celery (W270) and django-celery-beat (W271) under Concord's beat."""
-    from coordination.connections.celery_compat import daylight_saving_problem
     from coordination.doctor.broker import celery_app
 
     app = celery_app()
     if app is None or "coordination." not in (scheduler := str(app.conf.beat_scheduler)):
         return
+    from coordination.connections.celery_compat import daylight_saving_problem
+
     if problem := daylight_saving_problem(app):
         yield Warning(
             problem, hint="Upgrade Celery, or set CELERY_TIMEZONE = 'UTC'.", id="concord.W270"

@@ -17,6 +17,7 @@ from coordination.connections.django_db.deadlines import custom_deadline
 from coordination.doctor import commit_facts
 from coordination.doctor import database as database_probe
 from coordination.kernel.commit_obstacles import POSTGRESQL, DatabaseFacts, Reason
+from coordination.transactions.participants.registry import participants_by_alias
 
 QUERY_S: Final = 2.0
 
@@ -26,7 +27,7 @@ def startup_warnings() -> list[CheckMessage]:
     found = list(listed_database_warnings(conf.current().atomic_databases))
     servers = _ServerLimits()
     for alias in connections:
-        participants = database_probe.participants_by_alias().get(alias, ())
+        participants = participants_by_alias().get(alias, ())
         is_xa = any(participant.mode == "xa" for participant in participants)
         if is_xa and servers.read(alias).prepared_max == 0:
             found.append(MissingCapability(database_probe.xa_limit_message(alias, 0)))

@@ -9,10 +9,8 @@ from django.db import connections
 
 from coordination import conf
 from coordination.checks.capabilities import register_capability_check
-from coordination.checks.prepared_transactions import listed_database_warnings
 from coordination.checks.registration import TAG
 from coordination.connections.redis.address import is_redis
-from coordination.doctor import database as database_probe
 
 
 @register_capability_check(TAG, Tags.database)
@@ -26,6 +24,8 @@ def check_servers(
         return []
     if not databases:
         return []
+    from coordination.doctor import database as database_probe
+
     messages: list[CheckMessage] = []
     for alias in databases:
         messages += _check_database(alias, database_probe.roles_of(alias))
@@ -46,13 +46,19 @@ def check_prepared_transactions(
     databases: Sequence[str] | None = None, **_: Any
 ) -> list[CheckMessage]:
     """Warn (E292) if one of `databases` is in ATOMIC_DATABASES, and must be able to prepare."""
+    if not databases:
+        return []
+    from coordination.checks.prepared_transactions import listed_database_warnings
+
     try:
-        return list(listed_database_warnings(databases or ()))
+        return list(listed_database_warnings(databases))
     except ImproperlyConfigured:
         return []
 
 
 def _check_database(alias: str, needs: frozenset[str]) -> Sequence[CheckMessage]:
+    from coordination.doctor import database as database_probe
+
     messages = database_probe.probe(alias, needs).messages
     lacks_tables = any(message.id == database_probe.MISSING_SCHEMA_ID for message in messages)
     if not lacks_tables or not database_probe.unapplied_migrations(connections[alias]):

@@ -2,10 +2,8 @@
 
 from collections.abc import Iterator
 
-from celery import current_app
 from django.core.checks import CheckMessage, Warning, register  # noqa: A004
 
-from coordination.celery_support import routing
 from coordination.checks.registration import TAG, with_settings
 from coordination.kernel.settings.values import Settings
 
@@ -16,7 +14,11 @@ _REDIS_VISIBILITY_S = 3_600
 @with_settings
 def check_envelope_ttl(settings: Settings) -> Iterator[CheckMessage]:
     """Warn if a signed task would expire before the broker redelivers it."""
-    url = str(current_app.conf.broker_write_url) if settings.signing else ""
+    if not settings.signing:
+        return
+    from celery import current_app
+
+    url = str(current_app.conf.broker_write_url)
     if not url.startswith(("redis", "sentinel", "sqs")):
         return
     options = current_app.conf.broker_transport_options or {}
@@ -36,6 +38,8 @@ def check_envelope_ttl(settings: Settings) -> Iterator[CheckMessage]:
 @with_settings
 def check_signing_on_deploy(settings: Settings) -> Iterator[CheckMessage]:
     """Warn if the project has a broker and its workers run Concord's tasks without a signature."""
+    from coordination.celery_support import routing
+
     if not routing.can_reach_workers():
         return
     if settings.signing is None:

@@ -1,23 +1,36 @@
 """Every monkeypatch that Concord applies to Celery and its messaging library, kombu.
 
-Each patch lasts as long as the patched object. Callers hold the logic.
+Each patch lasts as long as the patched object. Callers hold the logic. Every process imports this
+module, so it imports neither library before it needs them.
 """
 
+import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
-from celery import Celery, _state
-from celery.signals import task_postrun, task_prerun
-from kombu import pools
+from coordination.runtime.patches import python_patches
+
+_APP_MODULE: Final = "celery.app.base"
 
 # Apps
 
 
 def call_for_each_new_app(function_path: str) -> None:
-    """Make Celery call the function "module:name" with every app that is created from now on."""
-    app_class: Any = Celery
-    app_class.builtin_fixups.add(function_path)
+    """Make Celery call the function "module:name" with every app that is created from now on.
+
+    Celery skips an app with `fixups` of its own, such as the fallback app.
+    """
+    python_patches.after_import(
+        _APP_MODULE, lambda module: module.Celery.builtin_fixups.add(function_path)
+    )
+
+
+def call_for_each_finalized_app(callback: Callable[[Any], None]) -> None:
+    """Make Celery call `callback` with every app whose tasks are first needed from now on."""
+    python_patches.after_import(
+        _APP_MODULE, lambda module: module.connect_on_app_finalize(callback)
+    )
 
 
 def append_router(app: Any, router: object) -> None:
@@ -62,9 +75,12 @@ def drop_broker_connections() -> None:
 
     Celery itself drops them only if `multiprocessing` made the fork.
     """
-    pools.connections.clear()
-    pools.producers.clear()
-    for app in list(_state._get_active_apps()):  # type: ignore[attr-defined]
+    pools: Any = sys.modules.get("kombu.pools")
+    # The fork may have interrupted another thread's import.
+    if hasattr(pools, "producers"):
+        pools.connections.clear()
+        pools.producers.clear()
+    for app in list(getattr(sys.modules.get("celery._state"), "_apps", ())):
         app._pool = None
         if "amqp" in vars(app):
             app.amqp._producer_pool = None
@@ -82,6 +98,8 @@ def replace_fixup_receivers(
     fixup: Any, *, before_task: Callable[..., None], after_task: Callable[..., None]
 ) -> None:
     """Replace the receivers with which Celery closes Django's connections around each task."""
+    from celery.signals import task_postrun, task_prerun
+
     task_prerun.disconnect(fixup.on_task_prerun)
     task_postrun.disconnect(fixup.on_task_postrun)
     task_prerun.connect(before_task, weak=False)

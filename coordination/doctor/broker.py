@@ -1,17 +1,18 @@
 """Check that the Celery broker is reachable, and that Celery can work with it."""
 
 from contextlib import closing
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
-from celery import current_app
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
-from coordination.celery_support import application
-from coordination.connections.celery_broker import Broker
+from coordination.celery_support.usage import is_celery_in_use
 from coordination.doctor import Probe, failure_hint, failure_phrase
 from coordination.exceptions import CoordinationError
 from coordination.kernel.urls import MALFORMED
+
+if TYPE_CHECKING:
+    from coordination.connections.celery_broker import Broker
 
 CONNECT_S = 4
 
@@ -22,6 +23,12 @@ def celery_app() -> Any | None:
     Celery's built-in fallback app (unnamed, or named "default") is ignored. Any other app is
     returned if it is the project's own app or has a broker configured.
     """
+    if not is_celery_in_use():
+        return None
+    from celery import current_app
+
+    from coordination.celery_support import application
+
     if current_app.main in {None, "default"}:
         return None
     return current_app if application.has_broker() or application.project_has_app() else None
@@ -29,6 +36,9 @@ def celery_app() -> Any | None:
 
 def probe(app: Any) -> Probe:
     """Open one connection to the app's broker. An unreachable broker is reported, not raised."""
+    from coordination.celery_support import application
+    from coordination.connections.celery_broker import Broker
+
     if application.has_malformed_broker_url(app):
         return Probe(name="broker", answered=False, detail=f"CELERY_BROKER_URL: {MALFORMED}")
     template = app.connection_for_write()
@@ -62,7 +72,7 @@ def _is_cluster(connection: Any) -> bool:
         return False  # the account may not run INFO
 
 
-def _rejects_control_queues(app: Any, broker: Broker) -> bool:
+def _rejects_control_queues(app: Any, broker: "Broker") -> bool:
     """Declare a queue like a worker's, because RabbitMQ's configuration can permit or deny it."""
     if not app.conf.worker_enable_remote_control:
         return False

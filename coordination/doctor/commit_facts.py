@@ -10,7 +10,6 @@ from django.db import connections
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.introspection import has_table
-from coordination.doctor.database import required_tables
 from coordination.kernel.commit_obstacles import POSTGRESQL, SQLITE, VENDORS, DatabaseFacts
 
 
@@ -38,6 +37,8 @@ def from_server(alias: str) -> DatabaseFacts:
     roles = {"block"}
     if alias == conf.current().transactions.using and facts.vendor == POSTGRESQL:
         roles.add("coordinator")
+    from coordination.doctor.database import required_tables  # `from_settings` needs no probe
+
     tables = required_tables(roles)
     if facts.vendor == SQLITE and _lacks_file(alias):  # connecting would create it
         return replace(facts, missing_tables=tuple(tables))

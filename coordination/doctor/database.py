@@ -24,6 +24,7 @@ from coordination.doctor import Probe, connection_budget, failure_hint, failure_
 from coordination.doctor.connection_budget import Needs
 from coordination.kernel.server_advice import ENABLE_PREPARE, PREPARED_MIN
 from coordination.routers import has_locks, migrate_advice, vendor_supports
+from coordination.transactions.participants.registry import participants_by_alias
 
 VERSION_MIN = 150_000
 MISSING_SCHEMA_ID = "concord.W123"
@@ -87,18 +88,6 @@ def roles_of(alias: str) -> frozenset[str]:
     if has_locks(alias):
         roles.add("locks")
     return frozenset(roles)
-
-
-def participants_by_alias() -> dict[str, list[Any]]:
-    """Return the participants registered in this process, keyed by their database alias."""
-    from coordination.transactions.participants.registry import registered
-
-    by_alias: dict[str, list[Any]] = {}
-    for one in registered().values():
-        if one.route is not None:
-            continue  # its database depends on its arguments
-        by_alias.setdefault(one.using, []).append(one)
-    return by_alias
 
 
 def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Probe:

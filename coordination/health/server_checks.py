@@ -45,7 +45,7 @@ from coordination.kernel.settings.values import (
 )
 from coordination.supervisor import project
 from coordination.supervisor.roles import on_demand_roles
-from coordination.transactions.participants.registry import registered
+from coordination.transactions.participants.registry import project_participants
 from coordination.workers.heartbeat_store import sends_heartbeats
 
 __all__ = ["DEADLINE_MS", "configured_checks", "database_pool"]
@@ -104,7 +104,7 @@ def _database_checks(settings: Settings) -> Iterator[ServerCheck]:
     stores = [store for store in settings.stores.values() if store.backend == DATABASE]
     acceptors = {store.using for store in stores if store.alias in settings.consensus.acceptors}
     essential = {coordinator, *(store.using for store in stores if _is_essential(store, settings))}
-    essential |= {each.using for each in registered().values() if each.route is None}
+    essential |= {each.using for each in project_participants()}
     essential.update(settings.atomic_databases)
     unnamed = connections.settings.keys() - essential - acceptors
     blocks = BlockDatabases(unnamed, node=settings.node)

@@ -39,7 +39,11 @@ from coordination.transactions.errors import RETRYABLE, InDoubt
 from coordination.transactions.execution import action_runner, completion
 from coordination.transactions.participants import tenancy
 from coordination.transactions.participants.http_client import DONE, NOT_YET, REFUSED, result_fields
-from coordination.transactions.participants.registry import Participant, registered
+from coordination.transactions.participants.registry import (
+    Participant,
+    project_participants,
+    registered,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -157,7 +161,7 @@ def _possible_locations(work: BranchWork) -> Iterator[tuple[BranchWork, Particip
     A place is a database alias and a participant mode, such as XA, that a local participant uses.
     Each pair has a copy of `work` with that alias and mode, and one such participant.
     """
-    locations = {(one.using, one.mode): one for one in registered().values() if one.route is None}
+    locations = {(one.using, one.mode): one for one in project_participants()}
     # XA goes first: a prepared transaction holds the branch's lock, which the other modes need.
     for (using, mode), participant in sorted(
         locations.items(), key=lambda location: location[1].mode is not Mode.XA

@@ -77,9 +77,9 @@ def _check_callers(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _check_patterns(settings: Settings) -> Iterator[CheckMessage]:
-    from coordination.transactions.participants.registry import registered
+    from coordination.transactions.participants.registry import project_participants
 
-    names = [one.name for one in registered().values() if one.route is None]
+    names = [one.name for one in project_participants()]
     for node, caller in settings.http_callers.items():
         for pattern in caller.participants:
             if not any(fnmatchcase(name, pattern) for name in names):

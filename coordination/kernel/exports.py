@@ -5,16 +5,19 @@ from importlib import import_module
 from typing import Any
 
 
-def lazy_exports(package: str, modules: Mapping[str, str]) -> Callable[[str], Any]:
+def lazy_exports(
+    package: str, modules: Mapping[str, str], *, exporter: str = ""
+) -> Callable[[str], Any]:
     """Return a module `__getattr__` (PEP 562) that imports each public name on first use.
 
     Django imports a package while it loads apps and models, when most of the API cannot be
-    imported yet. `modules` maps each name to its module, relative to `package`.
+    imported yet. `modules` maps each name to its module, relative to `package`. `exporter` names
+    the module that gets the function, if that is not the package itself.
     """
 
     def load(name: str) -> Any:
         if name not in modules:
-            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+            raise AttributeError(f"module {exporter or package!r} has no attribute {name!r}")
         return getattr(import_module(f"{package}.{modules[name]}"), name)
 
     return load

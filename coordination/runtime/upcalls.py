@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class Upcall(Generic[P, T]):
-    """Forwards each call to the function that was connected when the app became ready."""
+    """Forwards each call to the function that was connected when Django loaded the app."""
 
     def __init__(self) -> None:
         self._function: Callable[P, T] | None = None
@@ -33,6 +33,9 @@ class Upcall(Generic[P, T]):
         return self._function(*args, **kwargs)
 
 
+load_builtin_participants: Upcall[[], None] = Upcall()
+"""Registers the participants and effect providers of counters and queues, unless that is done."""
+
 lock_replay_record: Upcall[[str, int], Any] = Upcall()
 """Returns a `ReplayRecord` in the lock store, for a message id and a lifetime in milliseconds."""
 
@@ -44,6 +47,12 @@ read_schedules: Upcall[[str, int], Iterable[Any]] = Upcall()
 
 record_refused_commit: Upcall[[Any], None] = Upcall()
 """Shows on the page of a grant's lock that a transaction could not commit. It never raises."""
+
+report_attempts: Upcall[[], None] = Upcall()
+"""Has the latest attempts of this process's consumers reported to health soon."""
+
+report_expiries: Upcall[[tuple[Any, ...]], None] = Upcall()
+"""Saves each `AttemptHistory` of expired leases, before the next crash can lose it."""
 
 report_stalls: Upcall[[str, Callable[[], Sequence[Any]], Event], None] = Upcall()
 """Reports each `QueueStall` of a queue to health, until there are none or the event is set."""

@@ -92,6 +92,4 @@ def _save(histories: tuple[AttemptHistory, ...], topic: str) -> None:
     store.save_shutdown(f"{topic}@{identity()}", status)
 
 
-_reporter: Final = AttemptReporter()
-activity.on_suspicion = _reporter.request
-activity.on_expiry = _reporter.save_expiries
+reporter: Final = AttemptReporter()

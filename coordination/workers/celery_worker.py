@@ -24,6 +24,7 @@ from coordination.celery_support import application
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.celery_support.worker_jobs import confine_signal_actions
 from coordination.connections import celery_compat, celery_patches
+from coordination.runtime import upcalls
 from coordination.runtime.attempt_context import run_attempt
 from coordination.runtime.children import log_handlers, start_method, telemetry
 from coordination.workers import broker_liveness, connection_reuse
@@ -192,6 +193,7 @@ def wake_up_every_second(sender: Any, **_: Any) -> None:
 @celeryd_after_setup.connect(dispatch_uid=__name__)
 def _import_stores(**_: Any) -> None:
     """Import the configured stores as a worker starts, because a task's deadline runs already."""
+    upcalls.load_builtin_participants()
     for store in conf.current().stores.values():
         technology = registry.technology_of(store)
         for package in _STORE_PACKAGES:

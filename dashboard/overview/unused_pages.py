@@ -12,7 +12,7 @@ from coordination.connections.backend_settings import cache_aliases
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.health.abandoned.layouts import TASK_QUEUE_PREFIX
 from coordination.kernel.settings.values import DATABASE, RABBITMQ
-from coordination.transactions.participants.registry import registered
+from coordination.transactions.participants.registry import project_participants
 
 from ..format.guarantee_descriptions import GUARANTEES
 from ..verdicts.queries import VerdictRow
@@ -51,7 +51,7 @@ def unused_verdicts(verdicts: Iterable[VerdictRow], counts: Mapping[str, int]) -
 def has_participants() -> bool:
     """Return whether the project has participants or saga steps besides the built-in ones."""
     settings = conf.current()
-    has_own = any(participant.route is None for participant in list(registered().values()))
+    has_own = bool(project_participants())
     return bool(has_own or settings.participants or settings.peers)
 
 

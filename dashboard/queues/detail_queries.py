@@ -14,9 +14,9 @@ from coordination.django_tasks.message_tasks import MessageTask, find_tasks
 from coordination.exceptions import CoordinationError
 from coordination.queues import operations
 from coordination.queues.bulk.tables import BulkAction, QueueSweep
+from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import PeekedMessage
-from coordination.queues.observe.projection import MessageRecordState
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.operations import QueueRef
 

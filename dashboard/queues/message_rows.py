@@ -10,10 +10,10 @@ from django.utils import timezone
 
 from coordination.django_tasks.message_tasks import MessageTask
 from coordination.queues.bulk.tables import QueueSweep
+from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.types import MessageState, PeekedMessage
-from coordination.queues.observe.projection import MessageRecordState
 from coordination.queues.observe.records import MessageRecord
 from coordination.queues.operations import QueueRef
 from coordination.security.redaction import redact_record, redact_text

@@ -16,8 +16,8 @@ from coordination.audit.actions import Action
 from coordination.django_tasks.message_tasks import MessageTask, find_tasks, task_in_body
 from coordination.exceptions import CoordinationError
 from coordination.queues import operations
+from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.types import BATCH_MAX, PeekedMessage
-from coordination.queues.observe.projection import MessageRecordState
 from coordination.queues.operations import QueueRef
 
 from ..event_log.failures import recent_failures

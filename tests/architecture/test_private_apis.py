@@ -31,7 +31,7 @@ PRIVATE = {
     },
     "celery": {
         "billiard.reduction": "register",
-        "celery._state": "_get_active_apps _tls default_app",
+        "celery._state": "_apps _tls default_app",
         "celery.app.amqp:AMQP": "Queues _producer_pool _rtable flush_routes",
         "celery.app.amqp:Queues": "create_missing= self.aliases",
         "celery.app.base:Celery": "_pool _fixups builtin_fixups producer_or_acquire",

@@ -11,7 +11,6 @@ from typing import Any
 from django.db import models
 from django.db.models.functions import Now
 
-from coordination.caches.core.types import cache_context
 from coordination.columns import ExactTextField, UniqueTextConstraint
 from coordination.security.encryption import decrypt_json
 
@@ -113,6 +112,8 @@ class CacheDeadLetter(models.Model):
         """Return `reason` in clear text. Raises DecryptionFailed."""
         if not self.is_encrypted:
             return self.reason
+        from coordination.caches.core.types import cache_context
+
         return str(decrypt_json(json.loads(self.reason), cache_context(self.key.encode())))
 
     @staticmethod

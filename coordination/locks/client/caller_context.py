@@ -15,15 +15,8 @@ from itertools import count
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from celery.signals import task_postrun, task_prerun
-
 from coordination import runtime
-from coordination.runtime.attempt_identity import (
-    AttemptIdentity,
-    current_attempt,
-    enter_attempt,
-    exit_attempt,
-)
+from coordination.runtime.attempt_identity import current_attempt
 from coordination.runtime.process_identity import identity
 
 _asyncio_tasks: "WeakKeyDictionary[asyncio.Task[Any], str]" = WeakKeyDictionary()
@@ -47,19 +40,6 @@ def current() -> str:
 def is_local(context: str) -> bool:
     """Return whether `current()` returned this id in this process."""
     return context.endswith(f":{_process}")
-
-
-@task_prerun.connect(dispatch_uid="coordination.locks.client.caller_context")
-def _on_task_start(task_id: str, task: Any, **_: Any) -> None:
-    attempt = AttemptIdentity(
-        run=f"task:{task_id}", function=task.run, celery_task=task, celery_request=task.request
-    )
-    enter_attempt(attempt)
-
-
-@task_postrun.connect(dispatch_uid="coordination.locks.client.caller_context")
-def _on_task_end(**_: Any) -> None:
-    exit_attempt()
 
 
 def _reset_after_fork() -> None:

@@ -6,23 +6,19 @@ any process.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.db import models
 from django.db.models import Func, Q
 
 from coordination.kernel import typed_values
 from coordination.locks.continuations.types import ContinuationForm, ContinuationState
-from coordination.locks.core.types import (
-    RESULT_TTL_MS,
-    LockMode,
-    LockRequest,
-    Resource,
-    ResourceKind,
-)
-from coordination.locks.observe.projection import key_of
+from coordination.locks.core.choices import LockMode, ResourceKind
 from coordination.security import encryption
-from coordination.security.failures import FailureSite
+
+if TYPE_CHECKING:
+    from coordination.locks.core.types import LockRequest
+    from coordination.security.failures import FailureSite
 
 ENCRYPTED_FIELDS = ("signature", "on_timeout")
 
@@ -88,11 +84,16 @@ class Continuation(models.Model):
 
     def failure_site(self, task: str) -> FailureSite:
         """Return where a failure of this continuation's `task` is saved: on the lock's page."""
+        from coordination.locks.observe.projection import key_of
+        from coordination.security.failures import FailureSite
+
         name = key_of(self.store, ResourceKind.LOCK, self.name)
         return FailureSite(object="lock", name=name, part=self.id, step=task, attempt=self.attempt)
 
     def request(self) -> LockRequest:
         """Return the lock request of the current attempt. Each attempt has its own request id."""
+        from coordination.locks.core.types import RESULT_TTL_MS, LockRequest, Resource
+
         return LockRequest(
             resource=Resource(ResourceKind.LOCK, self.name),
             id=f"{self.id}-{self.attempt}",

@@ -8,6 +8,9 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
 from coordination.exceptions import InvalidArgument
+from coordination.locks.core.choices import ClaimState as ClaimState
+from coordination.locks.core.choices import LockMode as LockMode
+from coordination.locks.core.choices import ResourceKind as ResourceKind
 
 BARRIER_PASS_TTL_MS = 10_000
 """How long a caller that has passed a barrier stays listed as a holder, unless it releases
@@ -20,17 +23,6 @@ A retry after a lost reply gets that result. Retries stop long before this time 
 """
 
 
-class ResourceKind(StrEnum):
-    """The kind of resource. Resources of different kinds are independent, even with the same
-    name.
-    """
-
-    LOCK = "lock"
-    SEMAPHORE = "semaphore"
-    ELECTION = "election"
-    BARRIER = "barrier"
-
-
 @dataclass(frozen=True, slots=True)
 class Resource:
     """A lock, semaphore, election or barrier, identified by its kind and name."""
@@ -41,30 +33,6 @@ class Resource:
     def __str__(self) -> str:
         """Format the resource for error messages."""
         return f"{self.kind} {self.name!r}"
-
-
-class LockMode(StrEnum):
-    """How a lock is held: alone, shared, as a semaphore's permit or as a party of a barrier."""
-
-    EXCLUSIVE = "exclusive"
-    """A single holder."""
-    SHARED = "shared"
-    """Any number of holders in shared mode, such as readers."""
-    PERMIT = "permit"
-    """Up to `limit` holders: a semaphore."""
-    PARTY = "party"
-    """A barrier: once `limit` requests are waiting, all are granted, regardless of current
-    holders.
-    """
-
-
-class ClaimState(StrEnum):
-    """Whether a request waits for a lock, was offered it and must confirm, or holds it."""
-
-    WAITING = "waiting"
-    HANDED = "handed"
-    """The store has passed the released lock to this waiter, which has not yet confirmed it."""
-    HELD = "held"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

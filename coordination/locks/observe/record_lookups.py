@@ -8,7 +8,7 @@ from typing import Final
 from django.db import connections
 from django.db.models import Q
 
-from coordination.locks.core.types import ResourceKind
+from coordination.locks.core.choices import ResourceKind
 
 IN_USE_OR_VIOLATED: Final = Q(disputed__gt="") | Q(holding__gt=0) | Q(waiting__gt=0)
 

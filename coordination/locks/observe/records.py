@@ -10,7 +10,7 @@ from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
-from coordination.locks.core.types import ResourceKind
+from coordination.locks.core.choices import ResourceKind
 from coordination.observing.storage.record_format import RecordFormat
 from coordination.observing.storage.record_models import PackableRecord
 

@@ -5,7 +5,7 @@ Only the SQL functions `concord_lock_*` write to them. Times are microseconds on
 
 from django.db import models
 
-from coordination.locks.core.types import ClaimState, LockMode, ResourceKind
+from coordination.locks.core.choices import ClaimState, LockMode, ResourceKind
 
 
 class LockRow(models.Model):

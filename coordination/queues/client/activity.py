@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -19,9 +19,9 @@ from coordination.queues.core.events import queue_key
 from coordination.queues.core.retry_rules import attempts_of
 from coordination.queues.core.stall_rules import BusyConsumer
 from coordination.queues.core.types import SettleAction, Settlement
-from coordination.runtime import clock
+from coordination.runtime import clock, upcalls
 
-if TYPE_CHECKING:  # `django.setup()` imports this module, and must not load the queue client.
+if TYPE_CHECKING:  # Heartbeats import this module, and must not load the queue client.
     from coordination.queues.client.attempt import HandlerAttempt
     from coordination.queues.client.delivery import Delivery
     from coordination.queues.client.handlers import Handler
@@ -58,10 +58,6 @@ class ConsumerActivity:
     """The data that heartbeats take from the consumers."""
 
     def __init__(self) -> None:
-        self.on_suspicion: Callable[[], None] = lambda: None
-        """Called after each attempt at work that was refused or skipped, or has often failed."""
-        self.on_expiry: Callable[[tuple[AttemptHistory, ...]], None] = lambda _: None
-        """Saves the histories of the expired leases, before the next crash can lose them."""
         self._reset()
         runtime.register(reset=self._reset)
 
@@ -122,7 +118,7 @@ class ConsumerActivity:
             history = _history(self._expiries, _key(suspect.queue), failure.task)
             history.add_failure(failure, is_retry=number > 1, delay_ms=0)
             expiries = _copies(self._expiries)
-        self.on_expiry(expiries)
+        upcalls.report_expiries(expiries)
 
     def histories(self) -> tuple[AttemptHistory, ...]:
         """Return a copy of each task's history, in which the present is time 0."""
@@ -177,7 +173,7 @@ class ConsumerActivity:
 
     def _notify(self, changed: Sequence[AttemptHistory]) -> None:
         if self._expiries or any(map(_is_suspicious, changed)):
-            self.on_suspicion()
+            upcalls.report_attempts()
 
 
 def _is_suspicious(history: AttemptHistory) -> bool:

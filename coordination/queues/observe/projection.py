@@ -11,7 +11,6 @@ import json
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum
 from functools import lru_cache
 from typing import Any, Final
 
@@ -20,6 +19,7 @@ from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
 from coordination.observing.interventions import intervention
 from coordination.observing.projections import sample_size
+from coordination.queues.core.choices import MessageRecordState
 from coordination.queues.core.events import queue_key_of_event
 
 HISTORIES_PER_CALL: Final = 20
@@ -208,25 +208,6 @@ def _entry(event: StoreEvent, changed: Mapping[str, Any]) -> dict[str, Any]:
 # The columns that each event type sets. Other columns keep their values.
 
 _Change = Callable[[StoreEvent, int], dict[str, Any]]
-
-
-class MessageRecordState(StrEnum):
-    """The state of a message in one queue, according to its last observed event."""
-
-    WAITING = "waiting"
-    """Ready or delayed. The two are one state, because no event is emitted when a delay ends."""
-    IN_FLIGHT = "in_flight"
-    """Reserved by a consumer.
-
-    The lease may have expired: a store notices that only when a consumer next asks for messages.
-    """
-    ACKED = "acked"
-    DEAD = "dead"
-    """Moved to the dead-letter queue, where it has a separate record."""
-    EXPIRED = "expired"
-    PURGED = "purged"
-    MOVED = "moved"
-    """Moved to another queue by an operator, or redriven out of this dead-letter queue."""
 
 
 def _on_arrived(event: StoreEvent, index: int) -> dict[str, Any]:

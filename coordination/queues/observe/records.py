@@ -20,7 +20,7 @@ from django.utils.translation import gettext_lazy as _
 
 from coordination.observing.storage.record_format import RecordFormat
 from coordination.observing.storage.record_models import PackableRecord
-from coordination.queues.observe.projection import MessageRecordState
+from coordination.queues.core.choices import MessageRecordState
 
 _NOTHING = models.Value({}, output_field=models.JSONField())
 _LATEST_SAMPLES = """

@@ -1,13 +1,57 @@
 """Every change that Concord makes to the standard library's private state, apart from `logging`.
 
-Each one corrects what a child process inherits.
+All but `after_import` correct what a child process inherits.
 """
 
 import atexit
+import importlib
 import sys
 import threading
 import weakref
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec
+from typing import Any
+
+
+def after_import(name: str, callback: Callable[[Any], None]) -> None:
+    """Call `callback` with the module `name`: now if it is imported, or else as soon as it is."""
+    if name in sys.modules:
+        callback(importlib.import_module(name))  # which waits for another thread's import
+    else:
+        sys.meta_path.insert(0, _ImportWatcher(name, callback))
+
+
+class _ImportWatcher:
+    """Lets Python's other finders find one module, and wraps the loader that they choose."""
+
+    def __init__(self, name: str, callback: Callable[[Any], None]) -> None:
+        self._name = name
+        self._callback = callback
+
+    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
+        if name != self._name:
+            return None
+        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+            spec: Any = finder.find_spec(name, path, target)
+            if spec is not None:
+                spec.loader = _NotifyingLoader(spec.loader, self._callback)
+                return spec  # type: ignore[no-any-return]
+        return None
+
+
+class _NotifyingLoader:
+    """Behaves like `loader`, and passes the loaded module to `callback`."""
+
+    def __init__(self, loader: Any, callback: Callable[[Any], None]) -> None:
+        self._loader = loader
+        self._callback = callback
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: Any) -> None:
+        self._loader.exec_module(module)
+        self._callback(module)
 
 
 def hide_main_script() -> None:

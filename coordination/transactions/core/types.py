@@ -7,6 +7,14 @@ from typing import Any, Literal
 from coordination.exceptions import DecryptionFailed, ResultUnavailable
 from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.kernel.transaction_ids import branch_gid as gid_of_branch
+from coordination.transactions.core.choices import BLOCK_PARTICIPANT as BLOCK_PARTICIPANT
+from coordination.transactions.core.choices import ROW_REGISTER as ROW_REGISTER
+from coordination.transactions.core.choices import ActualOutcome as ActualOutcome
+from coordination.transactions.core.choices import Form as Form
+from coordination.transactions.core.choices import Heuristic as Heuristic
+from coordination.transactions.core.choices import Mode as Mode
+from coordination.transactions.core.choices import Outcome as Outcome
+from coordination.transactions.core.choices import Vote as Vote
 from coordination.transactions.core.results import REFERENCES, LocalResults, Returned
 
 SKIPPED_REASON = "not run, because "
@@ -22,102 +30,8 @@ assumed to crash its workers, and the branch votes no.
 """
 OPERATOR_REASON = "resolved by "
 """The start of the reason for an operator's decision. The operator's name follows."""
-BLOCK_PARTICIPANT = "concord.atomic:"
-"""With a database's alias, the participant of the writes of a `distributed_atomic()` block."""
 SESSION_ARGUMENT = "session"
-"""The argument of such a branch that has the process id of the caller's PostgreSQL session."""
-
-
-class Outcome(StrEnum):
-    """A transaction's final decision: committed or aborted."""
-
-    COMMITTED = "committed"
-    ABORTED = "aborted"
-
-
-class Vote(StrEnum):
-    """A participant's reply to a prepare request."""
-
-    YES = "yes"
-    NO = "no"
-    READ_ONLY = "read_only"
-    """The branch changed nothing, has released its locks and does not need to be finished."""
-
-
-class ActualOutcome(StrEnum):
-    """How a branch really finished.
-
-    A HEURISTIC value means that the branch did, or may have done, the opposite of the transaction's
-    decided outcome.
-    """
-
-    COMMITTED = "committed"
-    ABORTED = "aborted"
-    READ_ONLY = "read_only"
-    HEURISTIC_COMMIT = "heuristic_commit"
-    HEURISTIC_ROLLBACK = "heuristic_rollback"
-    HEURISTIC_HAZARD = "heuristic_hazard"
-
-    @property
-    def heuristic(self) -> bool:
-        return self.value.startswith("heuristic_")
-
-
-class Heuristic(StrEnum):
-    """Whether and how branches finished contrary to the transaction's decided outcome.
-
-    For example, an operator may have run ROLLBACK PREPARED on a branch of a committed transaction.
-    """
-
-    NONE = ""
-    COMMIT = "commit"
-    ROLLBACK = "rollback"
-    MIXED = "mixed"
-    HAZARD = "hazard"
-
-
-class Mode(StrEnum):
-    """How a participant's work is made atomic with the rest of the transaction."""
-
-    XA = "xa"
-    """Run the work in one PostgreSQL transaction, which waits in PREPARE TRANSACTION for the
-    decision.
-    """
-    TCC = "tcc"
-    """Reserve, then confirm or cancel. Works on PostgreSQL and SQLite."""
-    HTTP = "http"
-    """Prepare, then commit or cancel, in a service that is called over HTTP."""
-    SAGA = "saga"
-    """Commit immediately, and compensate after an abort. Works on PostgreSQL and SQLite."""
-
-
-class Form(StrEnum):
-    """The role of a branch (one participant's part of a transaction) in the commit protocol.
-
-    The role determines when the branch runs, and whether its own commit decides the outcome.
-    """
-
-    PREPARE = "prepare"
-    """An ordinary branch: it prepares, votes, and commits or rolls back after the decision."""
-    LAST = "last"
-    """Runs after all other branches have voted, and writes the transaction's outcome in its own
-    commit (the "last agent" optimization).
-    """
-    ONE_PHASE = "one_phase"
-    """The transaction's only branch, so its own commit is the decision. A witness row, written in
-    that commit, proves that the commit happened.
-    """
-    PIVOT = "pivot"
-    """A saga's point of no return: the saga commits if this step commits.
-
-    Once all other votes are in, this step may already have committed, so only its own vote can
-    decide the outcome.
-    """
-    FORWARD = "forward"
-    """A saga step that follows the pivot (the deciding step).
-
-    It does not vote, and runs only after the saga has committed.
-    """
+"""The argument of a block's branch that has the process id of the caller's PostgreSQL session."""
 
 
 class Phase(StrEnum):
@@ -126,10 +40,6 @@ class Phase(StrEnum):
     FINISH = "finish"
 
 
-ROW_REGISTER = "database"
-"""The value of a transaction's `register` (where its commit or abort decision is stored) that
-selects the transaction's own row in the coordinator's database.
-"""
 QUORUM_REGISTER = "paxos"
 """The value of a transaction's `register` (where its commit or abort decision is stored) that
 selects the Paxos quorum in COORDINATION["CONSENSUS"].

@@ -9,34 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from datetime import datetime, timedelta
-from enum import StrEnum
 from typing import Any
 
 from coordination.kernel.events import StoreEvent
+from coordination.transactions.core.choices import RecordState
 from coordination.transactions.core.types import OPERATOR_REASON, SKIPPED_REASON, Protocol
 
 DONE_BY_HAND = "done_by_hand"
-
-
-class RecordState(StrEnum):
-    """The displayed state of a transaction."""
-
-    VOTING = "voting"
-    """The transaction is undecided.
-
-    There is no separate state for "in doubt". Code that reads the record derives that from how long
-    a branch has been prepared.
-    """
-    APPLYING = "applying"
-    """The outcome is commit, but not every branch has reported that it finished."""
-    UNDOING = "undoing"
-    """The outcome is abort, but not every branch has reported that it finished."""
-    COMMITTED = "committed"
-    ABORTED = "aborted"
-    HEURISTIC = "heuristic"
-    """The transaction has ended, but at least one branch did, or may have done, the opposite of the
-    decided outcome.
-    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

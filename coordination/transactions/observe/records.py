@@ -10,7 +10,7 @@ from django.db import models
 from django.db.models import Q
 
 from coordination.observing.storage.record_models import PackableRecord
-from coordination.transactions.observe.projection import RecordState
+from coordination.transactions.core.choices import RecordState
 from coordination.transactions.stores.record_packing import PACKED_RECORDS
 
 

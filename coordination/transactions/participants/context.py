@@ -7,9 +7,6 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from celery import Signature, Task
-
-from coordination.celery_support import signatures
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
 from coordination.kernel.callables import require_eager_result
@@ -21,6 +18,8 @@ from coordination.transactions.participants import tenancy
 from coordination.transactions.stores.encrypted_values import after_commit_context
 
 if TYPE_CHECKING:
+    from celery import Signature, Task
+
     from coordination.transactions.participants.branch_plan import Enlistment
 
 
@@ -108,6 +107,10 @@ class Context:
         Raises InvalidArgument for that, for arguments that the task does not accept, and in
         confirm, cancel or compensate.
         """
+        from celery import Signature, Task
+
+        from coordination.celery_support import signatures
+
         if self.remaining_ms is None and not self.after_decision:
             raise InvalidArgument(
                 "after_commit() cannot be called from confirm, cancel or compensate: call it "

@@ -2,7 +2,7 @@
 
 An *effect* is a call of `tx.publish()` or `tx.add()`. The transactions package does not import the
 queue and counter packages. Instead, each of them registers an `EffectProvider` here.
-`coordination.participants` imports those providers in every process when Django starts.
+`coordination.participants` imports those providers on first use.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -10,6 +10,7 @@ from functools import cache
 from importlib import import_module
 from typing import Any, Protocol
 
+from coordination.runtime import upcalls
 from coordination.transactions.participants import branch_plan
 from coordination.transactions.participants.branch_plan import Enlistment
 
@@ -97,7 +98,7 @@ class EffectProvider(Protocol):
     """The interface that queues and counters implement to take part in transactions."""
 
     client_module: str
-    """The module that `stage` needs. It is not imported when Django starts."""
+    """The module that `stage` needs. Registering the provider does not import it."""
 
     def stage(
         self, effects: StagedEffects, target: Any, value: Any, options: Mapping[str, Any], /
@@ -134,10 +135,12 @@ def register_provider(kind: str, provider: EffectProvider) -> None:
 @cache
 def load_clients() -> None:
     """Import the providers' client modules, before the first transaction's deadline starts."""
+    upcalls.load_builtin_participants()
     for provider in _providers.values():
         import_module(provider.client_module)
 
 
 def provider_of(kind: str) -> EffectProvider:
     """Return the object that implements `tx.add()` (for COUNTER) or `tx.publish()` (for QUEUE)."""
+    upcalls.load_builtin_participants()
     return _providers[kind]

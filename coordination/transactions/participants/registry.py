@@ -17,7 +17,8 @@ from coordination.kernel.callables import require_sync_function, signature
 from coordination.kernel.names import NAME_BYTES_MAX, validate_identifier
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice, unknown_message
-from coordination.transactions.core.types import BLOCK_PARTICIPANT, Mode
+from coordination.runtime import upcalls
+from coordination.transactions.core.choices import BLOCK_PARTICIPANT, Mode
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 
@@ -329,7 +330,21 @@ def _dotted_name(step: Callable[..., Any]) -> str:
 
 def registered() -> Mapping[str, Participant]:
     """Return every participant registered in this process, by name."""
+    upcalls.load_builtin_participants()
     return MappingProxyType(_registry)
+
+
+def project_participants() -> list[Participant]:
+    """Return the participants other than the built-in ones, without loading those."""
+    return [entry for entry in list(_registry.values()) if entry.route is None]
+
+
+def participants_by_alias() -> dict[str, list[Participant]]:
+    """Return the project's participants, keyed by their database alias."""
+    by_alias: dict[str, list[Participant]] = {}
+    for entry in project_participants():
+        by_alias.setdefault(entry.using, []).append(entry)
+    return by_alias
 
 
 def of_code(code: Callable[..., Any]) -> Participant:
@@ -372,6 +387,7 @@ def find(name: str) -> Participant | None:
         return Participant(name=name, using=using, mode=Mode.XA, body=_block_body)
     entry = _registry.get(name)
     if entry is None:
+        upcalls.load_builtin_participants()
         entry = _registry.get(name.partition(":")[0])
         entry = entry if entry is not None and entry.route is not None else None
     if entry is None or entry.route is None:

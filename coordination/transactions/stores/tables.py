@@ -7,7 +7,7 @@ participant's database. So is `CommitRecord`, on PostgreSQL. No code writes them
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from coordination.transactions.core.types import (
+from coordination.transactions.core.choices import (
     ROW_REGISTER,
     ActualOutcome,
     Form,

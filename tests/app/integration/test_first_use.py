@@ -12,9 +12,9 @@ import pytest
 pytestmark = pytest.mark.slow
 
 SETTINGS = """
-from config.settings import DATABASES
+import environ
 SECRET_KEY = "first use"
-DATABASES = {{"default": DATABASES["default"]}}
+DATABASES = {{"default": environ.Env().db("DATABASE_URL")}}
 INSTALLED_APPS = [
     "django.contrib.auth", "django.contrib.contenttypes", "coordination",
 ]
@@ -26,6 +26,21 @@ OTHER_STORES = [
 ]  # fmt: skip
 LOCK_STORE = "coordination.locks.stores.postgresql"
 OTHER_PRIMITIVES = [f"coordination.{each}.stores.postgresql" for each in ("counters", "queues")]
+
+CELERY = ["celery", "kombu", "billiard", "amqp"]
+ENGINES = [
+    "coordination.participants",
+    "coordination.*.api",
+    "coordination.*.client",
+    "coordination.*.observe.projection",
+    "coordination.*.stores.backends",
+    "coordination.connections.postgresql.pool",
+    "coordination.doctor.database",
+    "coordination.fencing.model",
+    "coordination.versions.model",
+    "coordination.workers",
+    *(f"coordination.{each}.core.types" for each in ("locks", "queues", "transactions")),
+]
 
 
 @pytest.fixture
@@ -69,6 +84,76 @@ def among(modules, patterns):
 @pytest.mark.parametrize("redis", [False, True])
 def test_setup_loads_no_store(run, redis):
     assert among(run("", redis=redis), [*OTHER_STORES, *OTHER_PRIMITIVES, LOCK_STORE]) == []
+
+
+@pytest.mark.core
+def test_setup_admin_and_checks_load_neither_celery_nor_an_engine(run):
+    before = """
+import first_use
+first_use.INSTALLED_APPS += ["django.contrib.admin"]
+"""
+    program = """
+assert "coordination.admin" in sys.modules
+from django.core import checks
+checks.run_checks()
+"""
+
+    assert among(run(program, before=before), [*CELERY, *ENGINES]) == []
+
+
+HAS_RECEIVERS = """
+from celery import signals
+found = {
+    receiver.__module__.rpartition(".")[2]
+    for signal in (signals.celeryd_after_setup, signals.task_prerun, signals.worker_ready)
+    for receiver in signal._live_receivers(None)
+}
+assert found >= {
+    "broker_liveness", "celery_heartbeat", "celery_integration", "celery_worker",
+    "connection_reuse", "default_routes",
+}, found
+"""
+NEW_APP = "from celery import Celery; app = Celery('shop', broker='memory://')"
+USES_APP = """
+import celery
+from concurrent.futures import ThreadPoolExecutor
+assert ThreadPoolExecutor().submit(lambda: celery.current_app.main).result() == app.main
+assert app.amqp.router.route({}, "coordination.lock.acquire")["queue"].name == "first-use.call"
+"""
+
+
+@pytest.mark.core(1)
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param("", NEW_APP, id="app after setup"),
+        pytest.param(NEW_APP, "", id="app before setup"),
+        pytest.param("import celery", NEW_APP, id="import before setup"),
+        pytest.param(
+            "import first_use; first_use.CELERY_BROKER_URL = 'memory://'",
+            "from celery import current_app as app",
+            id="settings only",
+        ),
+    ],
+)
+def test_celery_app_gets_routes_and_receivers_whenever_it_is_created(run, before, after):
+    run(f"{after}{HAS_RECEIVERS}{USES_APP}", before=before)
+
+
+def test_celery_app_without_fixups_gets_the_receivers(run):
+    run(f"from celery import Celery; Celery('shop', fixups=[]).finalize(){HAS_RECEIVERS}")
+
+
+@pytest.mark.parametrize(
+    "lookup",
+    [
+        "registry.lookup('concord.queue.publish:orders')",
+        "registry.registered()['concord.counter.add']",
+        "effect_providers.provider_of('counter')",
+    ],
+)
+def test_built_in_participants_load_on_first_use(run, lookup):
+    run(f"from coordination.transactions.participants import effect_providers, registry; {lookup}")
 
 
 def test_setup_loads_neither_sqlite_nor_the_clients_of_the_built_in_participants(run):
@@ -128,6 +213,7 @@ celery_worker._import_stores()
     modules = run(program, redis=True)
 
     assert {LOCK_STORE, *OTHER_PRIMITIVES, "coordination.queues.stores.redis"} <= set(modules)
+    assert "coordination.participants" in modules
     assert among(modules, ["coordination.*.stores.sqlite"]) == []
 
 

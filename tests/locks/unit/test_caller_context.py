@@ -4,6 +4,7 @@ import asyncio
 
 from coordination.locks.client import caller_context
 from coordination.runtime import process_identity
+from coordination.workers import celery_integration
 from tests.support.locks.continuation_tasks import patient
 
 
@@ -12,13 +13,13 @@ async def current():
 
 
 async def test_tasks_of_one_name_and_threads_differ_within_a_celery_task():
-    caller_context._on_task_start("task-id", patient)
+    celery_integration._on_task_start("task-id", patient)
     try:
         ids = [await asyncio.create_task(current(), name="fetch") for _ in range(3)]
         ids += [await asyncio.to_thread(caller_context.current), caller_context.current()]
         assert ids[-1] == caller_context.current()
     finally:
-        caller_context._on_task_end()
+        celery_integration._on_task_end()
 
     assert len(set(ids)) == 5
     assert all("task-id" in each and caller_context.is_local(each) for each in ids)

@@ -1,0 +1,24 @@
+"""Connects Concord to Celery. Importing this module registers the receivers of Celery's signals.
+
+`apps.py` imports it at start-up if the project uses Celery, and otherwise with the first app.
+"""
+
+from typing import Any
+
+from celery.signals import task_postrun, task_prerun
+
+from coordination.runtime.attempt_identity import AttemptIdentity, enter_attempt, exit_attempt
+from coordination.workers import celery_heartbeat, celery_worker, connection_reuse  # noqa: F401
+
+
+@task_prerun.connect(dispatch_uid=__name__)
+def _on_task_start(task_id: str, task: Any, **_: Any) -> None:
+    attempt = AttemptIdentity(
+        run=f"task:{task_id}", function=task.run, celery_task=task, celery_request=task.request
+    )
+    enter_attempt(attempt)
+
+
+@task_postrun.connect(dispatch_uid=__name__)
+def _on_task_end(**_: Any) -> None:
+    exit_attempt()

@@ -53,6 +53,10 @@ SELECT json_build_object(
     'name', current_database(),
     'inserts', (
         SELECT json_object_agg(datname, pg_stat_get_db_tuples_inserted(oid)) FROM pg_database),
+    'updates', (
+        SELECT json_object_agg(datname, pg_stat_get_db_tuples_updated(oid)) FROM pg_database),
+    'in_use', ARRAY(SELECT datname FROM pg_database WHERE pg_stat_get_db_numbackends(oid) > 0),
+    'counts_writes', current_setting('track_counts')::boolean,
     'due_databases', json_build_object({due_databases}),
     'tables', ARRAY(SELECT t FROM unnest(%s::text[]) AS t WHERE to_regclass(t) IS NOT NULL),
     'due_in_s', json_strip_nulls(json_build_object({due_in_s})))"""
@@ -175,7 +179,7 @@ def _poll_database(using: str, jobs: Sequence[DatabaseJob], tables: Collection[s
             due_now = {job.name: 0.0 for job in jobs if job.work.table in result.tables}
             result = replace(result, due_in_s=due_now)
         # This also leaves a standby from time to time. Its address may lead to a new primary.
-        return replace(result, due_in_s={}) if is_replica(using) else result
+        return replace(result, due_in_s={}, counts_writes=False) if is_replica(using) else result
 
 
 def _run_poll_query(using: str, jobs: Sequence[DatabaseJob], tables: Collection[str]) -> PollResult:

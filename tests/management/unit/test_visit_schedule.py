@@ -8,7 +8,15 @@ from coordination.connections.visits import make_plan
 from coordination.management.visiting.schedule import PollResult, VisitedDatabase
 
 QUIET = PollResult(
-    server_id="1", name="north", inserts={"north": 7}, due_databases={}, tables=(), due_in_s={}
+    server_id="1",
+    name="north",
+    inserts={"north": 7},
+    updates={"north": 3},
+    in_use=(),
+    counts_writes=True,
+    due_databases={},
+    tables=(),
+    due_in_s={},
 )
 
 
@@ -35,6 +43,29 @@ def test_poll_of_a_neighbor_decides_the_next_visit(news, now, is_due):
     database.record_server(replace(QUIET, **news), "db:5432", now)
 
     assert database.needs_poll(now) is is_due
+
+
+@pytest.mark.parametrize(
+    ("own_poll", "news", "due_at"),
+    [
+        ({}, {}, 170),
+        ({}, {"inserts": {"north": 8}}, 12),
+        ({}, {"updates": {"north": 4}}, 20),
+        ({}, {"in_use": ["north"]}, 20),
+        ({"counts_writes": False}, {}, 20),
+        ({"due_in_s": {"outbox": 30}}, {}, 40),
+    ],
+)
+def test_database_skips_turns_only_while_it_cannot_have_new_work(own_poll, news, due_at):
+    def is_due(now):
+        database.record_server(replace(QUIET, **news), "db:5432", now)
+        return database.needs_poll(now)
+
+    database = polled()
+    database.begin_poll(10)
+    database.record_poll(replace(QUIET, **own_poll), 10)
+
+    assert next(filter(is_due, range(11, 200))) == due_at
 
 
 def test_postponed_work_is_visited_when_it_is_due():

@@ -53,9 +53,11 @@ POLL_S = 0.25
 IDLE_S = 5.0
 """How long the listener thread keeps running after the last waiter has left."""
 HEADROOM_CHECK_S = 0.2
-"""How often the thread checks whether the server is nearly full, for `IDLE_S` after a wakeup.
+HEADROOM_CHECK_S_MAX = 2.0
+"""The first and the longest pause between checks whether the server is nearly full.
 
-The woken threads are about to connect. At other times, it checks with each probe.
+The thread checks for `IDLE_S` after a wakeup, because the woken threads are about to connect. The
+pause doubles, because under steady work they have connected. Otherwise it checks with each probe.
 """
 ESSENTIAL_S = 1.0
 """How long the connection stays open on such a server after a waiter has depended on it."""
@@ -66,6 +68,31 @@ NOTIFY = "SELECT pg_notify(%s, %s)"
 
 class ListenUnsupported(Exception):
     """The server responds, but notifications do not arrive, probably because of a pooler."""
+
+
+class HeadroomSchedule:
+    """Decides when a listener checks whether the server is nearly full. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._woken_at = -math.inf
+        self._due_at = -math.inf
+        self._pause_s = HEADROOM_CHECK_S
+
+    def record_wakeup(self, now: float) -> None:
+        """Record that a waiter was woken. After a quiet time, check at once and often."""
+        if now - self._woken_at >= IDLE_S:
+            self._due_at = now
+            self._pause_s = HEADROOM_CHECK_S
+        self._woken_at = now
+
+    def start_if_due(self, now: float, *, was_notified: bool) -> bool:
+        """Return whether to check now, and if so, schedule the next check."""
+        is_active = was_notified or now - self._woken_at < IDLE_S
+        if not is_active or now < self._due_at:
+            return False
+        self._due_at = now + self._pause_s
+        self._pause_s = min(self._pause_s * 2, HEADROOM_CHECK_S_MAX)
+        return True
 
 
 class PostgreSQLListener:
@@ -216,7 +243,7 @@ class PostgreSQLListener:
         connection.run(listen, (), clock.monotonic() + PROBE_DEADLINE_S)
         self._on_missed()
         needed_at, probed_at, probe_arrived = clock.monotonic(), -math.inf, True
-        checked_at = woken_at = -math.inf
+        headroom_checks = HeadroomSchedule()
         while not (self._stopping.is_set() or self._gives_way()):
             now = clock.monotonic()
             if self._waiter_count():
@@ -238,10 +265,8 @@ class PostgreSQLListener:
                     self._warned_unsupported = False
                 else:
                     self._on_notify(payload)
-                    woken_at = now
-            is_active = bool(payloads) or now - woken_at < IDLE_S
-            if is_active and now - checked_at > HEADROOM_CHECK_S:
-                checked_at = now
+                    headroom_checks.record_wakeup(now)
+            if headroom_checks.start_if_due(now, was_notified=bool(payloads)):
                 until = clock.monotonic() + PROBE_DEADLINE_S
                 with suppress(StatementError):  # a provider may withhold the statistics
                     pool_of(self._pool.alias).read_headroom(connection, until)

@@ -9,9 +9,8 @@ from enum import StrEnum
 from typing import Any, Literal, Never, ParamSpec, Protocol, TypeVar, overload
 
 from asgiref.sync import iscoroutinefunction
-from celery import Task, current_task
-from celery.local import Proxy
 
+from coordination.connections.celery_names import Proxy, Task, current_task
 from coordination.exceptions import InvalidArgument, LockTimeout
 from coordination.kernel.callables import layers, signature
 from coordination.kernel.handler_signals import requested_delay_ms

@@ -6,9 +6,8 @@ from collections.abc import Collection, Iterable
 from types import TracebackType
 from typing import Any, Literal, Never, Self
 
-from celery import Signature, Task
-
 from coordination import conf
+from coordination.connections.celery_names import Signature, Task
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, names

@@ -24,9 +24,9 @@ from functools import partial, wraps
 from typing import Any
 
 import django.db
-from celery.exceptions import SoftTimeLimitExceeded
 from django.db import connections
 
+from coordination.connections.celery_names import SoftTimeLimitExceeded
 from coordination.connections.django_db import (
     atomic_blocks,
     database,

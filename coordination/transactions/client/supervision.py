@@ -13,8 +13,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TypeVar
 
-from celery.exceptions import SoftTimeLimitExceeded
-
+from coordination.connections.celery_names import SoftTimeLimitExceeded
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, deadlines

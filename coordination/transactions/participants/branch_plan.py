@@ -9,10 +9,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from celery import current_app
 from django.db import connections
 
 from coordination import conf
+from coordination.connections.celery_names import current_app
 from coordination.connections.django_db import tenants
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.json_values import ARGUMENTS_SETTING, json_arguments

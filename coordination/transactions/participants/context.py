@@ -107,9 +107,8 @@ class Context:
         Raises InvalidArgument for that, for arguments that the task does not accept, and in
         confirm, cancel or compensate.
         """
-        from celery import Signature, Task
-
         from coordination.celery_support import signatures
+        from coordination.connections.celery_names import Signature, Task
 
         if self.remaining_ms is None and not self.after_decision:
             raise InvalidArgument(

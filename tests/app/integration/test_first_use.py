@@ -140,6 +140,30 @@ def test_celery_app_gets_routes_and_receivers_whenever_it_is_created(run, before
     run(f"{after}{HAS_RECEIVERS}{USES_APP}", before=before)
 
 
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    "module",
+    [
+        "locks.decorators",
+        "participants",
+        "transactions.api",
+        "transactions.block.api",
+        "transactions.client.read_fence",
+        "transactions.deciding.waiting_statements",
+    ],
+)
+def test_engine_imports_celery_only_while_other_threads_must_wait(run, module):
+    program = f"""
+class Guard:
+    def find_spec(self, name, *_):
+        assert name != "celery" or "coordination.connections.celery_names" in sys.modules
+
+sys.meta_path.insert(0, Guard())
+import coordination.{module}
+"""
+    run(program)
+
+
 def test_celery_app_without_fixups_gets_the_receivers(run):
     run(f"from celery import Celery; Celery('shop', fixups=[]).finalize(){HAS_RECEIVERS}")
 

@@ -6,7 +6,7 @@ from importlib import import_module
 from threading import Event
 from typing import Any
 
-from django.apps import AppConfig
+from django.apps import AppConfig, apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import module_has_submodule
@@ -70,7 +70,7 @@ class CoordinationConfig(AppConfig):
 
     def _import_participants(self) -> None:
         """Import every other app's `participants`. Concord's own are imported on first use."""
-        for config in self.apps.get_app_configs():
+        for config in apps.get_app_configs():
             if config is not self and module_has_submodule(config.module, "participants"):
                 import_module(f"{config.name}.participants")
 

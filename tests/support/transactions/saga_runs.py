@@ -46,7 +46,8 @@ def taken() -> list[tuple[str, dict[str, Any]]]:
     """Remove and return the messages for this node's workers, each with its queue."""
     found = [(queue, each.kwargs) for queue in TASKS for each in broker.messages(queue)]
     with broker.queues() as client:
-        client.delete(*TASKS)
+        for queue, _ in found:  # a message that has arrived since must stay
+            client.rpop(queue)
     return found
 
 

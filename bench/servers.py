@@ -61,12 +61,13 @@ def _migrate() -> None:
     import django
     from django.core.management import call_command
 
-    from bench import rows
+    from bench import floor_tables, rows
 
     django.setup()
     for alias in rows.DATABASES:
         call_command("migrate", database=alias, verbosity=0, interactive=False)
     rows.create()
+    floor_tables.create()
 
 
 def start_workers(servers: Servers, **environment: str) -> None:

@@ -11,12 +11,6 @@ from bench.counters import case_names
 from bench.counters.implementation import BATCH_SIZE, CounterImplementation
 from bench.harness.addresses import redis_url, zookeeper_hosts
 
-# The minimum work for a counter that records events: one script in one round trip.
-_INCR_EVENT = """
-local value = redis.call('INCRBY', KEYS[1], ARGV[1])
-redis.call('XADD', KEYS[2], 'MAXLEN', '~', '10000', '*', 'e', value)
-return value"""
-
 
 class Row(models.Model):
     """A counter row that is updated with F(), as Django's documentation recommends."""
@@ -52,12 +46,6 @@ def _incr_pipelined(name: str) -> Callable[[], None]:
     return operation
 
 
-def _incr_event(name: str) -> Callable[[], None]:
-    client = _client()
-    sha = client.script_load(_INCR_EVENT)
-    return partial(client.evalsha, sha, 2, name, "bench:events", 1)
-
-
 def _watch(name: str) -> Callable[[], None]:
     client = _client()
 
@@ -77,7 +65,7 @@ def _watch(name: str) -> Callable[[], None]:
     return operation
 
 
-def _redis_value(name: str) -> int:
+def redis_value(name: str) -> int:
     return int(_client().get(name) or 0)
 
 
@@ -116,23 +104,22 @@ def _orm(name: str, *, using: str) -> Callable[[], None]:
     return operation
 
 
-def _orm_value(name: str, *, using: str) -> int:
+def orm_value(name: str, *, using: str) -> int:
     return Row.objects.using(using).get(name=name).value
 
 
 def _with_orm(name: str, using: str) -> CounterImplementation:
     return CounterImplementation(
-        name=name, make=partial(_orm, using=using), value=partial(_orm_value, using=using)
+        name=name, make=partial(_orm, using=using), value=partial(orm_value, using=using)
     )
 
 
 ON_REDIS = (
-    CounterImplementation(name=case_names.INCR, make=_incr, value=_redis_value),
+    CounterImplementation(name=case_names.INCR, make=_incr, value=redis_value),
     CounterImplementation(
-        name=case_names.INCR_PIPELINED, make=_incr_pipelined, value=_redis_value, each=BATCH_SIZE
+        name=case_names.INCR_PIPELINED, make=_incr_pipelined, value=redis_value, each=BATCH_SIZE
     ),
-    CounterImplementation(name=case_names.INCR_EVENT, make=_incr_event, value=_redis_value),
-    CounterImplementation(name=case_names.WATCH, make=_watch, value=_redis_value),
+    CounterImplementation(name=case_names.WATCH, make=_watch, value=redis_value),
 )
 KAZOO_COUNTER = CounterImplementation(
     name=case_names.KAZOO, make=_kazoo, value=_kazoo_value, chunk_s=0.1

@@ -1,6 +1,8 @@
 """Runs the counter benchmarks, uncontended and contended."""
 
 from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
 
 from django.db import connections
 
@@ -13,6 +15,7 @@ from bench.dashboard.tables import FigureTable
 from bench.harness.agents import Agent
 from bench.harness.machine_info import describe_machine
 from bench.harness.measurement import measure_agents
+from bench.harness.ratio_table import Pairing, RatioTable
 from bench.harness.report import Report
 from bench.servers import bench_servers, migrate_sqlite
 
@@ -27,6 +30,34 @@ counter at full speed. violated: the difference between the counter and the numb
 each turn. CPU is that of the calling processes, per addition.
 """
 PACKAGES = ("redis", "hiredis", "kazoo", "Django", "psycopg")
+_rate = partial(Pairing, is_rate=True)
+PAIRINGS = (
+    _rate(
+        label="PostgreSQL, `add`",
+        case=case_names.ADD_POSTGRESQL,
+        peer=case_names.ORM_POSTGRESQL,
+        floor=case_names.UPSERT_RESULT,
+    ),
+    _rate(
+        label="PostgreSQL, `add` with shards",
+        case=case_names.ADD_SHARDS,
+        peer=case_names.ORM_POSTGRESQL,
+    ),
+    _rate(
+        label="Redis, `add`", case=case_names.ADD, peer=case_names.INCR, floor=case_names.INCR_EVENT
+    ),
+    _rate(
+        label="Redis, `add` with an op id",
+        case=case_names.ADD_OP_ID,
+        peer=case_names.INCR,
+        floor=case_names.INCR_RESULT,
+    ),
+    _rate(
+        label="Redis, `add_many` of 64", case=case_names.ADD_MANY, peer=case_names.INCR_PIPELINED
+    ),
+    _rate(label="Redis, `compare_and_set`", case=case_names.CAS, peer=case_names.WATCH),
+    _rate(label="ZooKeeper, `add`", case=case_names.ADD_ZOOKEEPER, peer=case_names.KAZOO),
+)
 
 
 def measure(report: Report, *, seconds: float, broker: str) -> None:
@@ -35,9 +66,17 @@ def measure(report: Report, *, seconds: float, broker: str) -> None:
         migrate_sqlite()
         _create_rows()
         report.begin(NOTES, describe_machine(PACKAGES))
-        report.add(_free(seconds, report.failures))
-        report.add(_contended(seconds, report.failures))
+        free = _free(seconds, report.failures)
+        report.add(free)
+        contended = _contended(seconds, report.failures)
+        report.add(contended)
         report.add(_memory())
+        ratios = RatioTable("counters")
+        ratios.add_series(PAIRINGS, free.series)
+        ratios.add_series(
+            [replace(row, label=f"{row.label}, 8 processes") for row in PAIRINGS], contended.series
+        )
+        report.add(ratios)
 
 
 def _free(seconds: float, failures: list[str]) -> UncontendedTable:
@@ -51,7 +90,8 @@ def _free(seconds: float, failures: list[str]) -> UncontendedTable:
 
 def _contended(seconds: float, failures: list[str]) -> ContendedTable:
     with Agent("bench.counters.contended", chunk=CounterChunk) as agent:
-        result = measure_agents("contended counters", [agent], seconds, failures)
+        # Every chunk forks new processes, so only the servers need to warm up.
+        result = measure_agents("contended counters", [agent], seconds, failures, warm_up=1)
     return ContendedTable(
         title="contended, 8 processes", base=case_names.INCR, series=result.series
     )

@@ -1,10 +1,11 @@
 """Interleaves the cases of several agents, leaving out those that cannot run."""
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from bench.harness.agents import Agent, AgentCase
 from bench.harness.chunks import WARM_UP_CYCLES, CaseFailed, Measurement, interleave
+from bench.harness.ratio_table import Pairing, RatioTable
 
 
 def measure_agents(
@@ -14,14 +15,18 @@ def measure_agents(
     failures: list[str],
     *,
     warm_up: int = WARM_UP_CYCLES,
+    only: Collection[str] | None = None,
 ) -> Measurement:
-    """Interleave the agents' cases. Add omitted cases and Concord's violations to `failures`."""
+    """Interleave the agents' cases, or `only` those with these names.
+
+    Add the cases that cannot run, and Concord's violations, to `failures`.
+    """
     sys.stderr.write(f"measuring {title}\n")
     sys.stderr.flush()
     cases: list[AgentCase] = []
     for agent in agents:
         try:
-            agent_cases = agent.cases()
+            agent_cases = [case for case in agent.cases() if only is None or case.name in only]
         except CaseFailed as error:
             failures.append(f"{title}: {error}")
         else:
@@ -32,6 +37,21 @@ def measure_agents(
         if name.startswith("Concord") and series.violations:
             failures.append(f"{title}, {name}: violated its guarantee {series.violations} times")
     return result
+
+
+def measure_pairings(
+    table: RatioTable,
+    pairings: Sequence[Pairing],
+    agents: Sequence[Agent],
+    seconds: float,
+    failures: list[str],
+    *,
+    warm_up: int = WARM_UP_CYCLES,
+) -> None:
+    """Interleave only the cases that the pairings name, and add their rows to `table`."""
+    names = {name for pairing in pairings for name in pairing.names}
+    result = measure_agents(table.title, agents, seconds, failures, warm_up=warm_up, only=names)
+    table.add_series(pairings, result.series)
 
 
 def _working(title: str, cases: Sequence[AgentCase], failures: list[str]) -> list[AgentCase]:

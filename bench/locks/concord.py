@@ -10,6 +10,7 @@ from bench.locks.case_names import (
     CONCORD_POSTGRESQL,
     CONCORD_SQLITE,
     CONCORD_ZOOKEEPER,
+    UNGUARDED,
 )
 from bench.locks.implementation import LEASE_S, WAIT_S, Hold, LockImplementation
 from coordination import lock
@@ -34,9 +35,9 @@ class _AcquireRelease:
         self._lock.release()
 
 
-def _on(alias: str) -> Hold:
+def _on(alias: str, *, guard_commits: bool = True) -> Hold:
     require_store(alias)
-    return partial(lock, ttl=LEASE_S, wait=WAIT_S, using=alias)
+    return partial(lock, ttl=LEASE_S, wait=WAIT_S, using=alias, guard_commits=guard_commits)
 
 
 ON_REDIS = (
@@ -44,6 +45,9 @@ ON_REDIS = (
     LockImplementation(name=CONCORD_PAIR, make=lambda: _AcquireRelease),
 )
 ON_POSTGRESQL = LockImplementation(name=CONCORD_POSTGRESQL, make=partial(_on, "database"))
+UNGUARDED_ON_POSTGRESQL = LockImplementation(
+    name=UNGUARDED, make=partial(_on, "database", guard_commits=False)
+)
 ON_SQLITE = LockImplementation(name=CONCORD_SQLITE, make=partial(_on, "sqlite"))
 ON_ZOOKEEPER = LockImplementation(
     name=CONCORD_ZOOKEEPER, make=partial(_on, "zookeeper"), chunk_s=0.1

@@ -47,7 +47,6 @@ class ContendedLock:
         return sum(self.run(CHUNK_S / 4).grants)
 
 
-def cases(*names: str) -> list[Case]:
-    """Return a case for every implementation of the named groups, or of all groups."""
-    chosen = [groups()[name] for name in names or groups()]
-    return [ContendedLock(implementation) for group in chosen for implementation in group]
+def cases() -> list[Case]:
+    """Return a case for every implementation."""
+    return [ContendedLock(each) for group in groups().values() for each in group]

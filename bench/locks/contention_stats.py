@@ -28,6 +28,11 @@ class Contest(Chunk):
         return sum(self.grants) / self.elapsed
 
     @property
+    def per_operation(self) -> float:
+        """The seconds between grants. Waits that outlasted the chunk do not count."""
+        return self.elapsed / max(1, sum(self.grants))
+
+    @property
     def fairness(self) -> float:
         """Jain's fairness index of the grants."""
         return jain(self.grants)

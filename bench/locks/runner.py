@@ -28,6 +28,7 @@ share of grants that went to the previous holder. violated: how often two held t
 Peers that poll use their default interval, and redis-py also 1 ms. Waiters: 100 tasks of one event
 loop each hold one lock once, for 1 ms. CPU is that of the calling processes, per grant. Idle: 1,000
 threads of one process wait for held locks; cores is the CPU of that process and the server.
+The two cases named "lease" are floors: they have tokens, events and waiters in order.
 """
 PACKAGES = ("redis", "hiredis", "kazoo", "django-pglock", "Django", "psycopg")
 

@@ -1,75 +1,130 @@
-"""Measures tasks beside Procrastinate and locks beside django-pglock, near and across a network."""
+"""Measures tasks beside Procrastinate and a hand-written queue, near and across a network."""
 
 import statistics
 import timeit
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Callable, Mapping
 from functools import partial
 
 import psycopg
 
-from bench.harness.agents import Agent
+from bench.dashboard.figures import Figures
 from bench.harness.delaying_proxy import delaying_proxy
 from bench.harness.machine_info import describe_machine
-from bench.harness.measurement import measure_agents
-from bench.harness.report import Report, Rows
-from bench.locks.case_names import PGLOCK
-from bench.locks.contention_stats import Contest
-from bench.locks.tables import ContendedTable, UncontendedTable
+from bench.harness.ratio_table import Pairing, RatioTable
+from bench.harness.report import Report
+from bench.locks.ratios import POSTGRESQL, add_lock_rows
 from bench.servers import bench_servers
 from bench.tasks.deployment import Deployment
-from bench.tasks.products import CONCORD, PROCRASTINATE
-from bench.tasks.runner import compare
+from bench.tasks.products import CONCORD, FLOOR, PROCRASTINATE
+from bench.tasks.runner import median_table, take_turns
 
-NOTES = """
-Empty jobs and locks are measured as in the parts `tasks` and `locks`, but the baseline of locks is
-django-pglock. "1 ms away": a proxy delays all that PostgreSQL sends by 1 ms, so that SELECT 1 takes
-{round_trip_ms:.2f} ms. Jobs of 30 ms sleep, four at a time. A request goes through Django's WSGI
-handler at CONN_MAX_AGE=0: it connects, inserts a row and enqueues a job in atomic(), and
-disconnects. "server ms" is the CPU time of all PostgreSQL processes for one job or request.
+JOB_NOTES = """
+Empty jobs are measured as in the part `tasks`. The hand-written queue reserves 64 jobs with a
+lease, saves their results and records each change.
+"""
+REQUEST_NOTES = """
+A request goes through Django's WSGI handler at CONN_MAX_AGE=0: it connects, inserts a row and
+enqueues a job in atomic(), and disconnects. Jobs of 30 ms sleep, four at a time. "server ms" is the
+CPU time of all PostgreSQL processes for one job or request.
+"""
+NETWORK_NOTES = """
+A proxy delays all that PostgreSQL sends by 1 ms, so that SELECT 1 takes {round_trip_ms:.2f} ms.
+Jobs and locks are measured as in the parts `postgresql` and `lock-ratios`, with {backlog} jobs.
 """
 PACKAGES = ("Django", "django-tasks", "procrastinate", "django-pglock", "psycopg")
-LOCK_GROUPS = ("postgresql", "pglock")
 DELAY_S = 0.001
+DISTANT_BACKLOG = 300
+
+_task = partial(Pairing, case=CONCORD, peer=PROCRASTINATE, floor=FLOOR)
+# The rows of each workload, by the name of their figure.
+EMPTY_JOBS = {
+    "enqueue": _task(label="`enqueue()`", is_rate=True),
+    "drain": _task(label="running empty jobs", is_rate=True),
+    "latency": _task(label="latency of a job"),
+}
+REQUESTS = {
+    "request": _task(label="a request"),
+    "server": _task(label="PostgreSQL's CPU for a request"),
+}
+SLOW_JOBS = {
+    "drain": _task(label="running jobs of 30 ms", floor=None, is_rate=True),
+    "server": _task(label="PostgreSQL's CPU for each of those", floor=None),
+}
 
 
 def measure(report: Report, *, seconds: float, broker: str) -> None:
-    """Measure each table for a quarter of `seconds`. `broker` is not used."""
+    """Measure empty jobs for `seconds`. `broker` is not used."""
     with bench_servers(broker) as servers:
-        near = servers.environment["DATABASE_URL"]
-        slow_jobs = partial(Deployment.run_slow_jobs, server_pid=servers.pid("postgresql"))
-        requests = partial(Deployment.serve_requests, server_pid=servers.pid("postgresql"))
-        jobs = partial(
-            compare,
-            products=(CONCORD, PROCRASTINATE),
-            seconds=seconds / 4,
-            failures=report.failures,
+        report.begin(JOB_NOTES, describe_machine(PACKAGES))
+        jobs = JobComparison(report, servers.environment["DATABASE_URL"], seconds, "loopback")
+        jobs.run("empty jobs", Deployment.run_empty_jobs, EMPTY_JOBS)
+        report.add(jobs.ratios)
+
+
+def measure_requests(report: Report, *, seconds: float, broker: str) -> None:
+    """Measure requests and slow jobs, each for half of `seconds`. `broker` is not used."""
+    with bench_servers(broker) as servers:
+        report.begin(REQUEST_NOTES, describe_machine(PACKAGES))
+        pid = servers.pid("postgresql")
+        jobs = JobComparison(report, servers.environment["DATABASE_URL"], seconds / 2, "loopback")
+        jobs.run("requests", partial(Deployment.serve_requests, server_pid=pid), REQUESTS)
+        jobs.run("jobs of 30 ms", partial(Deployment.run_slow_jobs, server_pid=pid), SLOW_JOBS)
+        report.add(jobs.ratios)
+
+
+def measure_network(report: Report, *, seconds: float, broker: str) -> None:
+    """Measure jobs and two workloads of locks, each for a third of `seconds`."""
+    with (
+        bench_servers(broker) as servers,
+        delaying_proxy(servers.environment["DATABASE_URL"], DELAY_S) as url,
+    ):
+        notes = NETWORK_NOTES.format(round_trip_ms=_round_trip_ms(url), backlog=DISTANT_BACKLOG)
+        report.begin(notes, describe_machine(PACKAGES))
+        jobs = JobComparison(report, url, seconds / 3, "1 ms away")
+        workload = partial(Deployment.run_empty_jobs, backlog=DISTANT_BACKLOG)
+        jobs.run("empty jobs", workload, EMPTY_JOBS)
+        add_lock_rows(
+            jobs.ratios, [POSTGRESQL], seconds / 3, report.failures, {"DATABASE_URL": url}
         )
-        with delaying_proxy(near, DELAY_S) as far:
-            notes = NOTES.format(round_trip_ms=_round_trip_ms(far))
-            report.begin(notes, describe_machine(PACKAGES))
-            report.add(jobs("empty jobs, loopback", Deployment.run_empty_jobs, near))
-            report.add(jobs("empty jobs, 1 ms away", Deployment.run_empty_jobs, far))
-            report.add(jobs("jobs of 30 ms, loopback", slow_jobs, near))
-            report.add(jobs("requests, loopback", requests, near))
-            for distance, url in (("loopback", near), ("1 ms away", far)):
-                for table in _locks(distance, url, seconds / 4, report.failures):
-                    report.add(table)
+        report.add(jobs.ratios)
 
 
-def _locks(distance: str, url: str, seconds: float, failures: list[str]) -> Iterator[Rows]:
-    agent = partial(Agent, environment={"DATABASE_URL": url})
-    title = f"free lock, {distance}"
-    with ExitStack() as stack:
-        agents = [
-            stack.enter_context(agent("bench.locks.uncontended", group)) for group in LOCK_GROUPS
-        ]
-        free = measure_agents(title, agents, seconds, failures)
-    yield UncontendedTable(title=title, base=PGLOCK, series=free.series)
-    title = f"contended lock, {distance}"
-    with agent("bench.locks.contended", *LOCK_GROUPS, chunk=Contest) as contenders:
-        contended = measure_agents(title, [contenders], seconds, failures)
-    yield ContendedTable(title=title, base=PGLOCK, series=contended.series)
+class JobComparison:
+    """Runs workloads on one server, and collects their rows in `ratios`."""
+
+    def __init__(self, report: Report, url: str, seconds: float, distance: str) -> None:
+        self._report = report
+        self._url = url
+        self._seconds = seconds
+        self._distance = distance
+        self.ratios = RatioTable(f"PostgreSQL alone, {distance}")
+
+    def run(
+        self, name: str, workload: Callable[[Deployment], Figures], rows: Mapping[str, Pairing]
+    ) -> None:
+        """Let the products that `rows` name take turns, and report their figures."""
+        title = f"{name}, {self._distance}"
+        cycles = take_turns(
+            title,
+            workload,
+            self._url,
+            products=[product for row in rows.values() for product in row.names],
+            seconds=self._seconds,
+            failures=self._report.failures,
+        )
+        self._report.add(median_table(title, cycles))
+        for figure, row in rows.items():
+            durations = {
+                product: [_duration_s(each[figure], is_rate=row.is_rate) for each in results]
+                for product, results in cycles.items()
+            }
+            self.ratios.add(row, durations)
+
+
+def _duration_s(figure: float | None, *, is_rate: bool) -> float:
+    """Convert operations a second, or milliseconds, to seconds."""
+    assert figure is not None
+    return 1 / figure if is_rate else figure / 1000
 
 
 def _round_trip_ms(url: str) -> float:

@@ -4,7 +4,8 @@ import sys
 
 from bench.harness.agents import Agent
 from bench.harness.machine_info import describe_machine
-from bench.harness.measurement import measure_agents
+from bench.harness.measurement import measure_agents, measure_pairings
+from bench.harness.ratio_table import Pairing, RatioTable
 from bench.harness.report import Report
 from bench.queues import case_names
 from bench.queues.producer_consumer import QueueChunk
@@ -35,6 +36,25 @@ BASES = {
     "RabbitMQ": case_names.AIO_PIKA_QUORUM,
     "PostgreSQL": case_names.SKIP_LOCKED,
 }
+RATIO_NOTES = "The cases are those of the part `queues`, at full speed."
+PEERS = {
+    "Redis": {
+        "batches of 64": (case_names.CONCORD, case_names.STREAMS),
+        "`run()`": (case_names.CONCORD_RUN, case_names.STREAMS),
+        "one by one": (case_names.CONCORD_ONE, case_names.STREAMS_ONE),
+    },
+    "PostgreSQL": {
+        "batches of 64": (case_names.CONCORD_POSTGRESQL, case_names.SKIP_LOCKED),
+        "`run()`": (case_names.CONCORD_POSTGRESQL_RUN, case_names.SKIP_LOCKED),
+        "one by one": (case_names.CONCORD_POSTGRESQL_ONE, case_names.SKIP_LOCKED_ONE),
+    },
+    "RabbitMQ": {
+        "batches of 64": (case_names.CONCORD_RABBITMQ, case_names.AIO_PIKA_QUORUM),
+        "`run()`": (case_names.CONCORD_RABBITMQ_RUN, case_names.AIO_PIKA_QUORUM),
+        "one by one": (case_names.CONCORD_RABBITMQ_ONE, case_names.PIKA_QUORUM),
+    },
+}
+"""For each server and way to consume, Concord's case and its peer."""
 
 
 def measure(report: Report, *, seconds: float, broker: str) -> None:
@@ -50,6 +70,21 @@ def measure(report: Report, *, seconds: float, broker: str) -> None:
             report.add(_throughput(server, "both", seconds, report.failures))
         report.add(_throughput("RabbitMQ", "publishing", seconds, report.failures))
         report.add(_latency(seconds, report.failures))
+
+
+def measure_ratios(report: Report, *, seconds: float, broker: str) -> None:
+    """Measure Concord beside only its peers, on each server for a third of `seconds`."""
+    with bench_servers(broker, optional=("rabbitmq",)):
+        report.begin(RATIO_NOTES, describe_machine(PACKAGES))
+        table = RatioTable("queues")
+        for server, ways in PEERS.items():
+            pairings = [
+                Pairing(label=f"{server}, {way}", case=case, peer=peer, is_rate=True)
+                for way, (case, peer) in ways.items()
+            ]
+            with Agent("bench.queues.producer_consumer", server, "both", chunk=QueueChunk) as agent:
+                measure_pairings(table, pairings, [agent], seconds / 3, report.failures, warm_up=1)
+        report.add(table)
 
 
 def _throughput(server: str, mode: str, seconds: float, failures: list[str]) -> Throughput:

@@ -46,21 +46,21 @@ class Deployment:
         with psycopg.connect(self._url, autocommit=True) as database:
             database.execute("CREATE TABLE effects (sent_at float8)")
 
-    def run_empty_jobs(self) -> Figures:
+    def run_empty_jobs(self, backlog: int = BACKLOG) -> Figures:
         """Fill the queue, drain it, and then send single jobs. Raises CaseFailed."""
         self._log.write_bytes(b"")
-        enqueue = self._enqueue(BACKLOG, 0)
+        enqueue = self._enqueue(backlog, 0)
         with psycopg.connect(self._url, autocommit=True) as database:
             database.execute("ANALYZE")
             with self._worker():
-                drain_s = self._await_jobs(database, BACKLOG) - self._read()[1]
+                drain_s = self._await_jobs(database, backlog) - self._read()[1]
                 self._enqueue(SAMPLES, PAUSE_S)
-                self._await_jobs(database, BACKLOG + SAMPLES)
+                self._await_jobs(database, backlog + SAMPLES)
         delays = self._read()[::2]
-        if len(delays) != BACKLOG + SAMPLES:
-            raise CaseFailed(f"{BACKLOG + SAMPLES} jobs started {len(delays)} times")
-        latency_ms = 1000 * statistics.median(delays[BACKLOG:])
-        return {"enqueue": enqueue, "drain": BACKLOG / drain_s, "latency": latency_ms}
+        if len(delays) != backlog + SAMPLES:
+            raise CaseFailed(f"{backlog + SAMPLES} jobs started {len(delays)} times")
+        latency_ms = 1000 * statistics.median(delays[backlog:])
+        return {"enqueue": enqueue, "drain": backlog / drain_s, "latency": latency_ms}
 
     def run_slow_jobs(self, server_pid: int) -> Figures:
         """Fill the queue with jobs that sleep, and drain it. Raises CaseFailed."""

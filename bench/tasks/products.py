@@ -18,6 +18,7 @@ class Product:
 
 CONCORD, ATOMIC, OWN_ATOMIC = "Concord", "consumer, atomic=True", "consumer, own atomic()"
 PROCRASTINATE, PGQUEUER = "Procrastinate", "pgqueuer"
+FLOOR = "hand-written queue"
 _UNACKED = "(SELECT count(*) FROM concord_queue_message)"
 _CONSUME = "django concord consume jobs --handler bench.tasks.project.consumer_job"
 _CONSUMER = Product(
@@ -52,6 +53,12 @@ PRODUCTS = {
         worker="bench.tasks.project.pgqueuer_job",
         finished="SELECT count(*) FROM pgqueuer_log WHERE status = 'successful'",
         install="pgqueuer install",
+    ),
+    FLOOR: Product(
+        job="floor_job",
+        worker="bench.tasks.project.floor_job",
+        finished="SELECT count(finished_at) FROM bench_job",
+        install="bench.floor_tables",
     ),
     ATOMIC: _CONSUMER,
     OWN_ATOMIC: replace(_CONSUMER, worker=f"{_CONSUME}.insert_in_atomic"),

@@ -5,7 +5,7 @@ import secrets
 import statistics
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -42,18 +42,19 @@ def measure(report: Report, *, seconds: float, broker: str) -> None:
     """Measure all products for `seconds`. `broker` is not used."""
     with bench_servers(broker) as servers:
         report.begin(NOTES, describe_machine(PACKAGES))
-        table = compare(
-            "jobs on PostgreSQL",
+        title = "jobs on PostgreSQL"
+        cycles = take_turns(
+            title,
             Deployment.run_empty_jobs,
             servers.environment["DATABASE_URL"],
             products=PRODUCTS,
             seconds=seconds,
             failures=report.failures,
         )
-        report.add(table)
+        report.add(median_table(title, cycles))
 
 
-def compare(
+def take_turns(
     title: str,
     workload: Callable[[Deployment], Figures],
     server_url: str,
@@ -61,8 +62,8 @@ def compare(
     products: Iterable[str],
     seconds: float,
     failures: list[str],
-) -> FigureTable:
-    """Let the products take turns at `workload` for `seconds`, and at least `CYCLES_MIN` times."""
+) -> dict[str, list[Figures]]:
+    """Return each product's figures in the cycles of `seconds`, or in at least `CYCLES_MIN`."""
     sys.stderr.write(f"measuring {title}\n")
     cycles: dict[str, list[Figures]] = {name: [] for name in products}
     deployments: dict[str, Deployment] = {}
@@ -78,6 +79,11 @@ def compare(
                 except CaseFailed as error:
                     failures.append(f"{title}, {name}: {error}")
                     del cycles[name]
+    return cycles
+
+
+def median_table(title: str, cycles: Mapping[str, list[Figures]]) -> FigureTable:
+    """Return the median of each product's figures."""
     cases = {name: _medians(results) | {"cycles": len(results)} for name, results in cycles.items()}
     columns = {key: COLUMNS[key] for figures in cases.values() for key in figures}
     return FigureTable(title=title, columns=columns, cases=cases)

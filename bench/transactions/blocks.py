@@ -10,8 +10,18 @@ from bench.harness.chunks import Case
 from bench.harness.threaded_case import Operation, ThreadedCase
 from bench.orm_rows import update_row
 from bench.rows import row_ids
-from bench.transactions.case_names import BLOCK, BLOCK_CELERY, WITH_SETTING, WITHOUT_SETTING
+from bench.transactions import handwritten_blocks
+from bench.transactions.case_names import (
+    BLOCK,
+    BLOCK_CELERY,
+    PLAIN_TASK,
+    TWO_PHASE,
+    TWO_PHASE_TASK,
+    WITH_SETTING,
+    WITHOUT_SETTING,
+)
 from bench.transactions.completion import prepared, wait_for_none
+from config.celery import app
 from coordination import distributed_atomic
 
 ALIASES = ("default", "bank_a")
@@ -36,6 +46,7 @@ def cases(connection_use: str, *written: str) -> list[Case]:
         operations[BLOCK] = distributed_atomic(*ALIASES, name="bench")(update)
         if written == ALIASES:
             operations[BLOCK_CELERY] = _update_with_worker
+            operations |= _handwritten()
     return [
         _case(name, operation, reconnects=connection_use == "new")
         for name, operation in operations.items()
@@ -46,6 +57,20 @@ def _in_nested_atomic(written: Sequence[str], operation: Operation) -> Operation
     for using in written:
         operation = transaction.atomic(using=using)(operation)
     return operation
+
+
+def _handwritten() -> dict[str, Operation]:
+    def commit(prepare: handwritten_blocks.Prepare, *, records_decision: bool) -> Operation:
+        return lambda: handwritten_blocks.commit(
+            next(_rows), prepare, records_decision=records_decision
+        )
+
+    app.set_current()
+    return {
+        TWO_PHASE: commit(handwritten_blocks.prepare_here, records_decision=True),
+        PLAIN_TASK: commit(handwritten_blocks.prepare_in_plain_task, records_decision=False),
+        TWO_PHASE_TASK: commit(handwritten_blocks.prepare_in_connected_task, records_decision=True),
+    }
 
 
 def _update_with_worker() -> None:

@@ -7,10 +7,21 @@ from contextlib import ExitStack
 from bench.harness.agents import Agent
 from bench.harness.chunks import Case, CaseFailed, interleave
 from bench.harness.machine_info import describe_machine
+from bench.harness.ratio_table import Pairing, RatioTable
 from bench.harness.report import Report, Table
 from bench.harness.server_costs import Cost, cost
 from bench.servers import bench_servers, start_workers
-from bench.transactions.case_names import CHORDS, RAW
+from bench.transactions.case_names import (
+    CELERY_1,
+    CHORDS,
+    DBOS_1,
+    PAXOS,
+    RAW,
+    REGISTER,
+    SAGA,
+    THREE_PHASE,
+    UNAWAITED,
+)
 
 SHORT_CHUNK_S, LONG_CHUNK_S = 0.05, 0.2
 AGENTS = ("through_celery", "naive", "dbos_workflow")
@@ -30,7 +41,15 @@ participants' do. CPU is the calling process's; commits, fsyncs and messages are
 servers' own counts (RabbitMQ's messages are not counted). Callers keep their connections. Workers
 reconnect for each naive task, as Celery does at CONN_MAX_AGE=0, but not for Concord's tasks.
 """
+RATIO_NOTES = "The cases are those of the part `transactions`, with one caller."
 PACKAGES = ("Django", "psycopg", "celery", "dbos")
+PAIRINGS = (
+    Pairing(label="2PC inline", case=REGISTER, peer=RAW),
+    Pairing(label="Paxos commit inline", case=PAXOS, peer=RAW),
+    Pairing(label="3PC inline", case=THREE_PHASE, peer=RAW),
+    Pairing(label="saga inline", case=SAGA, peer=DBOS_1),
+    Pairing(label="2PC through Celery", case=CELERY_1, peer=UNAWAITED),
+)
 
 
 def measure(report: Report, *, seconds: float, broker: str) -> None:
@@ -49,6 +68,19 @@ def measure(report: Report, *, seconds: float, broker: str) -> None:
         known = [case for case in others if case.name in worker_table.series]
         worker_table.costs |= inline_table.costs | _costs(known, broker)
         report.add(worker_table)
+
+
+def measure_ratios(report: Report, *, seconds: float, broker: str) -> None:
+    """Measure each protocol beside only its peer, with one caller, for `seconds`."""
+    with bench_servers(broker) as servers, ExitStack() as stack:
+        report.begin(RATIO_NOTES, describe_machine(PACKAGES))
+        start_workers(servers)
+        names = {name for pairing in PAIRINGS for name in pairing.names}
+        cases = [*_inline(LONG_CHUNK_S), *_others(stack, report.failures)]
+        paired = [case for case in cases if case.name in names]
+        ratios = RatioTable("transactions")
+        ratios.add_series(PAIRINGS, _table(ratios.title, paired, seconds, report.failures).series)
+        report.add(ratios)
 
 
 def _measure_inline(seconds: float, broker: str, failures: list[str]) -> Table:

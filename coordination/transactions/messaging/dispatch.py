@@ -9,9 +9,8 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from celery.exceptions import SoftTimeLimitExceeded
-
 from coordination.celery_support import routing
+from coordination.connections.celery_names import SoftTimeLimitExceeded
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
 from coordination.kernel import typed_values

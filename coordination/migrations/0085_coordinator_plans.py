@@ -5,5 +5,5 @@ from coordination.migrations._online import OnlineMigration
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0083_unique_tasks")]
-    operations = [ReplaceFunctions("0086_coordinator_plans.sql", requires="concord_vote")]
+    dependencies = [("coordination", "0084_small_statements")]
+    operations = [ReplaceFunctions("0085_coordinator_plans.sql", requires="concord_vote")]

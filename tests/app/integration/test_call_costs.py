@@ -34,7 +34,7 @@ pytestmark = [*WITH_LEDGERS, pytest.mark.core]
 BOUNDS = {
     # path                   round trips   rows written
     "request":              (7,            6),
-    "enqueue":              (1,            6),
+    "enqueue":              (1,            5),
     "publish":              (1,            5),
     "drain":                (0.15,         6.5),  # for each task, with room for a split batch
     "task_in_idle_worker":  (5,            14),
@@ -42,7 +42,7 @@ BOUNDS = {
     "free_lock":            (2,            7),
     "one_database":         (3,            1),
     "two_databases":        (10,           4),
-    "celery_participant":   (18,           22),
+    "celery_participant":   (15,           22),
 }
 # fmt: on
 if os.environ.get("CONCORD_SHOW_COSTS"):

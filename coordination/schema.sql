@@ -125,11 +125,8 @@ CREATE INDEX concord_queue_depth_writer ON concord_queue_depth (queue_id, writer
 -- Without a primary key, logical replication would reject every DELETE.
 ALTER TABLE concord_queue_depth REPLICA IDENTITY FULL;
 
--- concord_queue_append writes its own row of counts.
 CREATE TRIGGER concord_queue_depth_insert AFTER INSERT ON concord_queue_message
-    REFERENCING NEW TABLE AS new_rows
-    WHEN (current_setting('concord.is_counted', true) IS DISTINCT FROM 'on')
-    EXECUTE FUNCTION concord_queue_track_depth();
+    REFERENCING NEW TABLE AS new_rows EXECUTE FUNCTION concord_queue_track_depth();
 CREATE TRIGGER concord_queue_depth_update AFTER UPDATE ON concord_queue_message
     REFERENCING OLD TABLE AS old_rows NEW TABLE AS new_rows
     EXECUTE FUNCTION concord_queue_track_depth();

@@ -1,3 +1,45 @@
+CREATE OR REPLACE FUNCTION concord_queue_track_depth() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    v_path text;
+BEGIN
+    -- concord_queue_append writes its own row. A WHEN clause would be faster, but adding one waits
+    -- for every open or prepared transaction that has published.
+    IF current_setting('concord.is_counted', true) = 'on' THEN RETURN NULL; END IF;
+    -- A restore has an empty search path. A SET clause would slow down every other statement.
+    IF NOT pg_table_is_visible(TG_RELID) THEN
+        v_path := current_setting('search_path');
+        PERFORM set_config('search_path', quote_ident(TG_TABLE_SCHEMA), true);
+    END IF;
+    CASE TG_OP
+    WHEN 'INSERT' THEN
+        INSERT INTO concord_queue_depth
+        SELECT queue_id, sum((stage = 0)::int), sum((stage = 1)::int),
+            sum((stage IN (2, 3))::int), sum((stage = 4)::int), false,
+            concord_queue_cover(array_agg(ARRAY[stage, sort, seq, expires_us, length(grp)]))
+        FROM new_rows GROUP BY queue_id;
+    WHEN 'DELETE' THEN
+        INSERT INTO concord_queue_depth
+        SELECT queue_id, -sum((stage = 0)::int), -sum((stage = 1)::int),
+            -sum((stage IN (2, 3))::int), -sum((stage = 4)::int)
+        FROM old_rows GROUP BY queue_id;
+    WHEN 'UPDATE' THEN
+        INSERT INTO concord_queue_depth
+        SELECT queue_id, sum(n * (stage = 0)::int), sum(n * (stage = 1)::int),
+            sum(n * (stage IN (2, 3))::int), sum(n * (stage = 4)::int), false,
+            concord_queue_cover(array_agg(keys) FILTER (WHERE n = 1))
+        FROM (SELECT queue_id, stage, 1 AS n,
+                ARRAY[stage, sort, seq, expires_us, length(grp)] AS keys FROM new_rows
+            UNION ALL SELECT queue_id, stage, -1, NULL FROM old_rows) r
+        GROUP BY queue_id;
+    WHEN 'TRUNCATE' THEN
+        -- The lock waits for a merge, whose new row the DELETE would miss.
+        LOCK TABLE concord_queue_depth IN EXCLUSIVE MODE;
+        DELETE FROM concord_queue_depth;
+    END CASE;
+    IF v_path IS NOT NULL THEN PERFORM set_config('search_path', v_path, true); END IF;
+    RETURN NULL;
+END $$;
+
 CREATE OR REPLACE FUNCTION concord_queue_append(
     p_node text, p_queue text, p_op text, p_kept_ms bigint, p_wakes boolean, p_id text,
     p_headers text, p_body text, p_priority int, p_data jsonb
@@ -74,8 +116,3 @@ BEGIN
     IF p_published = 'ok' THEN PERFORM concord_task_create(p_row); END IF;
     RETURN p_published;
 END $$;
-
-CREATE OR REPLACE TRIGGER concord_queue_depth_insert AFTER INSERT ON concord_queue_message
-    REFERENCING NEW TABLE AS new_rows
-    WHEN (current_setting('concord.is_counted', true) IS DISTINCT FROM 'on')
-    EXECUTE FUNCTION concord_queue_track_depth();

@@ -51,11 +51,14 @@ END $$;
 -- wrote to. It inserts a row instead of updating a shared one, so that transactions neither wait
 -- for nor conflict with each other.
 -- Called by the triggers concord_queue_depth_insert, _update, _delete and _truncate, after each
--- statement on concord_queue_message but that of concord_queue_append.
+-- statement on concord_queue_message.
 CREATE OR REPLACE FUNCTION concord_queue_track_depth() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     v_path text;
 BEGIN
+    -- concord_queue_append writes its own row. A WHEN clause would be faster, but adding one waits
+    -- for every open or prepared transaction that has published.
+    IF current_setting('concord.is_counted', true) = 'on' THEN RETURN NULL; END IF;
     -- A restore has an empty search path. A SET clause would slow down every other statement.
     IF NOT pg_table_is_visible(TG_RELID) THEN
         v_path := current_setting('search_path');

@@ -236,7 +236,7 @@ def test_listed_database_is_probed_and_essential(add_database, configure):
 
 
 def test_atomic_requests_suit_listed_databases(configure, settings, monkeypatch):
-    monkeypatch.setattr(registry, "registered", dict)
+    monkeypatch.setattr(registry, "project_participants", list)
     monkeypatch.setitem(settings.DATABASES["default"], "ATOMIC_REQUESTS", True)
     configure(PARTICIPANTS=[], HTTP_PARTICIPANTS={})
     assert found(checks.check_coordinator) == [("W005", False)]

@@ -81,7 +81,7 @@ def test_an_old_outbox_row_is_a_problem_unless_its_queue_is_paused(using):
 
 def test_the_outbox_of_a_database_that_the_settings_do_not_name(monkeypatch):
     outbox_row("bank_a", 40)
-    monkeypatch.setattr("coordination.health.server_checks.registered", dict)
+    monkeypatch.setattr("coordination.health.server_checks.project_participants", list)
 
     assert set(problems()) == {(Cause.OUTBOX_STALLED, "bank_a")}
 
@@ -131,7 +131,7 @@ def test_a_database_that_becomes_read_only(monkeypatch, using):
 @pytest.mark.core(1)
 @pytest.mark.parametrize("evidence", ["commit", "decorator", "incident", None])
 def test_an_unnamed_database_is_down_only_if_blocks_need_it(monkeypatch, evidence):
-    monkeypatch.setattr(server_checks, "registered", dict)
+    monkeypatch.setattr(server_checks, "project_participants", list)
     monkeypatch.setattr(declarations, "decorated", {})
     key = (Cause.DATABASE_UNREACHABLE, "bank_a")
     block = distributed_atomic("default", "bank_a")
@@ -159,7 +159,7 @@ def test_an_unnamed_database_is_down_only_if_blocks_need_it(monkeypatch, evidenc
 @pytest.mark.parametrize("is_written", [True, False])
 def test_an_incident_remembers_whether_blocks_write_to_the_database(monkeypatch, is_written):
     monkeypatch.setattr("coordination.health.reachability.CONFIRM_S", 0)
-    monkeypatch.setattr(server_checks, "registered", dict)
+    monkeypatch.setattr(server_checks, "project_participants", list)
     monkeypatch.setattr(declarations, "decorated", {})
     params = {
         "error": "the database system is in recovery mode",
@@ -384,7 +384,9 @@ def test_a_store_that_cannot_hold_a_mark_is_not_migrated(settings):
 
 
 def test_inbox_grants_are_checked_where_an_atomic_handler_needs_them(settings, monkeypatch):
-    monkeypatch.setattr(server_checks, "registered", dict)  # no participant uses the database
+    monkeypatch.setattr(
+        server_checks, "project_participants", list
+    )  # no participant uses the database
     grant = "INSERT ON concord_inbox, concord_barrier"
     with changed("bank_a", f"REVOKE {grant} FROM CURRENT_USER", f"GRANT {grant} TO CURRENT_USER"):
         assert problems() == {}

@@ -28,6 +28,7 @@ EVENT_MIGRATIONS = [
     for name in ("0033_event_batches", "0035_event_cap")
 ]
 FUNCTIONS = Path(coordination.__file__).parent / "migrations/sql/0002_transactions.sql"
+LATER_FUNCTIONS = FUNCTIONS.with_name("0085_coordinator_plans.sql")
 RESULTS_MIGRATION = import_module("coordination.migrations.0049_step_results")
 KEYS = {"2026": "s" * 32}
 NO_FUNCTIONS: str = import_module(
@@ -84,9 +85,13 @@ def far_tables(transactional_db: None) -> Iterator[None]:
             for migration in EVENT_MIGRATIONS:
                 migration.create(None, editor)
             RESULTS_MIGRATION.create(None, editor)
+        ledger.execute("bank_b", LATER_FUNCTIONS.read_text())
         try:
             yield
         finally:
+            ledger.execute(
+                "bank_b", "DROP FUNCTION concord_claim_work, concord_await_votes, concord_snapshots"
+            )
             with connections["bank_b"].schema_editor() as editor:
                 RESULTS_MIGRATION.restore(None, editor)
                 for migration in reversed(EVENT_MIGRATIONS):

@@ -25,7 +25,7 @@ TASK_BACKEND = {"BACKEND": "coordination.django_tasks.QueueBackend"}
 
 @pytest.fixture
 def bare(settings, monkeypatch):
-    monkeypatch.setattr("dashboard.overview.unused_pages.registered", dict)
+    monkeypatch.setattr("dashboard.overview.unused_pages.project_participants", list)
     settings.COORDINATION = DATABASE_ONLY
     settings.CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
     return settings

@@ -29,7 +29,8 @@ _START: Final = "SELECT concord_task_start(%s, %s)"
 # A task that was reserved within the last second may still be waiting for a thread.
 _RENEW_HEARTBEATS: Final = """
 UPDATE concord_task SET heard_until = now() + make_interval(secs => %(timeout_s)s),
-    is_prefetched = is_prefetched AND heard_until > now() + make_interval(secs => %(timeout_s)s - 1)
+    is_prefetched = is_prefetched IS TRUE
+        AND heard_until > now() + make_interval(secs => %(timeout_s)s - 1)
 WHERE id = ANY (ARRAY(SELECT value FROM jsonb_each_text(%(receipts)s::jsonb)))
     AND status = 'RUNNING' AND %(receipts)s::jsonb ? receipt"""
 _SAVE_VALUE: Final = """

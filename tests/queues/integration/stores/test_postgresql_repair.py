@@ -1,5 +1,6 @@
 """PostgreSQL queues recover from writes without triggers, and from very large publishes."""
 
+import secrets
 from contextlib import contextmanager
 
 import pytest
@@ -44,6 +45,11 @@ def without_triggers():
         execute("default", SKIP_SEQS)
 
 
+def publish_uncounted(q, body, **options):
+    """Publish with the general function, which leaves the counting to the trigger."""
+    q.publish(body, op_id=secrets.token_hex(8), **options)
+
+
 @pytest.mark.parametrize("others", [0, 1])
 @pytest.mark.parametrize("options", [{}, {"delay": 0.001}, {"group": "g"}], ids=str)
 def test_message_outside_the_spans_is_found_and_delivered(options, others):
@@ -51,7 +57,7 @@ def test_message_outside_the_spans_is_found_and_delivered(options, others):
     q.publish_many([Message("later", delay=3600)] * others)
     q.reserve()
     with without_triggers():
-        q.publish("stranded", **options)
+        publish_uncounted(q, "stranded", **options)
     assert not q.reserve()
     counter = SqlMessageCounter(q.store)
 
@@ -81,14 +87,14 @@ def test_inspection_goes_through_all_queues_in_turn(monkeypatch):
     for _ in range(2):
         with without_triggers():
             for q in queues:
-                q.publish(1)
+                publish_uncounted(q, 1)
         assert [counter.repair(), counter.repair()] == [["a", "b"], ["c"]]
 
 
 def test_repair_neither_waits_for_nor_loses_open_and_prepared_publishers(connect):
     q = warm("a")
     with without_triggers():
-        q.publish(1)
+        publish_uncounted(q, 1)
     session = connect()
     publish(session, "a", [2])
     session.execute("PREPARE TRANSACTION 'publisher'")
@@ -111,7 +117,7 @@ def test_concurrent_repairs_correct_the_counts_once():
 
     q = warm("a")
     with without_triggers():
-        q.publish(1)
+        publish_uncounted(q, 1)
     with open_transactions(2) as (first, second):
         first.run(recount)
         waiting = second.start_blocked(recount)

@@ -13,7 +13,6 @@ from coordination.checks.libraries import (
     check_sentinel_results,
 )
 from coordination.connections import celery_compat
-from coordination.doctor import broker
 from coordination.workers.beat import SharedScheduler
 from tests.support.connections.own_redis import own_redis
 from tests.support.dashboard.workers import known
@@ -37,7 +36,7 @@ WORKER = (
 def app(monkeypatch):
     with Celery("shop", broker="memory://", set_as_current=False, fixups=[]) as app:
         monkeypatch.setattr(routing, "current_app", app)
-        monkeypatch.setattr(broker, "current_app", app)
+        monkeypatch.setattr("celery.current_app", app)
         yield app
 
 

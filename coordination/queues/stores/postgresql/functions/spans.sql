@@ -10,8 +10,9 @@
 --   15       grouped    in a group and in any stage, by seq
 -- A position is a lane and a value in one number, and a span is a range of positions in one lane.
 --
--- In any snapshot, the spans of a queue's rows of counts cover all its messages: the trigger adds a
--- message's spans in the statement that writes it, and a merge trims only what it sees to be empty.
+-- In any snapshot, the spans of a queue's rows of counts cover all its messages: the statement that
+-- writes a message adds its spans, through the trigger or in concord_queue_append, and a merge
+-- trims only what it sees to be empty.
 -- Scans stay inside the spans, so they skip the messages that left before the last merge.
 
 

@@ -83,6 +83,8 @@ NEW_WORKER_FINISHES = """
 finish_and_record(branches("open"), Outcome.COMMITTED)
 assert seen() == (2, 2)
 call_command("migrate", "coordination", "0048", verbosity=0)
+"""
+AFTER_GOING_BACK = """
 sold.add(-1)
 queue("other", max_length=1).publish(0)
 """
@@ -98,6 +100,7 @@ def test_old_processes_respect_holds_and_never_apply_them(plain_server, tmp_path
         (ROOT, NEW_WORKER_PREPARES),
         (old, OLD_WORKER_FINISHES),
         (ROOT, NEW_WORKER_FINISHES),
+        (old, AFTER_GOING_BACK),
     ]
     with scratch_database(plain_server.url, "upgraded") as database:
         for tree, step in steps:

@@ -1,12 +1,13 @@
 """The functions that report Concord's health: its overall status and any current problems."""
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from coordination import conf, runtime
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.health import queries
+from coordination.health.core.blockers import SessionBlocker
 from coordination.health.monitor import HealthMonitor
 from coordination.health.probes.background_probe import HUNG_S
 from coordination.health.server_checks import DEADLINE_MS
@@ -63,6 +64,11 @@ def read_health(*, fresh: bool = False) -> Health:
 def unfinished_commits() -> Sequence[LiveCommit]:
     """Return the commits of blocks that `read_health` last found prepared. Does no I/O."""
     return _shared.get().unfinished_commits()
+
+
+def blocking_sessions() -> Mapping[str, Sequence[SessionBlocker]]:
+    """Return the sessions that `read_health` last found blocking, by database. Does no I/O."""
+    return _shared.get().blocking_sessions()
 
 
 def reset_health() -> None:

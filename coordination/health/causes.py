@@ -46,6 +46,8 @@ class Cause(StrEnum):
     """A database in ATOMIC_DATABASES cannot share a commit. The subject is its alias."""
     SESSIONS_BLOCKED = "sessions_blocked"
     """The problem's subject is the database's alias in `DATABASES`."""
+    DATABASE_SLOW = "database_slow"
+    """The problem's subject is the database's alias in `DATABASES`."""
     KEY_MISSING = "key_missing"
     """The problem's subject is `encryption` or `signing`, and the key's id if that is known."""
     ALL_PROCESSES_MISSING = "all_processes_missing"
@@ -151,6 +153,7 @@ UNFINISHED_CAUSES: Final = frozenset({Cause.IN_DOUBT, Cause.STUCK})
 TRANSACTION_CAUSES: Final = UNFINISHED_CAUSES | ABORT_CAUSES
 DELAY_CAUSES: Final = TRANSACTION_CAUSES | {
     Cause.SESSIONS_BLOCKED,
+    Cause.DATABASE_SLOW,
     Cause.OBSERVER_LAGGING,
     Cause.VERDICT_OVERDUE,
     Cause.OUTBOX_STALLED,
@@ -172,3 +175,5 @@ CELERY_WORKER_CAUSES: Final = frozenset(
 )
 KEY_CHECK_ID, GRANT_CHECK_ID = "concord.W181", "concord.W182"
 """Silencing one of these checks removes its cause, for a process that is meant to have less."""
+SLOW_CHECK_ID: Final = "concord.W184"
+"""Silencing this check removes its cause, for a database that is far away on purpose."""

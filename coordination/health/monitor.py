@@ -8,6 +8,7 @@ from coordination import conf, runtime
 from coordination.connections import visits
 from coordination.health import assessment
 from coordination.health.causes import KEY_CHECK_ID, Cause
+from coordination.health.core.blockers import SessionBlocker
 from coordination.health.facts import (
     HealthFacts,
     ProjectNeeds,
@@ -81,6 +82,14 @@ class HealthMonitor:
         return next(
             (each.commits for each in inspections if isinstance(each, CommitInspection)), ()
         )
+
+    def blocking_sessions(self) -> Mapping[str, Sequence[SessionBlocker]]:
+        """Return the sessions that kept others waiting at each database's latest inspection."""
+        return {
+            probe.inspection.alias: probe.inspection.current_blockers
+            for probe in self._probes
+            if isinstance(probe.inspection, PostgreSQLInspection)
+        }
 
     def close(self) -> list[threading.Thread]:
         """Tell the threads that check servers to exit, and return those that are still running."""

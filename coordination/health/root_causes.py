@@ -27,7 +27,7 @@ def explains(root: Problem, symptom: Problem) -> bool:
         return root.cause is Cause.SWEEPER_MISSING and not symptom.params["error"]
     if symptom.cause is Cause.SCHEDULE_OVERDUE:
         return root.cause is Cause.SWEEPER_MISSING or bool(root.params.get("is_coordinator"))
-    if _is_same_work(root, symptom):
+    if _is_same_work(root, symptom) or _is_same_slow_server(root, symptom):
         return True
     if root.cause is Cause.TASK_WORKER_MISSING:
         waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
@@ -57,6 +57,11 @@ def _is_same_work(root: Problem, symptom: Problem) -> bool:
         fails = symptom.cause in (Cause.SCHEDULE_FAILED, Cause.QUEUE_FAILING, Cause.DEAD_LETTERS)
         return fails and bool(_task_of(root)) and _task_of(root) == _task_of(symptom)
     return False
+
+
+def _is_same_slow_server(root: Problem, symptom: Problem) -> bool:
+    are_slow = root.cause is symptom.cause is Cause.DATABASE_SLOW
+    return are_slow and root.params["address"] == symptom.params["address"]
 
 
 def _task_of(problem: Problem) -> str:

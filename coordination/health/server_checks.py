@@ -159,15 +159,18 @@ def _unnamed_database_check(alias: str, blocks: BlockDatabases) -> ServerCheck:
     if connections[alias].vendor == "postgresql":
         run = partial(blocks.ping, _probe_pool(alias))
     current_use = partial(blocks.current_use, server)
-    return replace(_outbox_check(alias), server=server, run=run, current_use=current_use)
+    check = _outbox_check(alias, is_needed=current_use)
+    return replace(check, server=server, run=run, current_use=current_use)
 
 
-def _outbox_check(alias: str) -> ServerCheck:
+def _outbox_check(alias: str, *, is_needed: Callable[[], object] = lambda: False) -> ServerCheck:
     if connections[alias].vendor != "postgresql":
         return ServerCheck(None, close=connections.close_all, inspection=OutboxInspection(alias))
     pool = _probe_pool(alias)
     has_inbox = alias in project.atomic_databases()
-    inspection = PostgreSQLInspection(alias, pool, is_used=False, has_inbox=has_inbox)
+    inspection = PostgreSQLInspection(
+        alias, pool, is_used=False, has_inbox=has_inbox, is_needed=is_needed
+    )
     return ServerCheck(None, close=pool.drop, inspection=inspection)
 
 

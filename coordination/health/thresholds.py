@@ -44,9 +44,15 @@ VERDICT_MS: Final = 45_000
 OBSERVER_START_MS: Final = 30_000
 """How long an observer that has just started has to bring the verdicts up to date."""
 BLOCKED_MS: Final = 10_000
-"""How long one database transaction may keep Concord's sessions waiting."""
+"""How long one database transaction may keep the project's sessions waiting."""
 PILED_SESSIONS, PILED_WAIT_MS = 3, 1_000
 """Once this many sessions have waited this long, `BLOCKED_MS` counts from the blocker's start."""
+FORGOTTEN_MS: Final = 300_000
+"""How long a transaction that is not seen working may keep fewer sessions waiting."""
+ROUND_TRIP_MS: Final = 150
+ROUND_TRIP_TO_CLEAR_MS: Final = 100
+SLOW_DATABASE_MS: Final = 15_000
+"""How long slow round trips are only a notice."""
 DEAD_ROWS: Final = 50_000
 """An old snapshot does harm once the tables that calls change have this many excess dead rows."""
 SNAPSHOT_MS: Final = 60_000

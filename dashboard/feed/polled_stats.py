@@ -29,7 +29,7 @@ COUNT_QUERIES: Final[dict[str, Callable[[int], dict[str, int]]]] = {
     "task-results": live_tasks.count_by_state,
 }
 DOCUMENT_QUERIES: Final[dict[str, Callable[[int], dict[str, Any]]]] = {
-    "waits": lambda _now_ms: wait_graph_queries.read_wait_graph().to_json(),
+    "waits": lambda _now_ms: wait_graph_queries.waits_json(wait_graph_queries.read_wait_graph()),
     "schedule": lambda _now_ms: read_schedules(),
     "work": read_work,
     "caches": cache_queries.list_json,

@@ -23,7 +23,7 @@ _COUNTS: Final = {
     "transactions": ("commits",),
     "commit-summary": ("commits",),
     "locks": ("total_locks", "disputed"),
-    "waits": ("total_locks",),
+    "waits": ("total_locks", "commits"),
     "counters": ("total_counters", "miscounted"),
     "queues": ("total_queues",),
     "caches": ("total_caches",),

@@ -1,4 +1,4 @@
-"""Queries for the current wait-for graph, built from locks with waiters, and for past deadlocks."""
+"""Queries for the wait-for graph of locks, for past deadlocks and for blocked database sessions."""
 
 from __future__ import annotations
 
@@ -6,6 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from coordination.health.api import blocking_sessions, read_health
+from coordination.health.core.blockers import BlockerHarm, SessionBlocker
+from coordination.health.rules.hanging_problems import (
+    blocker_params,
+    describe_blocker,
+    ending_command,
+)
 from coordination.locks.core import wait_graph
 from coordination.locks.core.types import LockMode
 from coordination.locks.core.wait_graph import ContendedResource, Contender, WaitCycle, WaitEdge
@@ -123,6 +130,28 @@ def current_deadlocks() -> tuple[WaitCycle, ...]:
         records = LockRecord.objects.using(using).filter(waiting__gt=0, holding__gt=0)
         contended = list(records.order_by("-waiting", "key")[:CONTENDED_ROWS])
     return wait_graph.cycles(wait_graph.edges(map(_contended, contended)))
+
+
+def waits_json(graph: WaitGraphData) -> dict[str, Any]:
+    """Return the graph, and the database sessions that keep the project's statements waiting."""
+    read_health()  # which inspects the databases
+    found = blocking_sessions().items()
+    sessions = [_session(alias, blocker) for alias, blockers in found for blocker in blockers]
+    sessions.sort(key=lambda session: session["since"])
+    return graph.to_json() | {"sessions": sessions}
+
+
+def _session(alias: str, blocker: SessionBlocker) -> dict[str, Any]:
+    params = blocker_params(blocker)
+    return {
+        "database": alias,
+        "name": blocker.holder.name,
+        "tables": params["tables"],
+        "since": blocker.since_ms,
+        "is_problem": blocker.harm is BlockerHarm.CERTAIN,
+        "description": describe_blocker(params),
+        "command": ending_command(params),
+    }
 
 
 def _contended(record: LockRecord) -> ContendedResource:

@@ -17,7 +17,7 @@ from ..format.humanize import number
 from ..format.timestamps import epoch_ms
 from ..web.page import render_page
 from ..web.permissions import viewer_required
-from .queries import WaitGraphData, read_wait_graph
+from .queries import WaitGraphData, read_wait_graph, waits_json
 
 _EMPTY_GRAPH = WaitGraphData(
     edges=(), cycles=(), behind=frozenset(), total=0, locks=0, deadlocks=()
@@ -36,24 +36,30 @@ def wait_graph(request: HttpRequest) -> HttpResponse:
     except QueryTimeoutError as timeout:
         graph, error = _EMPTY_GRAPH, str(timeout)
     freshness = read_freshness()
+    waits = waits_json(graph)
+    has_sessions = bool(waits["sessions"])
+    sentence = summarize(graph, has_sessions=has_sessions)
     now = freshness.as_of_ms
     return render_page(
         request,
         "waits.html",
         title=_("Wait-for"),
         current="waits",
-        data={"waits": graph.to_json(), "failed": bool(error)},
+        data={"waits": waits, "failed": bool(error)},
         freshness=freshness,
         graph=graph,
         edges=[(edge, now - (epoch_ms(edge.since) or now)) for edge in graph.edges],
         deadlocked_blocks=blocks,
         error=error,
-        sentence=_("The current state is unknown.") if error else summarize(graph),
+        sentence=_("The current state is unknown.") if error else sentence,
+        has_waits=has_sessions or graph.total > 0,
     )
 
 
-def summarize(graph: WaitGraphData) -> str:
+def summarize(graph: WaitGraphData, *, has_sessions: bool = False) -> str:
     """Summarize the wait-for graph. Mirrored in `pages/waits.js`."""
+    if has_sessions and not graph.cycles:
+        return _("Statements are waiting for a lock in a database.")
     if not graph.total:
         return _("No owner is waiting for a lock.")
     if not graph.cycles:

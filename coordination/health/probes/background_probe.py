@@ -103,6 +103,7 @@ class BackgroundProbe:
         try:
             if self.inspection is not None:
                 self.inspection.run_if_due()
+                self._attempt_at = clock.monotonic()  # A slow server that answers does not hang.
             if self.server is not None:
                 result = self._check.run()
         except Exception as failure:  # each server's client has its own errors

@@ -1,8 +1,8 @@
-"""Inspects one database for old outbox rows, missing grants, blocked sessions and old snapshots."""
+"""Inspects one database for old outbox rows, missing grants, hanging work and old snapshots."""
 
 # ruff: noqa: S608 - only constants are interpolated
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Final
@@ -13,16 +13,20 @@ from django.db.models import Count, Max, Min
 from django.db.models.functions import Now
 
 from coordination import conf
+from coordination.connections import visits
 from coordination.connections.django_db.introspection import has_table
-from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
-from coordination.health.causes import GRANT_CHECK_ID, Cause
+from coordination.health.causes import GRANT_CHECK_ID, SLOW_CHECK_ID, Cause
+from coordination.health.core.blockers import SessionBlocker, follow_blockers
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
+from coordination.health.probes.lock_waits import IS_WAITING, read_lock_waits
+from coordination.health.probes.round_trips import confirm_round_trip_ms
 from coordination.health.rules import database_problems, server_problems
-from coordination.health.rules.database_problems import BlockerWatch, OutboxRows
+from coordination.health.rules.database_problems import OutboxRows
+from coordination.health.rules.hanging_problems import RoundTripWatch, blocked_sessions
 from coordination.health.rules.vacuum_problems import DeadRows, VacuumWatch
 from coordination.health.sql import sql_ago, sql_ms
 from coordination.queues.outbox.tables import OutboxMessage
@@ -91,32 +95,16 @@ SELECT to_json(oldest) FROM (
     SELECT *, age(xid) AS transactions FROM holders WHERE xid IS NOT NULL
     ORDER BY transactions DESC, rank, age_ms DESC NULLS LAST, name LIMIT 1) AS oldest"""
 
-# Reads only catalogs, so no locked table blocks it. An ordinary role sees the locks of other roles'
-# sessions, but not their queries or times. A concurrent index build waits for `virtualxid` locks.
+# Reads only catalogs, so no locked table blocks it.
 _CATALOGS: Final = f"""
 WITH this AS (SELECT oid FROM pg_database WHERE datname = current_database()),
-locks AS MATERIALIZED (SELECT * FROM pg_locks),
-sessions AS MATERIALIZED (SELECT * FROM pg_stat_activity WHERE datid = (TABLE this)),
-waiters AS (
-    SELECT pid, pg_blocking_pids(pid) AS blockers,
-        {sql_ms("clock_timestamp() - waitstart")} AS waited_ms,
-        starts_with(query, '{STATEMENT_MARK}') OR application_name LIKE '%%[concord %%'
-            OR EXISTS (SELECT FROM locks l WHERE l.pid = w.pid
-                AND starts_with(l.relation::regclass::text, 'concord_')) AS is_concords
-    FROM locks w JOIN sessions USING (pid)
-    WHERE NOT granted AND locktype <> 'virtualxid' AND waitstart IS NOT NULL
-    ORDER BY waitstart LIMIT 100
-)
+locks AS MATERIALIZED (SELECT * FROM pg_locks)
 SELECT json_build_object(
     'role', current_user,
     'grants', (SELECT json_agg(json_build_array(p, kind, name) ORDER BY name)
         FROM ({_MISSING_GRANTS}) AS x(p, kind, name)),
-    'waiters', (SELECT json_agg(waiters) FROM waiters),
-    'transactions', (SELECT json_agg(x) FROM (
-        SELECT pid, virtualxid AS id, usename AS "user", application_name AS application,
-            {sql_ms("clock_timestamp() - xact_start")} AS age_ms
-        FROM locks JOIN sessions USING (pid)
-        WHERE virtualxid = virtualtransaction AND (%s::int > 0 OR EXISTS (TABLE waiters))) AS x),
+    'has_waiters', EXISTS (SELECT FROM locks, pg_stat_get_activity(pid) AS session
+        WHERE {IS_WAITING} AND session.datid = (TABLE this)),
     'dead_rows', ({_DEAD_ROWS}),
     'has_old_branches', EXISTS (SELECT FROM pg_prepared_xacts
         WHERE database = current_database() AND starts_with(gid, '{branch_names.PREFIX}')
@@ -141,27 +129,46 @@ WHERE created_at < {sql_ago(thresholds.OUTBOX_MS)} GROUP BY store, queue"""
 
 
 class PostgreSQLInspection(Inspection):
-    """Inspects a PostgreSQL database with two statements, or three if it has many dead rows.
+    """Inspects a PostgreSQL database with two statements, and more if they show a problem.
 
     Unless the settings name the database (`is_used`), only its outbox is inspected, and the grants
-    on its inbox if an atomic handler uses that (`has_inbox`).
+    on its inbox if an atomic handler uses that (`has_inbox`). Blocked sessions and slow round trips
+    also count with such an inbox, or once blocks need the database (`is_needed`).
     """
 
     causes = frozenset(
-        {Cause.OUTBOX_STALLED, Cause.GRANT_MISSING, Cause.SESSIONS_BLOCKED, Cause.VACUUM_BLOCKED}
+        {
+            Cause.OUTBOX_STALLED,
+            Cause.GRANT_MISSING,
+            Cause.SESSIONS_BLOCKED,
+            Cause.DATABASE_SLOW,
+            Cause.VACUUM_BLOCKED,
+        }
     )
 
     def __init__(
-        self, alias: str, pool: PostgreSQLPool, *, is_used: bool, has_inbox: bool = False
+        self,
+        alias: str,
+        pool: PostgreSQLPool,
+        *,
+        is_used: bool,
+        has_inbox: bool = False,
+        is_needed: Callable[[], object] = lambda: False,
     ) -> None:
         super().__init__()
-        self._alias, self._pool, self._is_used = alias, pool, is_used
+        self._alias = alias
+        self._pool = pool
+        self._is_used = is_used
+        self._is_needed = is_needed
         self.has_old_branches = False
         """Whether a branch of a block's commit has been prepared for `OLD_BRANCH_MS`."""
         self.prepared_max: int | None = None
         self.missing_block_tables: tuple[str, ...] = ()
         self._has_inbox = has_inbox
-        self._blockers = BlockerWatch()
+        self._blockers: Sequence[SessionBlocker] = ()
+        self.current_blockers: Sequence[SessionBlocker] = ()
+        """The sessions that have kept others waiting for more than a moment."""
+        self._round_trips = RoundTripWatch(alias, visits.address_of(connections.settings[alias]))
         self._vacuum = VacuumWatch(alias)
         self._defaults: list[str] = []
         self._outbox: list[OutboxRows] = []
@@ -176,9 +183,16 @@ class PostgreSQLInspection(Inspection):
         return self._alias
 
     def _find(self) -> Iterator[RawProblem]:
-        watched = (len(self._blockers),)
-        row = self._pool.value(_CATALOGS, watched, deadline_ms=DEADLINE_MS)
+        started_at = clock.monotonic()
+        row = self._pool.value(_CATALOGS, deadline_ms=DEADLINE_MS)
+        statement_ms = round((clock.monotonic() - started_at) * 1000)
         now_ms = clock.time_ms()
+        if self._is_used or self._has_inbox or self._is_needed():
+            if row["has_waiters"] or self._blockers:
+                yield from self._find_blocked_sessions(now_ms)
+            if not conf.is_silenced(SLOW_CHECK_ID):
+                round_trip_ms = confirm_round_trip_ms(self._pool, statement_ms)
+                yield from self._round_trips.update(round_trip_ms, now_ms)
         self.has_old_branches = row["has_old_branches"]
         self.prepared_max = row["prepared_max"]
         self.missing_block_tables = tuple(row["missing_block_tables"])
@@ -200,11 +214,17 @@ class PostgreSQLInspection(Inspection):
         if self._is_used:
             if not (row["has_marks"] or grants) and _is_separate_store(self._alias):
                 yield server_problems.unmigrated_store(self._alias)
-            self._blockers.update(row["waiters"] or (), row["transactions"] or (), now_ms)
-            yield from self._blockers.problems(self._alias)
             dead = DeadRows(**row["dead_rows"])
             holder = self._read_oldest_holder() if dead.total >= thresholds.DEAD_ROWS else None
             yield from self._vacuum.update(holder, dead, now_ms)
+
+    def _find_blocked_sessions(self, now_ms: int) -> Iterator[RawProblem]:
+        waiters, holders = read_lock_waits(self._pool)
+        self._blockers = follow_blockers(self._blockers, waiters, holders, now_ms)
+        self.current_blockers = [
+            blocker for blocker in self._blockers if blocker.blocked_ms >= thresholds.PILED_WAIT_MS
+        ]
+        return blocked_sessions(self._alias, self._blockers)
 
     def _needed(self, grants: Sequence[Sequence[str]]) -> list[Sequence[str]]:
         """Return those of the missing grants that Concord needs in this database."""
@@ -224,7 +244,8 @@ class PostgreSQLInspection(Inspection):
         return holder
 
     def _pause_s(self) -> float:
-        return 0.0 if self._blockers else super()._pause_s()
+        is_work_waiting = any(blocker.delayed for blocker in self._blockers)
+        return 0.0 if is_work_waiting else super()._pause_s()
 
 
 def _is_separate_store(alias: str) -> bool:

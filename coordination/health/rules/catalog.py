@@ -12,6 +12,7 @@ from coordination.health.rules import (
     cache_problems,
     database_problems,
     format_problems,
+    hanging_problems,
     key_problems,
     lock_problems,
     loss_problems,
@@ -32,6 +33,7 @@ from coordination.health.rules.definitions import Ongoing
 RULE_SETS: Final = (
     server_problems.RULES,
     database_problems.RULES,
+    hanging_problems.RULES,
     shared_commit_problems.RULES,
     key_problems.RULES,
     process_problems.RULES,

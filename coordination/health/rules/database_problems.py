@@ -1,7 +1,7 @@
-"""Finds and describes stalled outboxes, missing grants and blocked sessions."""
+"""Finds and describes stalled outboxes and missing grants."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
@@ -13,8 +13,6 @@ from coordination.health.causes import ABORT_CAUSES, GRANT_CHECK_ID, Cause, Heal
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command, with_error
-
-Row = Mapping[str, Any]
 
 
 class OutboxRows(NamedTuple):
@@ -95,90 +93,6 @@ def _describe_grant(alias: str, params: Params) -> ProblemDescription:
     )
 
 
-class _Blocker(NamedTuple):
-    transaction: Row
-    waiters: int
-    since_ms: int
-    last_ms: int
-
-
-class BlockerWatch:
-    """Follows the transactions that block Concord's sessions, from one sample to the next.
-
-    Concord's sessions give up after some seconds and try again, so a single wait is never long.
-    Prepared transactions have no session, and are left to the rules for transactions.
-    """
-
-    def __init__(self) -> None:
-        self._blockers: dict[str, _Blocker] = {}
-
-    def __len__(self) -> int:
-        return len(self._blockers)
-
-    def update(self, waiters: Sequence[Row], transactions: Sequence[Row], now_ms: int) -> None:
-        """Add a sample of the sessions that wait for a lock, and of the open transactions."""
-        waits_for = {each["pid"]: each["blockers"] for each in waiters}
-        waits_ms: dict[int, list[int]] = {}
-        for waiter in waiters:
-            if waiter["is_concords"]:
-                for pid in _root_blockers(waiter["pid"], waits_for):
-                    waits_ms.setdefault(pid, []).append(waiter["waited_ms"])
-        before = self._blockers
-        self._blockers = {}
-        for each in transactions:
-            known = before.get(each["id"])
-            if waits := waits_ms.get(each["pid"]):
-                blocked_ms = max(waits)
-                age_ms = each["age_ms"] or 0
-                # This lets `doctor` see a pile-up in its only sample.
-                if sum(ms > thresholds.PILED_WAIT_MS for ms in waits) >= thresholds.PILED_SESSIONS:
-                    blocked_ms = max(blocked_ms, age_ms)
-                since_ms = known.since_ms if known else now_ms - blocked_ms
-                self._blockers[each["id"]] = _Blocker(each, len(waits), since_ms, now_ms)
-            elif known and now_ms - known.last_ms < thresholds.BLOCKED_MS:
-                self._blockers[each["id"]] = known
-
-    def problems(self, alias: str) -> Iterator[RawProblem]:
-        """Yield a problem for the transaction that has blocked sessions the longest, if long."""
-        worst = min(self._blockers.values(), key=lambda b: b.since_ms - b.last_ms, default=None)
-        if worst and worst.last_ms - worst.since_ms >= thresholds.BLOCKED_MS:
-            session = {key: worst.transaction[key] for key in ("pid", "user", "application")}
-            yield RawProblem(
-                cause=Cause.SESSIONS_BLOCKED,
-                subject=alias,
-                status=HealthStatus.DEGRADED,
-                params=session | {"count": worst.waiters},
-                since_ms=worst.since_ms,
-            )
-
-
-def _root_blockers(pid: int, waits_for: Mapping[int, Sequence[int]]) -> set[int]:
-    reached = {pid}
-    pending = [pid]
-    while pending:
-        new = set(waits_for.get(pending.pop(), ())) - reached
-        reached |= new
-        pending += new
-    return reached - waits_for.keys()
-
-
-def _describe_blocked(alias: str, params: Params) -> ProblemDescription:
-    count = params.get("count", 1)
-    pid = params.get("pid", "PID")
-    effect = ngettext_lazy(
-        "{count:,} session of Concord waits for a lock that session {pid} ({owner}) holds.",
-        "{count:,} sessions of Concord wait for a lock that session {pid} ({owner}) holds.",
-        count,
-    )
-    owner = ", ".join(filter(None, (params.get("user"), params.get("application"))))
-    fix = _("Finish that session's transaction, or roll it back with: {sql}")
-    return ProblemDescription(
-        format_lazy(_("Sessions are blocked in the database {name}"), name=alias),
-        format_lazy(effect, count=count, pid=pid, owner=owner),
-        format_lazy(fix, sql=f"SELECT pg_terminate_backend({pid});"),
-    )
-
-
 RULES: Final = RuleSet(
     causes={
         Cause.OUTBOX_STALLED: CauseDefinition(
@@ -190,10 +104,6 @@ RULES: Final = RuleSet(
             _describe_grant,
             explains=ABORT_CAUSES | {Cause.VERDICT_OVERDUE},
             check_id=GRANT_CHECK_ID,
-        ),
-        Cause.SESSIONS_BLOCKED: CauseDefinition(
-            _describe_blocked,
-            explains=ABORT_CAUSES | {Cause.VERDICT_OVERDUE, Cause.OBSERVER_LAGGING},
         ),
     }
 )

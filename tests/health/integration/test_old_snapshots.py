@@ -1,4 +1,4 @@
-"""Health names what holds back vacuum. The server is private, because any session on it counts."""
+"""Health names the holder of an old transaction. The server is private: any session counts."""
 
 from contextlib import closing
 from urllib.parse import urlsplit
@@ -13,6 +13,7 @@ from coordination.health.server_checks import database_pool
 from coordination.health.types import Problem
 from tests.support.connections.postgresql_pair import pair
 from tests.support.databases import switch_database
+from tests.support.hanging import hanging
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -135,3 +136,15 @@ def test_a_standby_and_its_slot_are_named(servers):
         servers.standby.stop()
         drop = "SELECT pg_drop_replication_slot('reports')"
         until(lambda: primary.ask(drop), retry_on=psycopg.errors.ObjectInUse)
+
+
+def test_a_blocker_of_another_role_is_named_with_its_least_age(servers, monkeypatch):
+    monkeypatch.setattr(thresholds, "BLOCKED_MS", 0)
+    with connect(servers) as owner, connect(servers, user="backup", password="backup") as backup:
+        owner.execute("GRANT SELECT ON concord_cursor TO backup")
+        backup.execute("BEGIN; TABLE concord_cursor")
+        with hanging("default", "TRUNCATE concord_cursor"):
+            (problem,) = until(problems)
+
+        assert f"session {backup.info.backend_pid} (backup)" in str(problem.effect)
+        assert "at least" in str(problem.effect)

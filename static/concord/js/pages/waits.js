@@ -5,10 +5,12 @@ import "../shell.js";
 import { data } from "../boot.js";
 import { duration, number, span } from "../format.js";
 import { t, tn } from "../i18n.js";
+import { now } from "../live/clock.js";
 import { dataNow } from "../live/freshness.js";
 import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
 import { onResize } from "../parts/chart.js";
+import { Command } from "../parts/copy.js";
 import { StatusNote } from "../parts/status_note.js";
 import { BOX, contextName, layout, shorten, stuckOnly } from "../waits/layout.js";
 import { html, Icon, keyName, lockUrl, mount, Time } from "../ui.js";
@@ -28,7 +30,8 @@ const waited = (since) => (since === null ? "" : duration(dataNow() - since));
 const cycleEdges = (cycle) => cycle.map((i) => graph.value.edges[i]);
 
 // Return [icon, hue, headline, explanation]. Mirrors `dashboard/wait_graph/views.py`.
-function summarize({ cycles, total, locks, behind }) {
+function summarize({ cycles, total, locks, behind, sessions = [] }) {
+  if (sessions.length > 0 && cycles.length === 0) return ["glass", "busy", t("Statements are waiting for a lock in a database."), ""];
   if (total === 0) return ["ok", "ok", t("No owner is waiting for a lock."), ""];
   if (cycles.length === 0) {
     const values = { locks: tn("{count} lock", "{count} locks", locks) };
@@ -47,6 +50,29 @@ function summarize({ cycles, total, locks, behind }) {
 
 const UNREAD = ["unknown", "unknown", t("The current state is unknown."), ""];
 const Summary = () => html`<${StatusNote} summary=${data.failed && graph.value === data.waits ? UNREAD : summarize(graph.value)} />`;
+
+function BlockingSession({ session }) {
+  const title = t("Database {name}", { name: session.database });
+  return html`<li class="problem" data-s=${session.is_problem ? "wait" : "idle"}>
+    <${Icon} name="glass" />
+    <div class="what">
+      <header>
+        <h2>${title}</h2>
+        <span class="mono">${session.tables.join(", ")}</span>
+        <time datetime=${new Date(session.since).toISOString()}>${t("for {duration}", { duration: duration(now.value - session.since) })}</time>
+      </header>
+      <p>${session.description}</p>
+    </div>
+    <div class="fix">
+      <p>${t("If that transaction is abandoned, run:")}</p>
+      <${Command} text=${session.command} />
+    </div>
+  </li>`;
+}
+
+// A server of an earlier release sends no sessions.
+const BlockingSessions = () => (graph.value.sessions ?? [])
+  .map((session) => html`<${BlockingSession} key=${`${session.database} ${session.name}`} session=${session} />`);
 
 const Button = ({ name, children }) => html`<button type="button" aria-pressed=${String(shown.value === name)} onClick=${() => { scope.value = name; }}>${children}</button>`;
 
@@ -85,7 +111,7 @@ function Label({ edge }) {
 
 function Graph() {
   const picture = drawn.value;
-  if (picture.boxes.length === 0) return html`<div class="empty"><h3>${t("No waits")}</h3><p>${t("New waits appear here automatically.")}</p></div>`;
+  if (picture.boxes.length === 0) return html`<div class="empty"><h3>${t("No waits for Concord's locks")}</h3><p>${t("New waits appear here automatically.")}</p></div>`;
   const view = Math.max(picture.width, width.value);
   const left = (view - picture.width) / 2;
   return html`<div class="gwrap" tabindex="0" role="region" aria-label=${t("Wait-for graph. The table below has the same content")}>
@@ -142,6 +168,7 @@ function Deadlocks() {
 }
 
 mount("sentence", Summary);
+mount("sessions", BlockingSessions);
 mount("scope", Scope);
 mount("graph", Graph);
 mount("cycles", Cycles);

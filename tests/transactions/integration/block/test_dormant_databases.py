@@ -181,7 +181,7 @@ def test_savepoints_from_before_the_first_access_undo_writes_and_hooks():
         with suppress(KeyError), atomic():
             transaction.on_commit(pytest.fail, using="bank_a")
             raise KeyError
-        sid = transaction.savepoint()
+        sid = connections["default"].savepoint()
         add("bank_b")
         transaction.savepoint_rollback(sid)
         transaction.on_commit(partial(seen.append, "hook"), using="bank_b")

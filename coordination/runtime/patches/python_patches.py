@@ -27,15 +27,24 @@ class _ImportWatcher:
     def __init__(self, name: str, callback: Callable[[Any], None]) -> None:
         self._name = name
         self._callback = callback
+        self._is_searching = False
+        """Another finder may ask this one in turn. Python's import lock guards the flag."""
 
     def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
-        if name != self._name:
+        if name != self._name or self._is_searching:
             return None
-        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
-            spec: Any = finder.find_spec(name, path, target)
-            if spec is not None:
-                spec.loader = _NotifyingLoader(spec.loader, self._callback)
-                return spec  # type: ignore[no-any-return]
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        # Python tolerates finders that have only the old `find_module`.
+        finders = [finder for finder in later if hasattr(finder, "find_spec")]
+        try:
+            self._is_searching = True
+            for finder in finders:
+                spec: Any = finder.find_spec(name, path, target)
+                if spec is not None:
+                    spec.loader = _NotifyingLoader(spec.loader, self._callback)
+                    return spec  # type: ignore[no-any-return]
+        finally:
+            self._is_searching = False
         return None
 
 

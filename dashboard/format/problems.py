@@ -52,14 +52,9 @@ def with_symptoms(health: Health) -> Iterator[Problem]:
 def headline(health: Health) -> Text:
     """Return a one-line health summary: the status, and the title of the worst problem if any."""
     if not health.problems:
-        is_confirmed = _are_processes_confirmed(health)
-        return _("OK: everything is working") if is_confirmed else _("OK: no problem is known")
+        return _("No problem is known")
     label = HEALTH_STATES[health.status][0]
     return format_lazy(_("{status}: {cause}"), status=label, cause=health.problems[0].title)
-
-
-def _are_processes_confirmed(health: Health) -> bool:
-    return all(health.roles.values())
 
 
 def health_json(health: Health) -> dict[str, Any]:
@@ -70,7 +65,7 @@ def health_json(health: Health) -> dict[str, Any]:
     return {
         "status": health.status.value,
         "headline": headline(health),
-        "processes_confirmed": _are_processes_confirmed(health),
+        "processes_confirmed": all(health.roles.values()),
         "problems": [_problem_json(problem) for problem in health.problems],
         "notices": [_problem_json(problem) for problem in health.notices],
     }

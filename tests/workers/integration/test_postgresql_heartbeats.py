@@ -97,7 +97,7 @@ def test_silence_proves_nothing_just_after_the_server_has_started(monkeypatch):
 def test_beside_an_earlier_observer_only_a_process_with_heartbeats_can_be_missing():
     assert causes() == []
     client = signed_in(viewer())
-    assert "OK: no problem is known" in client.get("/").text
+    assert "No problem is known" in client.get("/").text
     assert "an earlier release may be running" in client.get("/workers/").text
     beat("sweep", ago_s=11)
     assert causes() == [Cause.SWEEPER_MISSING]

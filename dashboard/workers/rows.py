@@ -211,25 +211,32 @@ def summarize_workers(
     alive = [worker.report for worker in workers if worker.alive]
     if not alive:
         return WorkersSummary(icon="ended", hue="idle", text=_("No process is sending heartbeats."))
-    reports = [report for report in alive if report.counts_tasks]
-    if not reports:
+    return _online_summary(alive, silent=len(workers) - len(alive))
+
+
+def _online_summary(alive: list[ProcessStatus], *, silent: int) -> WorkersSummary:
+    """Count processes of every kind, as the menu and the table do."""
+    count = len(alive)
+    with_slots = [report for report in alive if report.counts_tasks]
+    if with_slots:
         online = ngettext_lazy(
-            "{count} process is online.", "{count} processes are online.", len(alive)
+            "{count} process is online, with {busy} of {slots} task slots in use.",
+            "{count} processes are online, with {busy} of {slots} task slots in use.",
+            count,
         )
-        return WorkersSummary(
-            icon="ok", hue="ok", text=format_lazy(online, count=number(len(alive)))
-        )
+    else:
+        online = ngettext_lazy("{count} process is online.", "{count} processes are online.", count)
     text = format_lazy(
-        ngettext_lazy(
-            "{count} worker is online, with {busy} of {slots} task slots in use.",
-            "{count} workers are online, with {busy} of {slots} task slots in use.",
-            len(reports),
-        ),
-        count=number(len(reports)),
-        busy=number(sum(each.busy for each in reports)),
-        slots=number(sum(each.slots for each in reports)),
+        online,
+        count=number(count),
+        busy=number(sum(report.busy for report in with_slots)),
+        slots=number(sum(report.slots for report in with_slots)),
     )
-    return WorkersSummary(icon="ok", hue="ok", text=text)
+    others = ngettext_lazy(
+        "{count} other process is silent.", "{count} other processes are silent.", silent
+    )
+    more = format_lazy(others, count=number(silent)) if silent else ""
+    return WorkersSummary(icon="ok", hue="ok", text=text, more=more)
 
 
 def _unserved_summary(rows: list[CeleryQueueRow]) -> WorkersSummary:

@@ -43,7 +43,7 @@ def test_a_queue_with_a_live_worker_is_served() -> None:
     said = summarize_workers(workers, [queue])
     assert (said.hue, said.text) == (
         "ok",
-        "1 worker is online, with 1 of 2 task slots in use.",
+        "3 processes are online, with 1 of 2 task slots in use.",
     )
 
 
@@ -113,3 +113,9 @@ def test_a_consumer_shows_its_queue_and_is_no_celery_worker() -> None:
     assert (shown.display_name, shown.to_json()["queues"]) == ("concord consume", ("a b",))
     assert celery_queue_rows([shown], [], {}) == ()
     assert '"kind":"worker"' in sent.text(), "earlier releases read this heartbeat too"
+
+
+def test_the_summary_accounts_for_every_row() -> None:
+    summary = summarize_workers([row("a@1"), row("b@1", ago_ms=600_000), *OTHERS], [])
+    assert str(summary.text).startswith("3 processes are online")
+    assert summary.more == "1 other process is silent."

@@ -27,7 +27,7 @@ from bench.dashboard.system import START_S, WARM_UP_S, running_web, sequenced_ev
 from bench.harness.chunks import CaseFailed
 from config.servers import Servers
 
-TOPICS = ("overview", "history:1h all")
+TOPICS = ("overview", "history:auto all")
 """The Overview's subscriptions. The page gets its charts over the socket, and fetches nothing."""
 
 

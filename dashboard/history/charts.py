@@ -3,14 +3,14 @@
 The key is `<range> <group>`, optionally followed by a space and the key of a queue or cache. The
 range is a name in `RANGES_S`, or `<from>-<to>` in milliseconds. The group is a kind of object such
 as `locks`, `all` for every kind in use, or `markers` for only the incidents and operator actions
-that are marked on the charts.
+that are marked on the charts. The range `auto` is the last hour, without the time before its data.
 """
 
 from __future__ import annotations
 
 import re
 import threading
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from coordination.history.buckets import BUCKET_S, MEASUREMENTS, TOTAL, Primitive, round_down
@@ -28,7 +28,16 @@ from ..limits import SHARED_STATS_S, SLOW_REREAD_MS
 from ..lists.conditions import time_at
 from .markers import read_markers
 
-RANGES_S: Final = {"5m": 300, "1h": 3_600, "24h": 86_400, "7d": 7 * 86_400, "30d": 30 * 86_400}
+AUTO: Final = "auto"
+FITTED_POINTS_MIN: Final = 6
+RANGES_S: Final = {
+    AUTO: 3_600,
+    "5m": 300,
+    "1h": 3_600,
+    "24h": 86_400,
+    "7d": 7 * 86_400,
+    "30d": 30 * 86_400,
+}
 GROUPS: Final = ("all", "markers", *Primitive)
 REUSE_S: Final = 3.0
 LONG_RANGE_REUSE_S: Final = 30.0
@@ -38,6 +47,7 @@ Charts with a point every ten seconds use `REUSE_S` instead.
 """
 CACHED_MAX: Final = 100
 
+_Series = dict[str, dict[str, list[float | None]]]
 _KEY: Final = re.compile(
     rf"(?:({'|'.join(RANGES_S)})|([0-9]{{1,13}})-([0-9]{{1,13}})) ({'|'.join(GROUPS)})"
     r"(?: (.+))?"
@@ -155,15 +165,32 @@ def read_charts(key: str, now_ms: int) -> ChartDocument | None:
     until_s = min(as_of_s, found["sampled_s"] or 0)
     with query_timeout() as using:
         series = _read_series(using, primitives, object_key, grid, until_s)
+        if name == AUTO:
+            grid, series = _fit_to_data(grid, series)
+            start_s = grid.start_s
         markers = read_markers(using, start_s * 1000, end_s * 1000, group, object_key)
     times = {"from_ms": start_s, "to_ms": end_s, "first_ms": grid.start_s, "step_ms": grid.step_s}
     content = {name: seconds * 1000 for name, seconds in times.items()}
     return ChartDocument(content | {"series": series} | markers)
 
 
+def _fit_to_data(grid: ChartGrid, series: _Series) -> tuple[ChartGrid, _Series]:
+    """Drop the points before the first value of any line. All charts keep one time axis."""
+    lines = [line for group in series.values() for line in group.values()]
+    has_value = [any(value is not None for value in point) for point in zip(*lines, strict=True)]
+    if not any(has_value):
+        return grid, series
+    first = min(has_value.index(True), len(has_value) - FITTED_POINTS_MIN)
+    fitted = {
+        primitive: {name: line[first:] for name, line in group.items()}
+        for primitive, group in series.items()
+    }
+    return replace(grid, start_s=grid.start_s + first * grid.step_s), fitted
+
+
 def _read_series(
     using: str, primitives: list[Primitive], key: str, grid: ChartGrid, until_s: int
-) -> dict[str, dict[str, list[float | None]]]:
+) -> _Series:
     rows = HistoryBucket.objects.using(using).filter(
         primitive__in=[each.value for each in primitives],
         key=key,

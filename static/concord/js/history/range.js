@@ -1,12 +1,12 @@
 // The time range of a page's charts, which is kept in the URL: `?range=24h` or `?from=…&to=…`.
-// A range is a key of RANGES, or `{ from, to }` in milliseconds.
+// A range is a key of RANGES, or `{ from, to }` in milliseconds. The server fits `auto` to the data.
 import { signal } from "@preact/signals";
 import { useState } from "preact/hooks";
 import { dateTime } from "../format.js";
 import { t } from "../i18n.js";
 import { html } from "../ui.js";
 
-const RANGES = { "5m": t("5 min"), "1h": t("1 h"), "24h": t("24 h"), "7d": t("7 d"), "30d": t("30 d") };
+const RANGES = { auto: t("Auto"), "5m": t("5 min"), "1h": t("1 h"), "24h": t("24 h"), "7d": t("7 d"), "30d": t("30 d") };
 const SPAN_MAX_MS = 31 * 86_400_000;
 const SPAN_MIN_MS = 60_000;
 const TIME_MAX_MS = 1e13 - 1;

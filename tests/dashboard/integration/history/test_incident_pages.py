@@ -139,3 +139,17 @@ def test_the_pages_need_the_view_permission_and_an_existing_incident():
         assert Client().get(url).status_code == HTTPStatus.FOUND
         assert outsider.get(url).status_code == HTTPStatus.FORBIDDEN
     assert signed_in(viewer()).get(f"/incidents/{10**30}/").status_code == HTTPStatus.NOT_FOUND
+
+
+@pytest.mark.parametrize(("ago_s", "span_s"), [(20, 60), (300, 310), (4_000, 3_600)])
+def test_only_the_automatic_range_fits_the_data(ago_s, span_s):
+    record_history("counters", ago_s=ago_s, seconds=ago_s, changes=70)
+
+    fitted = read_charts("auto all", now_ms()).content
+    chosen = read_charts("1h all", now_ms()).content
+
+    fitted_s = (fitted["to_ms"] - fitted["from_ms"]) // 1000
+    assert span_s <= fitted_s <= span_s + 60
+    assert len(fitted["series"]["counters"]["changes"]) == fitted_s // 10
+    assert fitted["first_ms"] == fitted["from_ms"]
+    assert chosen["to_ms"] - chosen["from_ms"] == 3_600_000

@@ -9,15 +9,15 @@ Register the panel in the app's `ready()` method:
 `total()` returns a list of rows, each `{"label": ..., "value": ..., "state": ...}`. The optional
 `state` is one of ok, busy, wait, bad and idle. While the overview is open, the function is called
 in a worker thread about once a second, once for all viewers. If it raises an exception or takes
-longer than two seconds, the panel shows "unknown" and the page still renders. Lazy translations are
-shown in each viewer's language.
+longer than two seconds, the panel shows its last values with their age, or else "unknown". Lazy
+translations are shown in each viewer's language.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from django.utils.functional import keep_lazy_text
@@ -49,10 +49,22 @@ class Panel:
     key: str
     title: Text
     rows: tuple[PanelRow, ...]
+    last_read_ms: int | None = None
+    """When the rows were read, if they are outdated."""
+
+    def outdated(self, last_read_ms: int) -> Panel:
+        """Return the panel with the time of its values. Their states no longer apply."""
+        rows = tuple(replace(row, state="unknown") for row in self.rows)
+        return replace(self, rows=rows, last_read_ms=last_read_ms)
 
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data."""
-        return {"key": self.key, "title": self.title, "rows": [asdict(row) for row in self.rows]}
+        return {
+            "key": self.key,
+            "title": self.title,
+            "rows": [asdict(row) for row in self.rows],
+            "last_read_ms": self.last_read_ms,
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,11 +77,15 @@ class PanelSource:
 
     def read(self) -> Panel:
         """Call the provider and return the panel. This method blocks."""
+        return self.try_read() or self.unknown()
+
+    def try_read(self) -> Panel | None:
+        """Call the provider and return the panel, or None if the provider fails."""
         try:
             rows = tuple(_row(row) for row in list(self.provider())[:ROWS_MAX])
         except Exception as error:  # noqa: BLE001 - a foreign app's panel must not break the page
             logger.warning("panel %s failed: %r", self.key, error)
-            return self.unknown()
+            return None
         return Panel(key=self.key, title=self.title, rows=rows)
 
     def unknown(self) -> Panel:

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, wait
 from dataclasses import dataclass
+from functools import partial
 from typing import Generic, TypeVar
 
 from django.db import connections
@@ -16,13 +17,14 @@ from django.db import connections
 from coordination.runtime.clock import monotonic
 
 from ..kept_connections import kept_connections
+from .last_readings import FigureReading, LastReadings
 
 _Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True, slots=True)
 class _RunningRead(Generic[_Value]):
-    future: Future[_Value]
+    future: Future[FigureReading[_Value]]
     deadline: float
 
 
@@ -36,9 +38,12 @@ class BackgroundReads(Generic[_Value]):
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
         self._running: dict[str, _RunningRead[_Value]] = {}
+        self._readings = LastReadings[_Value]()
 
-    def read(self, reads: Mapping[str, Callable[[], _Value]]) -> dict[str, _Value]:
-        """Run the named functions in threads, and return the results of those that finish in time.
+    def read(
+        self, reads: Mapping[str, Callable[[], _Value | None]]
+    ) -> dict[str, FigureReading[_Value]]:
+        """Run the named functions in threads. One that is late or fails gives its last result.
 
         If a function is still running from an earlier call, this call waits for that run, and only
         until its original deadline. A function that hangs therefore delays only the first callers.
@@ -48,12 +53,16 @@ class BackgroundReads(Generic[_Value]):
                 if name not in self._running or self._running[name].future.done():
                     self._running[name] = self._start(name, read)
             running = {name: self._running[name] for name in reads}
-        for each in running.values():
-            wait([each.future], timeout=max(0.0, each.deadline - monotonic()))
-        return {name: each.future.result() for name, each in running.items() if each.future.done()}
+        return {name: self._wait_for(name, run) for name, run in running.items()}
 
-    def _start(self, name: str, read: Callable[[], _Value]) -> _RunningRead[_Value]:
-        future: Future[_Value] = Future()
+    def _wait_for(self, name: str, run: _RunningRead[_Value]) -> FigureReading[_Value]:
+        wait([run.future], timeout=max(0.0, run.deadline - monotonic()))
+        return run.future.result() if run.future.done() else self._readings.last(name)
+
+    def _start(self, name: str, query: Callable[[], _Value | None]) -> _RunningRead[_Value]:
+        future: Future[FigureReading[_Value]] = Future()
+        # The thread saves the result, so that a function that is always late still shows values.
+        read = partial(self._readings.read, name, query)
         threading.Thread(
             target=_run, args=(read, future), name=f"concord-read-{name}", daemon=True
         ).start()

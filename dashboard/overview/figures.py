@@ -6,6 +6,7 @@ They cover locks, counters, queues, caches and workers, each only if the project
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Literal
 
 from django.db.models import Max, Q, Sum
@@ -19,19 +20,20 @@ from coordination.translatable import Text
 from coordination.workers.types import ProcessKind, ProcessStatus
 
 from ..counters import queries as counter_queries
-from ..database import QueryTimeoutError, aggregate_each, count_of, query_timeout
+from ..database import aggregate_each, count_of, query_timeout
 from ..event_log.changes import until_changed
 from ..limits import SIDE_READ_S
 from ..lists.conditions import time_at
 from ..wait_graph import queries as wait_graph_queries
 from ..workers import queries as worker_queries
 from .background_reads import BackgroundReads
+from .last_readings import FigureReading, LastReadings
 from .unused_pages import is_task_queue
 
 _BUCKET_MS: Final = 10_000
 _RATE_WINDOW_S: Final = 30
 _HOUR_MS: Final = 3_600_000
-_HEARTBEATS: Final = BackgroundReads[list[ProcessStatus] | None](SIDE_READ_S)
+_HEARTBEATS: Final = BackgroundReads[list[ProcessStatus]](SIDE_READ_S)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,12 @@ class FigureGroup:
     icon: str
     title: Text
     figures: tuple[Figure, ...]
+    last_read_ms: int | None
+    """When the figures were read, if they are outdated."""
+
+
+_READINGS: Final = LastReadings[tuple[Figure, ...]]()
+_NEVER_READ: Final = (Figure(_("Unknown"), None),)
 
 
 def read_figures(as_of_ms: int) -> tuple[FigureGroup, ...]:
@@ -71,21 +79,18 @@ def read_figures(as_of_ms: int) -> tuple[FigureGroup, ...]:
         ("queues", "queue", _("Queues"), _queue_figures),
         ("caches", "cache", _("Caches"), _cache_figures),
     ):
-        try:
-            figures = read(as_of_ms)
-        except QueryTimeoutError:
-            figures = (Figure(_("The query timed out"), None),)
-        groups.append(FigureGroup(page, icon, title, figures))
-    groups.append(FigureGroup("workers", "workers", _("Workers"), _worker_figures()))
+        reading = _READINGS.read(page, partial(read, as_of_ms))
+        figures = _NEVER_READ if reading.value is None else reading.value
+        groups.append(FigureGroup(page, icon, title, figures, reading.last_read_ms))
+    processes = live_processes()
+    figures = _worker_figures(processes.value or [])
+    groups.append(FigureGroup("workers", "workers", _("Workers"), figures, processes.last_read_ms))
     return tuple(group for group in groups if group.figures)
 
 
-def live_processes() -> list[ProcessStatus] | None:
-    """Return the status that each running process sent with its last heartbeat.
-
-    Return None if the heartbeats cannot be read, or not in time.
-    """
-    return _HEARTBEATS.read({"heartbeats": worker_queries.live_reports}).get("heartbeats")
+def live_processes() -> FigureReading[list[ProcessStatus]]:
+    """Return the status that each running process sent with its last heartbeat."""
+    return _HEARTBEATS.read({"heartbeats": worker_queries.live_reports})["heartbeats"]
 
 
 def _rate_window(column: str, as_of_ms: int) -> Q:
@@ -187,8 +192,8 @@ def _cache_figures(as_of_ms: int) -> tuple[Figure, ...]:
     )
 
 
-def _worker_figures() -> tuple[Figure, ...]:
-    if not (reports := live_processes()):
+def _worker_figures(reports: list[ProcessStatus]) -> tuple[Figure, ...]:
+    if not reports:
         return ()
     online = Figure(_("Processes online"), len(reports))
     if any(report.kind is ProcessKind.PERFORM and not report.counts_tasks for report in reports):
@@ -197,6 +202,7 @@ def _worker_figures() -> tuple[Figure, ...]:
     return (
         online,
         Figure(_("Task slots"), sum(each.slots for each in workers)),
-        Figure(_("Running tasks"), sum(each.busy for each in workers)),
-        Figure(_("Tasks"), sum(each.rate for each in workers), "rate"),
+        # These include Celery's tasks, so their labels differ from those of the Tasks panel.
+        Figure(_("Slots in use"), sum(each.busy for each in workers)),
+        Figure(_("Throughput"), sum(each.rate for each in workers), "rate"),
     )

@@ -58,6 +58,7 @@ _TASKS: Final = MenuEntry(
     "task-results",
     _("Tasks"),
     "check",
+    MenuFlag("failed_tasks", "bad", "wait"),
     tabs=(
         ("task-results", _("Results")),
         ("task-summary", _("Summary")),
@@ -103,7 +104,7 @@ def build_menu(current: str, *, counts: Mapping[str, int], hidden: Collection[st
     if _TASKS.page not in hidden and counts.get("message_queues") == 0:
         del entries[_QUEUES.page]
         tabs = (*_TASKS.tabs, (_QUEUES.page, _QUEUES.label))
-        entries[_TASKS.page] = replace(_TASKS, flag=_QUEUES.flag, tabs=tabs)
+        entries[_TASKS.page] = replace(_TASKS, tabs=tabs)
     counted = (_with_state(entry, current, counts) for entry in entries.values())
     listed = {
         entry.page: entry

@@ -7,7 +7,8 @@ from typing import Any, Final
 from coordination.caches.observe.records import CacheRecord
 from coordination.counters.observe.records import CounterRecord
 from coordination.health.api import read_health
-from coordination.health.causes import QUEUE_CAUSES, WRITE_BACK_CAUSES
+from coordination.health.causes import QUEUE_CAUSES, WRITE_BACK_CAUSES, Cause
+from coordination.health.types import Health
 from coordination.locks.observe.records import LockRecord
 from coordination.queues.observe.records import QueueRecord
 from coordination.transactions.endings.queries import has_endings
@@ -22,12 +23,12 @@ from ..transactions.queries import in_doubt_records
 from ..verdicts.queries import open_violations
 from ..wait_graph import queries as wait_graph_queries
 from .figures import live_processes
-from .unused_pages import is_task_queue
+from .unused_pages import is_task_queue, task_queue_prefixes
 
 NAVIGATION_COUNT_KEYS: Final[tuple[str, ...]] = (
     *("doubt", "broken", "disputed", "miscounted", "deadlocks", "queues", "caches", "workers"),
     *("total_locks", "total_counters", "total_queues", "total_caches", "total_transactions"),
-    *("total_workers", "message_queues", "commits"),
+    *("total_workers", "message_queues", "commits", "failed_tasks"),
 )
 
 
@@ -37,7 +38,8 @@ def navigation_counts(as_of_ms: int) -> dict[str, int]:
     Raises:
         QueryTimeoutError: A query took too long.
     """
-    problems = {problem.key for problem in with_symptoms(read_health())}
+    health = read_health()
+    problems = {problem.key for problem in with_symptoms(health)}
     queues = {subject for cause, subject in problems if cause in QUEUE_CAUSES}
     caches = {subject for cause, subject in problems if cause in WRITE_BACK_CAUSES}
     records = count_records(as_of_ms)
@@ -46,8 +48,25 @@ def navigation_counts(as_of_ms: int) -> dict[str, int]:
         "caches": len(caches.union(records["disputed_caches"] or ())),
         "deadlocks": len(wait_graph_queries.current_deadlocks()),
         "workers": sum(cause in WORKER_CAUSES for cause, _ in problems),
-        "total_workers": len(live_processes() or ()),
+        "total_workers": _count_processes(),
+        "failed_tasks": _count_failed_tasks(health),
     }
+
+
+def _count_processes() -> int:
+    processes = live_processes()
+    is_current = processes.last_read_ms is None  # the menu has no room for an age
+    return len(processes.value or ()) if is_current else 0
+
+
+def _count_failed_tasks(health: Health) -> int:
+    """Add up the failed tasks that the overview's problems and notices report."""
+    prefixes = task_queue_prefixes()
+    return sum(
+        problem.params["count"]
+        for problem in with_symptoms(health)
+        if problem.cause is Cause.DEAD_LETTERS and problem.subject.startswith(prefixes)
+    )
 
 
 @until_changed()

@@ -8,8 +8,7 @@ from typing import Any, Final
 import django.db
 
 from concord_dashboard import panels
-from concord_dashboard.panels import Panel
-from coordination import conf
+from concord_dashboard.panels import Panel, PanelSource
 from coordination.health.api import read_health
 from coordination.health.types import Health
 
@@ -24,11 +23,13 @@ from ..limits import INCIDENT_ROWS, INTERVENTION_ROWS, SIDE_READ_S, SLOW_REREAD_
 from ..verdicts.queries import VerdictRow, all_verdicts
 from .background_reads import BackgroundReads
 from .figures import FigureGroup, read_figures
+from .last_readings import FigureReading, LastReadings
 from .navigation import count_records
 from .transaction_rates import InDoubtSummary, RateBucket, read_rates
-from .unused_pages import has_participants, task_queue_prefixes, unused_verdicts
+from .unused_pages import has_only_blocks, task_queue_prefixes, unused_verdicts
 
 _PANELS: Final = BackgroundReads[Panel](SIDE_READ_S)
+_TOTALS: Final = LastReadings[dict[str, Any]]()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +48,8 @@ class OverviewData:
     has_message_queues: bool
     task_queue_prefixes: tuple[str, ...]
     doubt: InDoubtSummary
+    doubt_last_read_ms: int | None
+    """When `doubt` was read, if it is outdated."""
     rates: tuple[RateBucket, ...]
     figures: tuple[FigureGroup, ...]
     interventions: tuple[InterventionRow, ...]
@@ -70,6 +73,7 @@ class OverviewData:
             "task_queue_prefixes": self.task_queue_prefixes,
             "unused_verdicts": self.unused_verdicts,
             "doubt": asdict(self.doubt),
+            "doubt_last_read_ms": self.doubt_last_read_ms,
             "rates": [rate.to_json() for rate in self.rates],
             "figures": [asdict(group) for group in self.figures],
             "interventions": [row.to_summary_json() for row in self.interventions],
@@ -87,8 +91,10 @@ def read_overview(as_of_ms: int) -> OverviewData:
     """
     # These can wait for other servers, so they come before the values that age.
     health, app_panels, figures = read_health(), _read_panels(), read_figures(as_of_ms)
+    reading = _TOTALS.read("totals", lambda: count_records(as_of_ms))
+    totals = reading.value or count_records(as_of_ms)  # the page cannot be built without any
     with query_timeout() as using:
-        verdicts, totals = all_verdicts(), count_records(as_of_ms)
+        verdicts = all_verdicts()
         return OverviewData(
             at_ms=now_ms(),
             health=health,
@@ -97,10 +103,11 @@ def read_overview(as_of_ms: int) -> OverviewData:
             unused_verdicts=unused_verdicts(verdicts, totals),
             broken=max(totals["broken"], sum(each.violations for each in verdicts)),
             has_transactions=totals["total_transactions"] > 0,
-            has_only_blocks=bool(conf.current().atomic_databases) and not has_participants(),
+            has_only_blocks=has_only_blocks(),
             has_message_queues=totals["message_queues"] > 0,
             task_queue_prefixes=task_queue_prefixes(),
             doubt=InDoubtSummary(count=totals["doubt"], oldest_ms=epoch_ms(totals["doubt_since"])),
+            doubt_last_read_ms=reading.last_read_ms,
             rates=read_rates(using, as_of_ms),
             figures=figures,
             interventions=_interventions(using),
@@ -109,13 +116,15 @@ def read_overview(as_of_ms: int) -> OverviewData:
 
 
 def _read_panels() -> tuple[Panel, ...]:
-    """Return the overview panels that apps have registered.
-
-    A panel that cannot be read in time is shown as unknown.
-    """
+    """Return the overview panels that apps have registered."""
     sources = panels.registered()
-    found = _PANELS.read({source.key: source.read for source in sources})
-    return tuple(found.get(source.key) or source.unknown() for source in sources)
+    readings = _PANELS.read({source.key: source.try_read for source in sources})
+    return tuple(_panel(source, readings[source.key]) for source in sources)
+
+
+def _panel(source: PanelSource, reading: FigureReading[Panel]) -> Panel:
+    panel = reading.value or source.unknown()
+    return panel if reading.last_read_ms is None else panel.outdated(reading.last_read_ms)
 
 
 @until_changed(period_ms=SLOW_REREAD_MS)

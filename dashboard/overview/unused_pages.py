@@ -55,6 +55,11 @@ def has_participants() -> bool:
     return bool(has_own or settings.participants or settings.peers)
 
 
+def has_only_blocks() -> bool:
+    """Return whether all of the project's transactions are `atomic()` blocks."""
+    return bool(conf.current().atomic_databases) and not has_participants()
+
+
 def task_queue_prefixes() -> tuple[str, ...]:
     """Return the starts of the keys of the queues that hold this project's tasks."""
     return tuple(f"{backend.store} {TASK_QUEUE_PREFIX}" for backend in task_backends().usable)

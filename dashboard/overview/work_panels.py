@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, TypeVar
 from urllib.parse import quote, urlencode
 
 from django.utils.text import format_lazy
@@ -12,7 +12,7 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy, pgettext_lazy
 
 from coordination.django_tasks.core.run_summaries import RunCount, TaskRun, TaskSummary
-from coordination.transactions.core.endings import CommitSummary
+from coordination.transactions.core.endings import CommitSummary, EndingCount
 from coordination.translatable import Text
 
 from ..format.humanize import capped, number
@@ -21,6 +21,7 @@ from ..limits import COUNT_MAX, LONG_RUN_MS, WORK_NAMES
 
 WINDOW_S: Final = 15 * 60
 _RANGE: Final = "?range=15m"
+_Item = TypeVar("_Item")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,12 +50,14 @@ class WorkRow:
     hue: str
     note: Text
     error: str = ""
+    """The latest error, which occurred at `failed_ms`."""
+    failed_ms: int | None = None
     since_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkPanel:
-    """The recent commits or tasks. Without figures, they could not be read."""
+    """The recent commits or tasks. Without figures, they have never been read."""
 
     key: str
     icon: str
@@ -62,6 +65,8 @@ class WorkPanel:
     link: WorkLink
     figures: tuple[WorkFigure, ...] = ()
     rows: tuple[WorkRow, ...] = ()
+    last_read_ms: int | None = None
+    """When the figures and rows were read, if they are outdated."""
 
 
 COMMITS: Final = WorkPanel(
@@ -82,14 +87,31 @@ def commit_panel(summaries: Sequence[CommitSummary], *, is_capped: bool) -> Work
         _total(pgettext_lazy("task status", "Failed"), [failed], alarm="bad"),
         _total(_("Refused"), [refused]),
     )
-    failing = [summary for summary in summaries if summary.failed]
-    return replace(COMMITS, figures=figures, rows=tuple(map(_failing_commit, failing[:WORK_NAMES])))
+    failing = [
+        _failing_commit(summary, latest)
+        for summary in summaries
+        if (latest := summary.latest_failure)
+    ]
+    rows = _worst_and_latest(failing, lambda row: row.failed_ms)
+    return replace(COMMITS, figures=figures, rows=tuple(rows))
 
 
 def failing_tasks(summaries: Iterable[TaskSummary]) -> dict[str, TaskSummary]:
-    """Return the first summaries with a failure, by the id of the task that failed last."""
-    failing = [(each.last_failure_id, each) for each in summaries if each.last_failure_id]
-    return dict(failing[:WORK_NAMES])
+    """Return the summaries that the panel lists, by the id of the task that failed last."""
+    failing = {summary.last_failure_id: summary for summary in summaries if summary.last_failure_id}
+    ids = _worst_and_latest(list(failing), lambda id_: epoch_ms(failing[id_].last_failure_at))
+    return {task_id: failing[task_id] for task_id in ids}
+
+
+def _worst_and_latest(
+    worst_first: list[_Item], failed_ms: Callable[[_Item], int | None]
+) -> list[_Item]:
+    """Choose the names to list. An incident that has ended must not hide the latest failure."""
+    chosen = worst_first[:WORK_NAMES]
+    latest = max(worst_first, key=lambda item: failed_ms(item) or 0, default=None)
+    if latest is not None and latest not in chosen:
+        chosen[-1] = latest
+    return chosen
 
 
 def task_panel(
@@ -128,14 +150,15 @@ def _count_text(count: RunCount) -> str:
     return number(count.value) + ("+" if count.is_capped else "")
 
 
-def _failing_commit(summary: CommitSummary) -> WorkRow:
+def _failing_commit(summary: CommitSummary, latest: EndingCount) -> WorkRow:
     note = _("{failed} of {total} failed")
     return WorkRow(
         name=summary.name or _("Other names"),
         link=WorkLink("commit-summary", f"{_RANGE}&{urlencode({'name': summary.name})}"),
         hue="bad" if summary.is_mostly_failing else "wait",
         note=format_lazy(note, failed=number(summary.failed), total=number(summary.total)),
-        error=summary.usual_error,
+        error=latest.error,
+        failed_ms=latest.last_ms,
     )
 
 
@@ -148,6 +171,7 @@ def _failing_task(summary: TaskSummary, *, task_id: str, error: str) -> WorkRow:
         hue="bad" if summary.is_mostly_failing else "wait",
         note=format_lazy(note, count=_count_text(attempts)),
         error=error,
+        failed_ms=epoch_ms(summary.last_failure_at),
     )
 
 

@@ -5,12 +5,10 @@ They are a topic of their own, so that a slow database of task results delays no
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, Final
-
-import django.db
 
 from coordination import conf
 from coordination.connections.django_db.deadlines import statement_deadline
@@ -19,13 +17,13 @@ from coordination.django_tasks.core.run_summaries import TaskRun, summarize
 from coordination.django_tasks.operator.last_errors import read_last_errors
 from coordination.django_tasks.operator.recent_runs import recent_runs
 from coordination.django_tasks.operator.scopes import count_by_state
-from coordination.exceptions import CoordinationError
 from coordination.transactions.endings import queries as ending_queries
 
-from ..database import QueryTimeoutError, query_timeout
+from ..database import query_timeout
 from ..format.timestamps import now_ms
 from ..limits import COUNT_MAX, SIDE_READ_S, WORK_REREAD_MS
 from .background_reads import BackgroundReads
+from .last_readings import FigureReading, LastReadings
 from .unused_pages import has_participants
 from .work_panels import (
     COMMITS,
@@ -37,8 +35,8 @@ from .work_panels import (
     task_panel,
 )
 
-_UNREADABLE: Final = (django.db.Error, QueryTimeoutError, CoordinationError)
-_TASK_READS: Final = BackgroundReads[WorkPanel](SIDE_READ_S)
+_COMMIT_READS: Final = LastReadings[list[WorkPanel]]()
+_TASK_READS: Final = BackgroundReads[list[WorkPanel]](SIDE_READ_S)
 
 
 def read_work(at_ms: int) -> dict[str, Any]:
@@ -54,30 +52,31 @@ def read_fresh_work() -> dict[str, Any]:
 
 @lru_cache(maxsize=1)
 def _read_once(_period: int) -> dict[str, Any]:
-    panels = [_read_commits()]
+    panels = _with_age(_COMMIT_READS.read("commits", _read_commits), unknown=COMMITS)
     if task_backends().usable:
-        panels.append(_TASK_READS.read({"tasks": _read_tasks}).get("tasks", TASKS))
-    return {"work": [asdict(panel) for panel in panels if panel is not None]}
+        panels += _with_age(_TASK_READS.read({"tasks": _read_tasks})["tasks"], unknown=TASKS)
+    return {"work": [asdict(panel) for panel in panels]}
 
 
-def _read_commits() -> WorkPanel | None:
+def _with_age(reading: FigureReading[list[WorkPanel]], *, unknown: WorkPanel) -> list[WorkPanel]:
+    if reading.value is None:
+        return [unknown]
+    return [replace(panel, last_read_ms=reading.last_read_ms) for panel in reading.value]
+
+
+def _read_commits() -> list[WorkPanel]:
+    """Return the panel of commits, or no panel if the project makes none."""
     is_configured = conf.current().atomic_databases or has_participants()
-    try:
-        with query_timeout():
-            if not (is_configured or ending_queries.has_endings()):
-                return None
-            found = ending_queries.summaries(WINDOW_S)
-    except _UNREADABLE:
-        return COMMITS
-    return commit_panel(found.rows, is_capped=found.is_capped)
+    with query_timeout():
+        if not (is_configured or ending_queries.has_endings()):
+            return []
+        found = ending_queries.summaries(WINDOW_S)
+    return [commit_panel(found.rows, is_capped=found.is_capped)]
 
 
-def _read_tasks() -> WorkPanel:
-    try:
-        with query_timeout():
-            return _summarize_tasks(task_backends().databases)
-    except _UNREADABLE:
-        return TASKS
+def _read_tasks() -> list[WorkPanel]:
+    with query_timeout():
+        return [_summarize_tasks(task_backends().databases)]
 
 
 def _summarize_tasks(databases: list[str]) -> WorkPanel:

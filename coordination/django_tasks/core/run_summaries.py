@@ -35,6 +35,13 @@ class TaskRun(NamedTuple):
         return max(self.attempts, 1)
 
     @property
+    def failed_at(self) -> datetime:
+        """The time of the last failure. Unless that was final, the last attempt's start is used."""
+        if self.state == "failed":
+            return self.changed_at
+        return self.attempted_at or self.changed_at
+
+    @property
     def duration(self) -> timedelta | None:
         """The run time of the last attempt, once the task has finished."""
         if self.attempted_at is None or self.status not in ("SUCCESSFUL", "FAILED"):
@@ -64,6 +71,7 @@ class TaskSummary:
     mean_ms: int | None
     longest_ms: int | None
     last_failure_id: str | None
+    last_failure_at: datetime | None
 
     @property
     def is_mostly_failing(self) -> bool:
@@ -96,6 +104,8 @@ def _summary(newest_first: Sequence[TaskRun], group_max: int) -> TaskSummary:
     # Comparing a day's failures with the last minute's successes would overstate the rate.
     comparable = [run for run in counted if not beyond or run.changed_at >= beyond[0].changed_at]
     failures = sum(run.failures for run in counted)
+    with_failures = (run for run in counted if run.failures)
+    last_failure = max(with_failures, key=lambda run: run.failed_at, default=None)
     return TaskSummary(
         task=counted[0].task,
         runs=RunCount(len(counted), bool(beyond)),
@@ -106,7 +116,8 @@ def _summary(newest_first: Sequence[TaskRun], group_max: int) -> TaskSummary:
         failure_rate=_failure_rate(comparable),
         mean_ms=sum(durations_ms) // len(durations_ms) if durations_ms else None,
         longest_ms=max(durations_ms, default=None),
-        last_failure_id=next((run.id for run in counted if run.failures), None),
+        last_failure_id=last_failure.id if last_failure else None,
+        last_failure_at=last_failure.failed_at if last_failure else None,
     )
 
 

@@ -109,9 +109,10 @@ class CommitSummary:
         return 2 * self.failed > self.total
 
     @property
-    def usual_error(self) -> str:
-        """The most frequent error, or "" if no commit failed."""
-        return self.errors[0].error if self.failed else ""
+    def latest_failure(self) -> EndingCount | None:
+        """The failures with the most recent error, or None if no commit failed."""
+        failures = (count for count in self.errors if count.ending is Ending.FAILED)
+        return max(failures, key=lambda count: count.last_ms, default=None)
 
 
 def ending_of(outcome: str, reason: str, *, timed_out: bool) -> Ending:

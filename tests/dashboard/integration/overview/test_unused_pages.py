@@ -111,8 +111,8 @@ def test_an_entry_that_needs_attention_is_never_hidden():
 
 
 def test_queues_are_a_tab_of_tasks_until_one_holds_other_messages():
-    entries = menu_entries((), queues=2)
+    entries = menu_entries((), queues=1, failed_tasks=37)
     assert "queues" not in entries
     assert "queues" in dict(entries["task-results"].tabs)
-    assert entries["task-results"].flagged == 2
+    assert entries["task-results"].flagged == 37
     assert "queues" in menu_entries((), message_queues=1)

@@ -1,14 +1,22 @@
-"""The overview's panel of tasks."""
+"""The overview's panels of commits and tasks."""
 
 import pytest
 from django.db import connections, transaction
+from django.utils import timezone
 
+from coordination.transactions.core.endings import Ending, summarize
+from dashboard.format.timestamps import now_ms
 from dashboard.overview import work_queries
 from dashboard.overview.background_reads import BackgroundReads
+from dashboard.overview.navigation import navigation_counts
+from dashboard.overview.work_panels import commit_panel
+from tests.support.dashboard import queues
 from tests.support.dashboard.task_results import store_tasks
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_queues import backend, database, name
+from tests.support.health import all_processes_running
 from tests.support.queues.stores import postgresql_queues
+from tests.support.transactions.ending_counts import a_count
 
 __all__ = ["backend", "database", "name", "postgresql_queues"]
 
@@ -47,3 +55,49 @@ def test_unreadable_tasks_are_unknown_and_not_zero(database):
         cursor.execute("LOCK concord_task")
         panel = task_panel()
     assert (panel["key"], panel["figures"]) == ("tasks", ())
+
+
+@pytest.mark.slow
+def test_unreadable_tasks_keep_their_last_figures(database):
+    store_tasks("failed", 3)
+    started_ms = now_ms()
+    current = task_panel()
+    locked_ms = now_ms()
+    with transaction.atomic(database.database), connections[database.database].cursor() as cursor:
+        cursor.execute("LOCK concord_task")
+        outdated = task_panel()
+
+    assert outdated["figures"] == current["figures"]
+    assert started_ms <= outdated["last_read_ms"] <= locked_ms
+    assert task_panel()["last_read_ms"] is None
+
+
+def test_a_retry_that_succeeds_later_does_not_have_the_latest_error(database):
+    store_tasks("successful", 1, ago_s=600, workers=["w", "w"], finished_at=timezone.now())
+    (latest,) = store_tasks("failed", 1, ago_s=120)
+
+    (row,) = task_panel()["rows"]
+
+    assert row["link"]["suffix"] == f"{latest}/"
+    assert 117_000 < now_ms() - row["failed_ms"] < 600_000
+
+
+def test_commits_show_the_latest_error_even_if_others_were_more_frequent():
+    counts = [
+        *(a_count(f"earlier-{number}", count=500, last_ms=1_000) for number in range(9)),
+        a_count(error="no connection slots", count=100, last_ms=1_000),
+        a_count(error="read-only", last_ms=2_000),
+        a_count(ending=Ending.REFUSED, error="declined", last_ms=3_000),
+    ]
+
+    row = commit_panel(summarize(counts), is_capped=False).rows[-1]
+
+    assert (row.name, row.error, row.failed_ms) == ("checkout", "read-only", 2_000)
+
+
+@pytest.mark.slow
+def test_the_badge_of_tasks_counts_failed_tasks(database):
+    for queue, dead in {"tasks.default": 30, "tasks.mail": 7, "orders": 5}.items():
+        queues.record(queue, store=database.store, dead=dead)
+    with all_processes_running():
+        assert navigation_counts(now_ms())["failed_tasks"] == 37

@@ -86,11 +86,15 @@ def swallow(then=lambda: None):
     then()
 
 
+def latest_error(summary):
+    return summary.latest_failure.error if summary.failed else ""
+
+
 def counted():
     """Return the summaries, after checking that every reader has the same counts."""
 
     def figures(rows):
-        return [(row.name, row.done, row.refused, row.failed, row.usual_error) for row in rows]
+        return [(row.name, row.done, row.refused, row.failed, latest_error(row)) for row in rows]
 
     until(is_idle)
     recorded()
@@ -128,8 +132,8 @@ def test_a_failure_counts_once_with_its_label_and_error(step, error):
 
     assert (summary.name, summary.done, summary.failed) == ("checkout", 1, 2)
     assert len(summary.errors) == 1
-    assert error in summary.usual_error
-    assert "424242" not in summary.usual_error
+    assert error in latest_error(summary)
+    assert "424242" not in latest_error(summary)
 
 
 @pytest.mark.usefixtures("through_coordinator")
@@ -192,7 +196,7 @@ def test_a_deadlock_is_counted():
 
     (summary,) = counted()
     assert (summary.done, summary.failed, summary.deadlocks) == (1, 1, 1)
-    assert "deadlock detected" in summary.usual_error
+    assert "deadlock detected" in latest_error(summary)
 
 
 @pytest.mark.slow

@@ -13,9 +13,9 @@ QUERY_S: Final = 2.0
 TRANSACTION_EVENTS: Final = 2_000
 """The maximum number of events on a transaction's page."""
 VIOLATION_ROWS: Final = 100
-INCIDENT_ROWS: Final = 4
-INTERVENTION_ROWS: Final = 6
-WORK_NAMES: Final = 4
+INCIDENT_ROWS: Final = 3
+INTERVENTION_ROWS: Final = 3
+WORK_NAMES: Final = 3
 """The failing names, and the long-running tasks, in each of the overview's first panels."""
 LONG_RUN_MS: Final = 10_000
 """The overview lists a task once it has been running for this long."""

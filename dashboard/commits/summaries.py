@@ -11,12 +11,17 @@ from django.utils.translation import gettext_lazy as _
 
 from coordination.transactions.core.endings import CommitSummary, EndingCount
 from coordination.transactions.endings import queries
+from coordination.translatable import Text
 
 from ..database import query_timeout
+from ..event_log.freshness import read_freshness
+from ..format.labels import WINDOWS
 from ..lists.controls import ListAddress
 from ..lists.filters import FilterTerm, RowFilter
 from ..lists.sorting import SortColumn
 from ..lists.summary_options import SummaryOptions
+from ..overview.transaction_rates import read_rates
+from ..overview.unused_pages import has_only_blocks
 from ..package import reverse_page
 
 LINES_MAX: Final = 200
@@ -24,7 +29,7 @@ TOP_ERRORS: Final = 3
 _DAY_S: Final = 86_400
 _FIGURES: Final = {
     "failure_rate": _("Failure rate"),
-    "failed": _("Failures"),
+    "failed": _("Failed"),
     "refused": _("Refused"),
     "done": _("Committed"),
     "mean_ms": _("Mean duration"),
@@ -61,6 +66,15 @@ class CommitSummaryItem:
         return ListAddress(path=reverse_page("transactions")).filtered(RowFilter(terms=(term,)))
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApplyTimeRow:
+    """The transactions whose branches took a similar time to apply the decision."""
+
+    label: Text
+    count: int
+    percent: int
+
+
 def summary_context(query: QueryDict) -> dict[str, Any]:
     """Return the page's template data for the URL's `range`, `sort` and `name`.
 
@@ -80,11 +94,32 @@ def summary_context(query: QueryDict) -> dict[str, Any]:
         "name": name,
         "range_key": options.range_key,
         "rows": [
-            CommitSummaryItem(summary=summary, errors=summary.errors[:errors_max])
+            CommitSummaryItem(summary=summary, errors=_latest_first(summary)[:errors_max])
             for summary in summaries[:LINES_MAX]
         ],
         "is_capped": found.is_capped or len(summaries) > LINES_MAX,
+        "apply_times": [] if name or has_only_blocks() else _read_apply_times(),
     }
+
+
+def _latest_first(summary: CommitSummary) -> list[EndingCount]:
+    """Return the error that the overview shows, and then the others by frequency."""
+    latest = summary.latest_failure
+    return sorted(summary.errors, key=lambda error: error is not latest)
+
+
+def _read_apply_times() -> list[ApplyTimeRow]:
+    """Return the histogram of the last five minutes, or no rows if no transaction finished."""
+    as_of_ms = read_freshness().as_of_ms
+    with query_timeout() as using:
+        rates = read_rates(using, as_of_ms)
+    counts = [sum(rate.windows[index] for rate in rates) for index in range(len(WINDOWS))]
+    if not (total := sum(counts)):
+        return []
+    return [
+        ApplyTimeRow(label=label, count=count, percent=round(100 * count / total))
+        for label, count in zip(WINDOWS.values(), counts, strict=True)
+    ]
 
 
 def deadlocked_blocks() -> list[CommitSummary]:

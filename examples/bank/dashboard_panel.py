@@ -58,7 +58,7 @@ class TotalPanel:
                 "state": state,
             },
             {
-                "label": _("In flight: applied in one database only, or between the two reads"),
+                "label": _("In flight between the databases"),
                 "value": format_lazy(branches, amount=in_flight, count=prepared),
                 "state": "busy" if now.in_flight or prepared else "idle",
             },

@@ -12,6 +12,7 @@ import "./parts/palette.js";
 import { html, render, Icon } from "./ui.js";
 
 const TYPING = "input:not([type=checkbox]), textarea, select, [contenteditable]";
+const isOverview = location.pathname === shell.overview;
 
 // The server renders times in UTC.
 export function localizeTimes() {
@@ -38,12 +39,18 @@ function show(selector, view) {
 
 const isSnapshot = () => Boolean(data?.snapshot) || sourceStates.value.length === 0;
 
+function describeDelay() {
+  if (dataAgeMs.value === null) return t("No data");
+  if (isOverview) return t("Delayed"); // its problem or notice gives the age
+  return t("Delayed {duration}", { duration: duration(dataAgeMs.value) });
+}
+
 // Return the indicator's state and label.
 function describeFeed() {
   if (shell.simulated) return ["simulated", t("Simulated")];
   if (feedStatus.value === "stale") return ["stale", t("Stale {seconds} s", { seconds: number(Math.floor(age.value / 1000)) })];
   if (feedStatus.value === "paused") return ["paused", t("Paused")];
-  if (dataStale.value) return ["delayed", dataAgeMs.value === null ? t("No data") : t("Delayed {duration}", { duration: duration(dataAgeMs.value) })];
+  if (dataStale.value) return ["delayed", describeDelay()];
   if (feedStatus.value === "connecting") return ["connecting", t("Connecting")];
   if (isSnapshot()) return ["live", t("Snapshot")];
   return ["live", polling.value ? t("Polling") : t("Live")];
@@ -76,7 +83,7 @@ show("#stale-notice", (notice) => {
   notice.hidden = !dataStale.value;
   if (notice.hidden) return null;
   const [headline, explanation] = describeStaleness();
-  const hasLink = observer.value.is_stale && location.pathname !== shell.overview;
+  const hasLink = observer.value.is_stale && !isOverview;
   return html`<${Icon} name="clock" /><p><b>${headline}</b> ${explanation} ${hasLink && html`<a class="link" href=${shell.overview}>${t("See how to fix it")}</a>`}</p>`;
 });
 
@@ -86,10 +93,10 @@ show("[data-rail-health]", (spot) => {
   return html`<span class="st" data-s=${hue}><${Icon} name=${icon} /><span class="lbl">${label}</span></span>`;
 });
 
-// The server has rendered the first counts.
+// The server has rendered the first counts. A poll has none if their query timed out.
 effect(() => {
   const counts = rail.value;
-  if (counts === null) return;
+  if (counts === null || Object.keys(counts).length === 0) return;
   for (const spot of document.querySelectorAll("[data-rail]")) {
     const count = counts[spot.dataset.rail] || 0;
     if (spot.dataset.count === String(count)) continue;

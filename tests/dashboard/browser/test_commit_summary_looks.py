@@ -18,7 +18,7 @@ FOREIGN_KEY = (
 
 
 def test_from_a_deadlock_to_the_summary(web, open_tab):
-    observe(Story().committed())
+    observe(Story(ago_s=20).committed())
     store(
         a_count(error=FOREIGN_KEY, count=1770),
         a_count(error="DeadlockDetected: deadlock detected", count=36, deadlocks=36),
@@ -32,5 +32,6 @@ def test_from_a_deadlock_to_the_summary(web, open_tab):
         page.locator("#block-deadlocks").get_by_role("link", name="checkout").click()
         expect(page.locator("main tbody tr")).to_contain_text("deadlock detected")
         page.get_by_role("link", name="Show all names").click()
-        expect(page.locator("main tbody")).to_contain_text("declined")
+        expect(page.locator(".task-summary")).to_contain_text("declined")
+        expect(page.locator("#windows")).to_contain_text("100%")
         looks.take(page, "commit-summary")

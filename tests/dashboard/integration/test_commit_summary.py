@@ -3,6 +3,7 @@
 import pytest
 
 from coordination.transactions.core.endings import Ending
+from dashboard.format.timestamps import now_ms
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.transactions.ending_counts import a_count, store
 
@@ -26,3 +27,12 @@ def test_names_errors_and_options():
     assert "error 1" not in overview
     assert "error 1" in client.get("/commit-summary/?name=checkout").text
     assert "is not a valid range" in client.get("/commit-summary/?range=1y").text
+
+
+def test_the_latest_error_comes_first():
+    store(*(a_count(error=f"earlier {n}", count=9, last_ms=now_ms() - 60_000) for n in range(4)))
+    store(a_count(error="read-only"))
+
+    (row,) = signed_in(viewer()).get("/commit-summary/").context["rows"]
+
+    assert row.errors[0].error == "read-only"

@@ -1,5 +1,4 @@
-// The charts of each primitive. A line is [series name, label, hue]. The first chart is the one
-// that a compact view shows.
+// The charts of each primitive. A line is [series name, label, hue].
 import { number, span } from "../format.js";
 import { t } from "../i18n.js";
 
@@ -39,11 +38,6 @@ export const GROUPS = {
       chart("dead", t("Dead letters"), [["dead", t("Peak dead letters"), "bad"]], { whole: true }),
     ],
   },
-  // The series of `queues`, for a project whose queues hold only tasks.
-  tasks: {
-    title: t("Tasks"),
-    charts: [chart("tasks", t("Tasks per second"), [["published", t("Enqueued"), "busy"], ["acked", t("Finished"), "ok"]])],
-  },
   caches: {
     title: t("Caches"),
     charts: [
@@ -52,3 +46,16 @@ export const GROUPS = {
     ],
   },
 };
+
+const COMMITS = chart("commits", t("Commits per second"), [["committed", t("Committed"), "ok"]]);
+const TASKS = chart("tasks", t("Tasks per second"), [["published", t("Enqueued"), "busy"], ["acked", t("Finished"), "ok"]]);
+
+// The overview's chart for each primitive, the most important first. Failed commits are left to
+// their panel: aborted transactions include refusals, and lack the blocks that failed early.
+export const compactCharts = (hasOnlyTasks) => ({
+  transactions: COMMITS,
+  queues: hasOnlyTasks ? TASKS : GROUPS.queues.charts[0],
+  locks: GROUPS.locks.charts[0],
+  counters: GROUPS.counters.charts[0],
+  caches: GROUPS.caches.charts[0],
+});

@@ -7,7 +7,6 @@ import { now, serverNow } from "../live/clock.js";
 import { html } from "../ui.js";
 import { zoomTo } from "./range.js";
 
-const HEIGHT = 150;
 const MARKER_REACH_PX = 5;
 const TIP_MARKERS = 4;
 const LOAD_RETRY_MS = 2_500;
@@ -110,7 +109,7 @@ function options(chart, element, latest, onHover) {
   };
   return {
     width: element.clientWidth,
-    height: HEIGHT,
+    height: element.clientHeight,
     ms: 1,
     padding: [10, 20, 0, 0],
     legend: { show: false },
@@ -168,7 +167,7 @@ export function Plot({ chart, series, data }) {
     if (UPlot === null) return undefined;
     const element = box.current;
     plot.current = new UPlot(options(chart, element, latest, setPointer), columns(), element);
-    const resizes = new ResizeObserver(() => plot.current.setSize({ width: element.clientWidth, height: HEIGHT }));
+    const resizes = new ResizeObserver(() => plot.current.setSize({ width: element.clientWidth, height: element.clientHeight }));
     resizes.observe(element);
     return () => {
       resizes.disconnect();

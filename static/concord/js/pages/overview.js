@@ -8,7 +8,7 @@ import { t } from "../i18n.js";
 import { now } from "../live/clock.js";
 import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
-import { FigureGroup, Panel, TransactionStats, Windows } from "../overview/figures.js";
+import { FigureGroup, Panel } from "../overview/figures.js";
 import { Headline, Problems } from "../overview/problems.js";
 import { WorkPanel } from "../overview/work.js";
 import { describeBlockEvent, describeEvent, describeTaskEvent } from "../parts/events.js";
@@ -16,7 +16,7 @@ import { HistoryCharts } from "../parts/history_chart.js";
 import { captionOf, verdictAt } from "../parts/verdict.js";
 import { objectUrl, html, Icon, mount, Named, nameOf, Time, VerdictState } from "../ui.js";
 
-const LINES = 14;
+const LINES = 9;
 
 const overview = signal(data.overview);
 const work = signal(data.work);
@@ -24,6 +24,12 @@ const events = signal(data.events);
 const skipped = signal(0);
 const holding = signal(false);
 const hasOnlyTasks = computed(() => !overview.value.has_message_queues && overview.value.task_queue_prefixes.length > 0);
+
+function Work() {
+  const { doubt, doubt_last_read_ms: lastReadMs, has_only_blocks: hasOnlyBlocks } = overview.value;
+  const inDoubt = hasOnlyBlocks && doubt.count === 0 ? null : { count: doubt.count, lastReadMs };
+  return work.value.map((panel) => html`<${WorkPanel} key=${panel.key} panel=${panel} inDoubt=${panel.key === "commits" ? inDoubt : null} />`);
+}
 
 function Incidents() {
   const rows = overview.value.incidents;
@@ -66,7 +72,7 @@ function describe(event) {
 }
 
 function Events() {
-  return [...events.value].reverse().map((event) => {
+  return events.value.slice(-LINES).reverse().map((event) => {
     const [icon, hue, text] = describe(event);
     // The name of a queue event is the queue's key and the event's number.
     const key = event.object === "queue" ? event.gid.replace(/ \S+$/, "") : event.gid;
@@ -81,7 +87,7 @@ function snapshot(frame) {
 }
 
 function delta(frame) {
-  if (frame.agg.rates) overview.value = frame.agg;
+  if (frame.agg.verdicts) overview.value = frame.agg;
   if (holding.value || frame.ev.length === 0) return;
   skipped.value = frame.gap;
   events.value = [...events.peek(), ...frame.ev].slice(-LINES);
@@ -94,19 +100,14 @@ function updateWork(frame) {
 mount("headline", Headline);
 mount("problems", Problems);
 mount("incidents", Incidents);
-mount("work", () => work.value.map((panel) => html`<${WorkPanel} key=${panel.key} panel=${panel} />`));
+mount("work", Work);
 mount("tiles", Tiles);
-mount("stats", () => html`<${TransactionStats} rates=${overview.value.rates} doubt=${overview.value.doubt} />`);
 mount("figures", () => overview.value.figures.map((group) => html`<${FigureGroup} key=${group.page} group=${group} />`));
 mount("panels", () => overview.value.panels.map((panel) => html`<${Panel} key=${panel.key} panel=${panel} />`));
-mount("charts", () => html`<${HistoryCharts} compact queuesAs=${hasOnlyTasks.value ? "tasks" : "queues"} />`);
+mount("charts", () => html`<${HistoryCharts} compact hasOnlyTasks=${hasOnlyTasks.value} />`);
 mount("interventions", Interventions);
-mount("windows", () => html`<${Windows} rates=${overview.value.rates} />`);
 mount("events", Events);
 
-effect(() => {
-  for (const part of document.querySelectorAll("[data-transactions]")) part.hidden = overview.value.has_only_blocks || !overview.value.has_transactions;
-});
 const hold = document.getElementById("hold");
 hold.addEventListener("click", () => { holding.value = !holding.value; });
 effect(() => {

@@ -1,7 +1,7 @@
 // The history charts of one primitive, one queue or cache, or every primitive in use.
 import { useLayoutEffect, useState } from "preact/hooks";
 import { shell } from "../boot.js";
-import { GROUPS } from "../history/definitions.js";
+import { GROUPS, compactCharts } from "../history/definitions.js";
 import { Key, Plot, describeIntervention, pointStart } from "../history/plot.js";
 import { RangePicker, currentRange, rangeKey, rangeUrl } from "../history/range.js";
 import { t, tn } from "../i18n.js";
@@ -10,6 +10,7 @@ import { Topic } from "../live/topic.js";
 import { html, Icon, objectUrl, Time } from "../ui.js";
 
 const HOUR_MS = 3_600_000;
+const COMPACT_CHARTS = 3;
 
 // Return the latest content of a topic. After a change of topic, the old content stays until the
 // new one arrives, so that the page does not jump.
@@ -81,23 +82,29 @@ function Markers({ data }) {
   return html`<${Disclosure} summary=${summary} content=${() => html`<${MarkerList} data=${data} />`} />`;
 }
 
-function Plots({ plots, data, title }) {
-  return html`<div class="hist-grid">${plots.map((plot) => html`<${Plot} key=${plot.chart.id} ...${plot} data=${data} />`)}</div>
+const PlotGrid = ({ plots, data }) => html`<div class="hist-grid">${plots.map((plot) => html`<${Plot} key=${plot.chart.id} ...${plot} data=${data} />`)}</div>`;
+
+function Plots({ data, group, title }) {
+  const plots = GROUPS[group].charts.map((chart) => ({ chart, series: data.series[group] }));
+  return html`<${PlotGrid} plots=${plots} data=${data} />
     <${Disclosure} summary=${t("Values as a table")} content=${() => html`<${ValueTable} plots=${plots} data=${data} title=${title} />`} />`;
 }
 
-const plotsOf = (data, group, count, shownAs = group) => GROUPS[shownAs].charts.slice(0, count).map((chart) => ({ chart, series: data.series[group] }));
+const compactPlots = (data, hasOnlyTasks) => Object.entries(compactCharts(hasOnlyTasks))
+  .filter(([group]) => group in data.series)
+  .slice(0, COMPACT_CHARTS)
+  .map(([group, chart]) => ({ chart, series: data.series[group] }));
 
 // `group` is a key of GROUPS; without it, every primitive in use is shown. `object` is the key of
-// one queue or cache. `range` applies if the URL has none. `compact` shows one chart per primitive.
-// `queuesAs` is the group whose charts show the series of the queues.
-export function HistoryCharts({ group = "all", object = "", range: fallback = "1h", compact = false, queuesAs = "queues", title = t("History") }) {
+// one queue or cache. `range` applies if the URL has none. `compact` shows one row of charts,
+// in which `hasOnlyTasks` labels the queues' messages as tasks.
+export function HistoryCharts({ group = "all", object = "", range: fallback = "auto", compact = false, hasOnlyTasks = false, title = t("History") }) {
   const { range, error: rangeError } = currentRange(fallback);
   const { data, error, isLoading } = useTopic(`history:${rangeKey(range)} ${group}${object && ` ${object}`}`);
   const groups = Object.keys(data?.series ?? {});
   const hasCardPerGroup = group === "all" && !compact;
   const shown = data ? { from: data.from_ms, to: data.to_ms } : { from: Date.now() - HOUR_MS, to: Date.now() };
-  return html`<div class="hist stack" aria-busy=${isLoading}>
+  return html`<div class=${compact ? "hist stack compact" : "hist stack"} aria-busy=${isLoading}>
     <section class="card">
       <header><h2>${hasCardPerGroup ? t("Time range") : title}</h2>
         ${data && html`<span class="hist-step dim">${describeStep(data.step_ms)}</span>`}
@@ -106,11 +113,11 @@ export function HistoryCharts({ group = "all", object = "", range: fallback = "1
       ${[rangeError, error].filter(Boolean).map((text) => html`<p class="pad bad" role="alert">${text}</p>`)}
       ${!data && !error && html`<p class="hist-loading dim"><${Icon} name="glass" />${t("Loading the history…")}</p>`}
       ${data && groups.length === 0 && html`<p class="pad dim">${t("No history yet. The observer records it while transactions, locks, counters, queues or caches are in use.")}</p>`}
-      ${groups.length > 0 && !hasCardPerGroup && html`<${Plots} data=${data} title=${title}
-        plots=${groups.flatMap((name) => plotsOf(data, name, compact ? 1 : undefined, name === "queues" ? queuesAs : name))} />`}
-      ${data && html`<${Markers} data=${data} />`}
+      ${groups.length > 0 && compact && html`<${PlotGrid} plots=${compactPlots(data, hasOnlyTasks)} data=${data} />`}
+      ${groups.includes(group) && html`<${Plots} group=${group} data=${data} title=${title} />`}
+      ${data && !compact && html`<${Markers} data=${data} />`}
     </section>
     ${hasCardPerGroup && groups.map((name) => html`<section class="card" key=${name} data-group=${name}>
-      <header><h2>${GROUPS[name].title}</h2></header><${Plots} plots=${plotsOf(data, name)} data=${data} title=${GROUPS[name].title} /></section>`)}
+      <header><h2>${GROUPS[name].title}</h2></header><${Plots} group=${name} data=${data} title=${GROUPS[name].title} /></section>`)}
   </div>`;
 }

@@ -26,7 +26,7 @@ export function summarizeVerdict(verdict, now) {
 // Return a few words for the verdict's tile.
 export function captionOf(verdict, now) {
   if (verdict.state === "VIOLATED") return tn("{count} open violation", "{count} open violations", verdict.violations);
-  if (observer.value.is_stale) return t("no current data");
+  if (observer.value.is_stale) return verdict.caption; // the page states the delay once, at its top
   if (isOutdated(verdict, now)) return t("checked {duration} ago", { duration: duration(now - verdict.at) });
   return verdict.state === "HOLDS" ? verdict.caption : verdict.reason;
 }

@@ -72,7 +72,7 @@ def check_task_tabs(page):
     page.locator(".rail").get_by_role("link", name="Tasks").click()
     for tab in ("Summary", "Schedule", "Queues", "Results"):
         page.locator(".page-tabs").get_by_role("link", name=tab).click()
-        expect(page.locator(".page-tabs [aria-current]")).to_have_text(tab)
+        expect(page.locator(".page-tabs [aria-current]")).to_contain_text(tab)
         expect(page.locator(".rail [aria-current] > .lbl")).to_have_text("Tasks")
         picture(page, f"shop-tasks-{tab.lower()}")
 

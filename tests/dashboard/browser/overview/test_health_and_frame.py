@@ -8,16 +8,20 @@ from playwright.sync_api import expect
 
 from coordination.health.records import Incident
 from coordination.observing.records import Verdict
+from dashboard.format.timestamps import now_ms
 from tests.support.dashboard import locks, queues
 from tests.support.dashboard.browser import cache_scenes, counter_scenes
-from tests.support.dashboard.browser.looks import take
+from tests.support.dashboard.browser.looks import SIZES, take
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.browser.transaction_scenes import verdict
 from tests.support.dashboard.freshness import resume_observer, stop_observer
+from tests.support.dashboard.history import record_history, record_incident, record_intervention
+from tests.support.dashboard.locked_tables import locked
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import operator, viewer
 from tests.support.dashboard.workers import tell
 from tests.support.health import all_processes_running
+from tests.support.transactions.ending_counts import a_count, store
 
 pytestmark = MARKS
 
@@ -76,12 +80,12 @@ def test_pages_say_how_old_their_data_is_while_the_observer_is_stopped(web, open
         live(page, "/")
         expect_health(page, "ok")
         expect(page.locator("#stale-notice")).to_be_hidden()
-        for label in ("Committed", "Aborted"):
-            expect(page.locator("#stats .stat", has_text=label)).to_contain_text("1 in 5 min")
+        expect(page.locator("h1")).to_have_text("No problem is known")
         stop_observer(ago_s=7200)
-        expect(page.locator("#stale-notice")).to_contain_text("The data is 2 h")
-        expect(page.locator("#live b")).to_contain_text("Delayed")
-        expect(page.locator("#stats .v").first).to_have_text("–")  # noqa: RUF001
+        expect(page.locator("#problems")).to_contain_text("The data is 2 h")
+        expect(page.locator("#live b")).to_have_text("Delayed")
+        expect(page.locator("#stale-notice")).to_be_hidden()
+        expect(page.locator("[data-group=workers] dd").last).to_have_text("–")  # noqa: RUF001
         expect(page.locator("#tiles .st")).to_have_text("UNPROVEN")
         expect_health(page, "degraded")
         take(page, "overview-stale")
@@ -92,6 +96,40 @@ def test_pages_say_how_old_their_data_is_while_the_observer_is_stopped(web, open
         resume_observer()
         expect(page.locator("#live b")).to_have_text("Polling")
         expect(page.locator("#stale-notice")).to_be_hidden()
+
+
+def test_commits_keep_their_figures_and_latest_error_while_their_query_times_out(web, open_tab):
+    store(a_count(error="read-only", count=7, last_ms=now_ms() - 120_000))
+    with open_tab(web, viewer()) as page:
+        live(page, "/")
+        commits = page.locator("[data-work=commits]")
+        with locked("concord_commit_count"):
+            expect(commits.locator("header .last-read")).to_contain_text("As of")
+            expect(commits).to_contain_text(re.compile(r"7 of 7 failed read-only \d min \d+ s ago"))
+            take(page, "overview-outdated")
+        expect(commits.locator(".last-read")).to_have_count(0)
+
+
+def test_a_busy_overview_fits_two_screens(web, open_tab):
+    locks.save(locks.record("a"))
+    observe(*(Story(ago_s=20).refused() for _ in range(5)))
+    verdict(state="HOLDS", checked=1, period_s=3600)
+    for primitive in ("transactions", "locks", "counters", "queues", "caches"):
+        record_history(primitive, committed=1)
+        record_incident()
+        record_intervention("queue", "mails")
+        store(a_count(primitive, error="read-only"))
+    with all_processes_running(), open_tab(web, viewer()) as page:
+        page.set_viewport_size(SIZES["390"])
+        live(page, "/")
+        expect_health(page, "ok")
+        assert page.evaluate("document.documentElement.scrollHeight") <= 2_000
+        page.set_viewport_size(SIZES["1440"])
+        expect(page.locator("#charts canvas").first).to_be_visible()
+        expect(page.locator("#charts [aria-current]")).to_have_text("Auto")
+        expect(page.locator("main")).not_to_contain_text("Aborted")
+        # The demo adds its card and two notices.
+        assert page.evaluate("document.documentElement.scrollHeight") <= 1_450
 
 
 def test_the_headline_is_not_ok_without_the_server(web, open_tab):

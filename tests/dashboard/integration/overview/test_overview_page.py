@@ -15,11 +15,13 @@ from dashboard.overview.figures import read_figures
 from tests.support.dashboard import locks, queues
 from tests.support.dashboard.browser.transaction_scenes import verdict
 from tests.support.dashboard.freshness import stop_observer
+from tests.support.dashboard.locked_tables import locked
 from tests.support.dashboard.page_content import navigation_count
 from tests.support.dashboard.transactions import in_doubt, observe
 from tests.support.dashboard.users import operator, signed_in, viewer
 from tests.support.dashboard.workers import tell
 from tests.support.health import all_processes_running
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
 
@@ -107,6 +109,50 @@ def test_a_hanging_panel_shows_as_unknown_and_is_not_called_again():
         release.set()
         panels.unregister("hangs")
     assert len(calls) == 1
+
+
+@pytest.mark.slow
+def test_a_failing_panel_keeps_its_values_but_is_not_green():
+    results = [[{"label": "Total", "value": "202", "state": "ok"}]]
+    panels.register("once", "Works once", results.pop)
+    client = signed_in(viewer())
+    try:
+        client.get("/")
+        page = client.get("/")
+    finally:
+        panels.unregister("once")
+
+    (row,) = page.context["overview"].panels[-1].rows
+    assert (row.value, row.state) == ("202", "unknown")
+    assert "last-read" in page.text
+
+
+@pytest.mark.slow
+def test_figures_that_time_out_keep_their_last_values():
+    queues.record("mails", ready=4)
+    client = signed_in(viewer())
+    current = client.get("/").context["overview"]
+    with locked("concord_queue_record"):
+        outdated = client.get("/").context["overview"]
+
+    assert outdated.figures[0].figures == current.figures[0].figures
+    assert current.figures[0].last_read_ms is None
+    assert outdated.figures[0].last_read_ms <= current.at_ms
+    assert outdated.doubt_last_read_ms <= current.at_ms
+
+
+def test_a_read_that_is_always_late_gives_its_previous_result():
+    reads = BackgroundReads(timeout_s=0)
+    permits = threading.Semaphore(0)
+
+    def read():
+        return reads.read({"slow": lambda: permits.acquire(timeout=120)})["slow"]
+
+    assert read().value is None
+    permits.release()
+    until(lambda: read().last_read_ms, "the late result is kept")
+    assert read().value is True
+    permits.release()
 
 
 def test_a_background_read_raises_its_error_in_the_caller():

@@ -9,6 +9,7 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[2]
 CODE = ("concord_dashboard", "config", "coordination", "dashboard", "examples", "bench", "tests")
 LONGEST_FUNCTION = 70
+LONGEST_TEMPLATE_LINE = 300
 VAGUE_NAMES = {"utils", "util", "helpers", "common", "misc", "manager", "base", "core"}
 
 
@@ -57,6 +58,18 @@ def test_no_function_is_longer_than_70_lines() -> None:
             for path in files()
             for place, lines in outline(path).functions
             if lines > LONGEST_FUNCTION
+        ]
+    )
+
+
+def test_no_template_line_is_longer_than_300_characters() -> None:
+    assert_none(
+        [
+            f"{name(path)}:{number}: {len(line)} characters"
+            for folder in ("templates", *CODE)
+            for path in sorted((ROOT / folder).rglob("*.html"))
+            for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), start=1)
+            if len(line) > LONGEST_TEMPLATE_LINE
         ]
     )
 

@@ -26,6 +26,7 @@ from tests.support.dashboard.counters import (
     violate,
     waves,
 )
+from tests.support.dashboard.page_content import compact
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.unusual_arguments import unusual_names
 
@@ -196,8 +197,8 @@ def test_a_violation_is_on_the_overview_the_verdict_and_its_counter() -> None:
 def test_verdict_page_says_what_was_compared_and_when() -> None:
     holds()
     page = signed_in(viewer()).get("/verdicts/counter_history/").text
-    assert "<dt>Records in the last full round</dt><dd>100,000</dd>" in page
-    assert "<dt>Length of that round</dt><dd>42.0 s</dd>" in page
+    assert "<dt>Records in the last full round</dt><dd>100,000</dd>" in compact(page)
+    assert "<dt>Length of that round</dt><dd>42.0 s</dd>" in compact(page)
     assert "<dt>dropped</dt>" not in page
 
 

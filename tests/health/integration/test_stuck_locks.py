@@ -15,6 +15,7 @@ from coordination.locks.observe.projection import RESYNCED, fold
 from coordination.locks.observe.record_state import snapshot_data
 from coordination.locks.observe.writer import LockBatch
 from coordination.runtime import clock
+from tests.support.dashboard.page_content import compact
 from tests.support.dashboard.users import signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.health import all_processes_running
@@ -118,4 +119,4 @@ def test_only_repeated_recent_timeouts_behind_one_holder_are_a_problem():
     assert str(problem.title) == "The lock export is stuck"
     assert str(problem.effect) == "3 waiters have timed out behind the holder owner-hung."
     page = signed_in(viewer()).get("/locks/redis/lock/export")
-    assert "<dt>Timed-out waiters</dt><dd>3</dd>" in page.text
+    assert "<dt>Timed-out waiters</dt><dd>3</dd>" in compact(page.text)

@@ -10,3 +10,8 @@ def navigation_count(html: str, key: str) -> int:
     """Return the count that the page displays next to a navigation entry."""
     match = re.search(rf'data-rail="{key}" data-icon="\w+"><svg.*?</svg>(\d+)<', html)
     return int(match[1]) if match else 0
+
+
+def compact(html: str) -> str:
+    """Return the markup without the line breaks and indentation next to its tags."""
+    return re.sub(r"(?<=>)\n\s*|\n\s*(?=<)", "", html)

@@ -10,6 +10,7 @@ from dashboard.format.links import counter_url, lock_url
 from tests.support.dashboard import counters
 from tests.support.dashboard.freshness import stop_observer
 from tests.support.dashboard.locks import grant, held, lock_operator, record, save
+from tests.support.dashboard.page_content import compact
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import operator, signed_in, viewer
 
@@ -19,7 +20,7 @@ REASON = "the worker is gone, ticket 3390"
 
 
 def badge(response):
-    return re.sub("<.*?>", "", re.search('id="pill">(.*?)</h1>', response.text)[1])
+    return re.sub("<.*?>", "", re.search('id="pill">(.*?)</h1>', compact(response.text))[1])
 
 
 @pytest.mark.slow

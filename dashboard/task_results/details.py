@@ -163,12 +163,12 @@ def _failures(stored: TaskRow) -> tuple[FailureRow, ...]:
     attempts = list(enumerate(stored.workers, start=1))
     if stored.status in ("RUNNING", "SUCCESSFUL") and len(attempts) > unpaired:
         attempts.pop()
-    failed_numbers = {failed["number"] for failed in stored.attempts or ()}
+    failed_at_ms = {failed["number"]: failed["ended_ms"] for failed in stored.attempts or ()}
     failures = []
     for error in reversed(stored.errors):
         if _is_ending(error):
             # A stop ends an attempt that did not fail. A cancellation ends none.
-            if failed_numbers and len(attempts) > unpaired and len(attempts) not in failed_numbers:
+            if failed_at_ms and len(attempts) > unpaired and len(attempts) not in failed_at_ms:
                 attempts.pop()
             continue
         unpaired -= 1
@@ -179,6 +179,7 @@ def _failures(stored: TaskRow) -> tuple[FailureRow, ...]:
                 traceback=redact_traceback(error["traceback"]),
                 attempt=attempt,
                 worker=worker,
+                at_ms=failed_at_ms.get(attempt),
             )
         )
     return tuple(failures)

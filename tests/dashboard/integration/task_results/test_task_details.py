@@ -136,6 +136,16 @@ def test_attempts_have_their_times_unless_an_earlier_release_ran_them(client):
     )
 
 
+def test_error_has_its_message_and_the_time_of_the_failure(client):
+    errors = [error("urllib.error.HTTPError", "urllib.error.HTTPError: HTTP Error 503")]
+    attempt = {"number": 1, "started_ms": None, "ended_ms": 1_800_000_000_000, "next_ms": None}
+    (task_id,) = store_tasks("failed", 1, workers=["a"], errors=errors, attempts=[attempt])
+
+    failures = text_of(client.get(f"/task-results/{task_id}/"), "failures")
+
+    assert "HTTP Error 503 Attempt 1 · Worker a · 2027-01-15 08:00:00" in failures
+
+
 def test_stopped_attempt_does_not_get_the_error_of_the_one_before(client):
     errors = [
         error("builtins.OSError", "OSError: no"),

@@ -96,6 +96,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
         applied=sum(branch.actual is not None for branch in row.branches),
         violations=list_violations(ATOMICITY, gid=gid),
         failures=failures,
+        is_polled=False,
         explanation=_explanation(row, errors),
         **_action_context(request, row, is_decided=bool(outcome), has_ended=has_ended),
     )
@@ -129,7 +130,8 @@ def _unrecorded_page(request: HttpRequest, gid: str) -> HttpResponse:
         request,
         current="transactions",
         crumbs=[(_("Transactions"), reverse_page("transactions"))],
-        data={},
+        data={"gid": gid},
+        is_polled=True,
     )
     found = diagnose(gid)
     if found is None:
@@ -138,7 +140,7 @@ def _unrecorded_page(request: HttpRequest, gid: str) -> HttpResponse:
         return render(
             "unreadable_transaction.html",
             title=confirmation_text(gid),
-            script="concord/js/shell.js",
+            script="concord/js/pages/commit.js",
             gid=gid,
             remaining=remaining,
         )

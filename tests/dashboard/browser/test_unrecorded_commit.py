@@ -6,10 +6,12 @@ from playwright.sync_api import expect
 from coordination import conf
 from coordination.health.api import read_health, unfinished_commits
 from coordination.kernel.transaction_ids import make_gid
+from coordination.transactions import operations
 from coordination.transactions.core.branch_names import BranchName
 from coordination.transactions.deciding import records
 from tests.support.dashboard.browser import looks
-from tests.support.dashboard.browser.pages import MARKS
+from tests.support.dashboard.browser.pages import MARKS, live
+from tests.support.dashboard.transactions import observe
 from tests.support.dashboard.users import operator
 from tests.support.transactions.block.abandoned_commits import BANKS, restored
 from tests.support.transactions.block.writes import add, elsewhere
@@ -76,3 +78,60 @@ def test_list_leads_to_the_commit_and_its_abort(web, open_tab, admin_user):
 
         expect(page.locator("#facts")).to_contain_text("its caller was killed")
     assert prepared("bank_b") == []
+
+
+def abort(gid):
+    elsewhere(lambda: operations.resolve(gid, outcome="aborted", actor="ada", reason="it is gone"))
+
+
+@pytest.mark.core
+def test_page_follows_the_commit_until_it_has_a_timeline(web, open_tab):
+    gid = elsewhere(leave_prepared)
+    with open_tab(web, operator()) as page:
+        live(page, f"/transactions/{gid}/")
+        page.evaluate("window.isSameDocument = true")
+        page.locator("#retry").focus()
+        facts = page.locator("#facts")
+        expect(facts).not_to_have_text(facts.text_content())  # its age grows
+        expect(page.locator("#retry")).to_be_focused()
+
+        abort(gid)
+        expect(page.locator("h1")).to_contain_text("Aborted")
+        expect(page.locator("#resolve-open")).to_be_disabled()
+        expect(page.locator("#explanation")).to_have_count(0)
+
+        read_health(fresh=True)
+        observe()
+        expect(page.locator("#timeline .lanes")).to_contain_text("bank_b")
+        live(page)
+        assert page.evaluate("window.isSameDocument")
+        looks.picture(page, "commit-filled-in")
+
+
+def test_update_waits_for_an_open_dialog(web, open_tab):
+    gid = elsewhere(leave_prepared)
+    with open_tab(web, operator()) as page:
+        live(page, f"/transactions/{gid}/")
+        page.locator("#resolve-open").click()
+        page.locator("#resolve-reason").fill("half a sent")
+
+        abort(gid)
+
+        expect(page.locator("#live")).to_contain_text("Snapshot")
+        expect(page.locator("#resolve-reason")).to_have_value("half a sent")
+        page.keyboard.press("Escape")
+        expect(page.locator("h1")).to_contain_text("Aborted")
+
+
+def test_page_is_stale_while_it_cannot_be_fetched(web, open_tab):
+    gid = elsewhere(leave_prepared)
+    with open_tab(web, operator()) as page:
+        live(page, f"/transactions/{gid}/")
+        page.route(page.url, lambda route: route.abort("connectionreset"))
+        expect(page.locator("html")).to_have_attribute("data-feed", "stale")
+
+        abort(gid)
+        page.unroute(page.url)
+
+        expect(page.locator("h1")).to_contain_text("Aborted")
+        live(page)

@@ -4,6 +4,7 @@ import { effect, signal } from "@preact/signals-core";
 import "@preact/signals";
 import { localizeTimes } from "../shell.js";
 import { data } from "../boot.js";
+import { fetchPage } from "../live/fetched_page.js";
 import { subscribe } from "../live/socket.js";
 import { forgetSource, reportSource } from "../live/sources.js";
 import { Topic } from "../live/topic.js";
@@ -14,7 +15,6 @@ import { TaskProgress } from "../task/progress.js";
 import { html, mount } from "../ui.js";
 
 const PAUSE_MS = 1000;
-const TIMEOUT_MS = 30_000;
 
 const progress = signal(data.progress);
 const shownStage = signal(data.stage);
@@ -25,11 +25,7 @@ const setUpButtons = () => setUpTaskButtons("one", () => ({ ids: data.id }));
 const isOutdated = () => JSON.stringify(latestStage) !== JSON.stringify(shownStage.peek());
 
 async function renderParts() {
-  const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  // This throws for a login or error page, before anything is replaced.
-  const { stage } = JSON.parse(page.getElementById("page-data").textContent);
-  if (stage === undefined) throw new Error("The response is not the task's page.");
+  const { page, data: { stage } } = await fetchPage("stage");
   for (const part of page.querySelectorAll("[data-part]")) document.getElementById(part.id).replaceWith(part);
   localizeTimes();
   setUpButtons();

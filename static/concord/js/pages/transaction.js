@@ -10,7 +10,7 @@ import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
 import { onResize } from "../parts/chart.js";
 import { setUpCopyLink } from "../parts/copy.js";
-import { setUp, setUpAcknowledgeDialog, setUpResolveDialog } from "../parts/dialog.js";
+import { setUpTransactionDialogs } from "../parts/dialog.js";
 import { describeBlockEvent, describeEvent } from "../parts/events.js";
 import { setUpReveal } from "../parts/reveal.js";
 import { StatusNote, UpdatingBadge } from "../parts/status_note.js";
@@ -154,9 +154,7 @@ if (!isBlock) {
 }
 mount("log", Log);
 onResize(document.getElementById("timeline"), (size) => { width.value = size; });
-setUpResolveDialog();
-setUpAcknowledgeDialog();
-setUp("by-hand");
+setUpTransactionDialogs();
 
 setUpCopyLink(document.getElementById("copy-link"));
 setUpReveal(() => [row.value, events.value]);

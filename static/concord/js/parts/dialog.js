@@ -67,7 +67,9 @@ export function setUpCounterDialogs(shown) {
   setUp("delete", { opened });
 }
 
-export function setUpResolveDialog() {
+export function setUpTransactionDialogs() {
+  setUp("acknowledge");
+  setUp("by-hand");
   setUp("resolve", {
     verb(form) {
       const id = form.querySelector("[data-confirm]").textContent;

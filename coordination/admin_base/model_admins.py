@@ -275,6 +275,10 @@ class InterventionAdmin(ReadOnlyAdmin):
             self._act_on(self._attempt(request, action, row), action, entry)
         return HttpResponseRedirect(self._return_url(request, rows[0].pk))
 
+    def confirmation_context(self, rows: list[Any]) -> dict[str, Any]:
+        """Return the values of the confirmation page that depend on all selected rows."""
+        return {}
+
     def confirmation_row(self, row: Any) -> dict[str, Any]:
         """Return what the confirmation template shows of a row, besides its record and preview."""
         return {}
@@ -395,6 +399,7 @@ class InterventionAdmin(ReadOnlyAdmin):
             title=title,
             rows=list(self._previews(request, rows, action, entry)),
             return_url=self._return_url(request, rows[0].pk),
+            **self.confirmation_context(rows),
         )
 
     def _render_confirmation(

@@ -21,6 +21,8 @@ from coordination.admin_base.model_admins import (
 )
 from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.exceptions import StoreUnavailable
+from coordination.transactions.core.block_wording import in_block_terms
+from coordination.transactions.core.choices import BLOCK_PARTICIPANT, Form
 from coordination.transactions.stores.tables import Branch, Transaction
 
 if TYPE_CHECKING:
@@ -49,6 +51,20 @@ def _unsaved_row(commit: "LiveCommit") -> Transaction:
     )
 
 
+def _branches(*rows: Transaction) -> QuerySet[Branch]:
+    gids = [row.gid for row in rows]
+    return Branch.objects.using(conf.current().transactions.using).filter(transaction_id__in=gids)
+
+
+def _has_participants(*rows: Transaction) -> bool:
+    """Return whether any of the transactions has more than a block's own writes."""
+    return _branches(*rows).exclude(participant__startswith=BLOCK_PARTICIPANT).exists()
+
+
+def _reason(row: Transaction | Branch) -> str:
+    return in_block_terms(row.reason)
+
+
 def _callback(row: Transaction) -> object:
     from coordination.transactions.stores.encrypted_values import display_then
 
@@ -75,7 +91,7 @@ TRANSACTION = AdminColumns(
         "key": _("idempotency key"),
         "protocol": _("protocol"),
         "node": _("node"),
-        "register": _("register"),
+        "register": _("decision stored in"),
         "outcome": _("outcome"),
         "reason": _("reason"),
         "decided_by": _("decided by"),
@@ -104,7 +120,7 @@ TRANSACTION = AdminColumns(
             "hazard": _("heuristic hazard"),
         },
     },
-    readers={"then_signature": _callback},
+    readers={"reason": _reason, "then_signature": _callback},
 )
 BRANCH = AdminColumns(
     {
@@ -130,6 +146,12 @@ BRANCH = AdminColumns(
         "next_at": _("next retry at"),
     },
     labels={
+        "mode": {
+            "xa": _("database transaction"),
+            "tcc": "TCC",
+            "http": "HTTP",
+            "saga": _("saga step"),
+        },
         "form": {
             "prepare": _("two-phase"),
             "last": _("last resource"),
@@ -151,7 +173,12 @@ BRANCH = AdminColumns(
             "heuristic_hazard": _("heuristic hazard"),
         },
     },
-    readers={"args": _arguments, "result": _result},
+    readers={
+        "participant": lambda row: in_block_terms(row.participant),
+        "reason": _reason,
+        "args": _arguments,
+        "result": _result,
+    },
 )
 
 
@@ -179,6 +206,14 @@ class BranchInline(BranchTable):
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return False
+
+
+class DatabaseInline(BranchInline):
+    """The branches of a block, which are its databases."""
+
+    verbose_name_plural = _("Databases")
+    fields = BRANCH.pick("using", "actual", "attempts", "reason", "last_error")
+    readonly_fields = fields
 
 
 class OutcomeFilter(StatusFilter):
@@ -228,6 +263,21 @@ class TransactionAdmin(InterventionAdmin):
     date_hierarchy = "created_at"
     window_column = "created_at"
     inlines = (BranchInline,)
+
+    def get_inlines(self, request: HttpRequest, obj: Any) -> Any:
+        return self.inlines if obj is None or _has_participants(obj) else (DatabaseInline,)
+
+    def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
+        """Leave out the protocol's fields for a block, whose author chose no protocol."""
+        fieldsets = super().get_fieldsets(request, obj)
+        if obj is None or _has_participants(obj):
+            return fieldsets
+        hidden = TRANSACTION.pick("protocol", "register", "pending", "unfinished")
+        sections = []
+        for title, options in fieldsets:
+            fields = [field for field in options["fields"] if field not in hidden]
+            sections.append((title, options | {"fields": fields}))
+        return sections
 
     def changelist_view(
         self, request: HttpRequest, extra_context: dict[str, Any] | None = None
@@ -298,6 +348,12 @@ class TransactionAdmin(InterventionAdmin):
 
     def confirmation_row(self, row: Any) -> dict[str, Any]:
         return {"outcome": TRANSACTION.text(row, "outcome")}
+
+    def confirmation_context(self, rows: list[Any]) -> dict[str, Any]:
+        return {
+            "has_participants": _has_participants(*rows),
+            "awaits_pivot": _branches(*rows).filter(form=Form.PIVOT, vote__isnull=True).exists(),
+        }
 
 
 @admin.register(Branch)

@@ -12,6 +12,7 @@ from django.utils.safestring import SafeString, mark_safe
 from coordination import conf
 from coordination.admin_base.reveal import reveal_refusal
 from coordination.health.object_names import name_in
+from coordination.transactions.core.block_wording import in_block_terms
 from coordination.translatable import Text
 
 from ..database import QueryTimeoutError
@@ -30,6 +31,7 @@ from ..web.import_map import build_import_map
 from ..web.languages import other_languages
 
 register = template.Library()
+register.filter("in_block_terms", in_block_terms)
 
 _TAIL = 6
 _TOKEN_TAIL = 7

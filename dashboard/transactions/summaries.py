@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from coordination.transactions.core import types
+from coordination.transactions.core.block_wording import in_block_terms
 
 from .branch_rows import TransactionBranchRow
 
@@ -83,8 +84,8 @@ def _undecided(row: SummarizedTransaction) -> list[str]:
     if missing := [b for b in row.branches if b.vote is None and b.form != "forward"]:
         return _waiting(_("Waiting for {branches} to be asked to vote."), missing)
     if row.protocol == types.Protocol.THREE_PHASE:
-        return [_("Waiting for every participant to pre-commit, then for the register to decide.")]
-    return [_("Waiting for the register to return the outcome.")]
+        return [_("Waiting for every participant to pre-commit, then for the decision.")]
+    return [_("Waiting for the decision to be recorded.")]
 
 
 def _decided(row: SummarizedTransaction) -> list[str]:
@@ -135,7 +136,7 @@ def _aborted(row: SummarizedTransaction) -> list[str]:
     if row.is_block:
         sentences = [_("Rolled back in {databases}.").format(databases=_names(row.branches))]
         if row.reason:
-            reason = _clause(row.reason).replace(types.BLOCK_PARTICIPANT, "")
+            reason = _clause(row.reason)
             sentences.append(_("Cause: {reason}.").format(reason=reason))
         return sentences
     if row.deadline_ms and row.decided_ms and row.decided_ms >= row.deadline_ms:
@@ -168,6 +169,8 @@ def _heuristic(row: SummarizedTransaction) -> list[str]:
 def _voted_no(branch: TransactionBranchRow) -> str:
     if branch.is_of_block and branch.reason:
         message = _("{branch} could not commit: {reason}.")
+    elif branch.is_of_block:
+        message = _("{branch} could not commit.")
     elif branch.reason:
         message = _("{branch} voted no: {reason}.")
     else:
@@ -176,7 +179,7 @@ def _voted_no(branch: TransactionBranchRow) -> str:
 
 
 def _clause(text: str) -> str:
-    return text.removesuffix(".")
+    return in_block_terms(text).removesuffix(".")
 
 
 def _names(branches: Sequence[TransactionBranchRow]) -> str:

@@ -18,7 +18,14 @@ from coordination.exceptions import CoordinationError
 from coordination.kernel.transaction_ids import is_gid
 from coordination.security.encryption import HIDDEN
 from coordination.transactions import actions
-from coordination.transactions.core.types import BranchSnapshot, Mode, Outcome, Vote
+from coordination.transactions.core.block_wording import in_block_terms
+from coordination.transactions.core.types import (
+    BLOCK_PARTICIPANT,
+    BranchSnapshot,
+    Mode,
+    Outcome,
+    Vote,
+)
 from coordination.transactions.diagnostics import remaining_work, stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
 from coordination.transactions.recovery import manual_steps, uncertain_pivots
@@ -108,7 +115,7 @@ def _action_context(
     """Return what the buttons and dialogs of a transaction's page need."""
     finished = _("The transaction has already finished") if has_ended else ""
     decided = _("The transaction is already decided") if is_decided else ""
-    is_block = isinstance(row, TransactionProgress) and row.is_plain_block
+    is_block = row.is_plain_block if isinstance(row, TransactionProgress) else row.is_block
     return {
         "block_label": row.name if is_block else "",
         "manual_steps": _manual_steps(row.gid) if is_decided and not has_ended else [],
@@ -299,7 +306,10 @@ def _awaits_external_pivot(row: _AnyTransaction) -> bool:
 
 def _commit_disabled_reason(row: _AnyTransaction) -> str:
     missing = 0 if _awaits_external_pivot(row) else len(_missing_forms(row))
-    if voter := _no_voter(row):
+    voter = _no_voter(row)
+    if voter.startswith(BLOCK_PARTICIPANT):
+        return _("{branch} could not commit.").format(branch=in_block_terms(voter))
+    if voter:
         return _("Unavailable: {branch} voted no.").format(branch=voter)
     if missing:
         return ngettext(

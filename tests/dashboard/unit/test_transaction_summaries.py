@@ -49,7 +49,7 @@ SUMMARIES = {
     "Waiting for bank.deposit on bank_b to vote. Retried 1 time.": (
         begun().voted(1, "yes").add("branch.sent", seq=2, phase="prepare")
     ),
-    "Waiting for the register to return the outcome.": begun().voted(1, "yes").voted(2, "yes"),
+    "Waiting for the decision to be recorded.": begun().voted(1, "yes").voted(2, "yes"),
     "Waiting for bank.deposit on bank_b to confirm the commit. Retried 4 times. "
     "Last error: timed out": committed().delayed(2, "finish", attempt=5),
     "Waiting for bank.s1 on bank_a to be compensated.": (

@@ -118,7 +118,8 @@ const Results = () => results.value.map(({ branch, value, error }, i) => (error
 function LogRow({ group, branch }) {
   const counted = countedEvents(group);
   const event = counted.at(-1);
-  const [icon, hue, text] = isBlock ? describeBlockEvent(event) : describeEvent(event, branch && locationOf(branch));
+  const isBlockEvent = branch ? isOfBlock(branch) : isBlock;
+  const [icon, hue, text] = isBlockEvent ? describeBlockEvent(event) : describeEvent(event, branch && locationOf(branch));
   const source = branch ? branchName(branch) : event.node;
   const selected = shown.value.at(-1).v;
   const isSelected = !live.value && group.some(({ v }) => v === selected);

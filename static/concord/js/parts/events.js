@@ -1,9 +1,9 @@
 // Describe an event as [icon, hue, text].
 import { number } from "../format.js";
 import { t, tn } from "../i18n.js";
-import { wasSkipped, withAliases } from "../transaction/reducer.js";
+import { inBlockTerms, wasSkipped } from "../transaction/reducer.js";
 
-const because = (event, reason) => (reason ? t("{event}: {reason}", { event, reason: withAliases(reason) }) : event);
+const because = (event, reason) => (reason ? t("{event}: {reason}", { event, reason: inBlockTerms(reason) }) : event);
 const actorOf = (data) => ({ actor: data.said?.actor ?? data.actor ?? t("an operator") });
 const withReason = (event, data) => because(event, data.said?.reason ?? data.reason);
 
@@ -154,6 +154,7 @@ const BLOCKS = {
   "branch.sent": () => ["send", "", t("retried")],
   "branch.voted": ({ vote, actual, reason }) => (vote === "no"
     ? ["x", "", because(t("could not commit"), reason)] : FINISHED[actual] ?? ["check", "ok", t("ready to commit")]),
+  "transaction.decided": ({ outcome, reason }) => TRANSACTIONS["transaction.decided"]({ outcome, reason: outcome === "committed" ? "" : reason }),
   "branch.delayed": ({ error }) => ["cut", "wait", because(t("failed"), error)],
 };
 

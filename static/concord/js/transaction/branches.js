@@ -1,7 +1,7 @@
 // The table of a transaction's branches.
 import { t, tp } from "../i18n.js";
 import { html, Icon, Time } from "../ui.js";
-import { branchName, DONE_BY_HAND, locationOf, wasNeverRequested, wasSkipped } from "./reducer.js";
+import { branchName, DONE_BY_HAND, inBlockTerms, locationOf, wasNeverRequested, wasSkipped } from "./reducer.js";
 
 // [icon, hue, label]
 const VOTES = {
@@ -37,7 +37,7 @@ function stateOf(branch, outcome) {
   return branch.attempts > 1 ? ["glass", "wait", t("No response")] : ["send", "idle", t("Requested")];
 }
 
-const Badge = ({ style: [icon, hue, label], title }) => html`<span class="st" data-s=${hue} title=${title}><${Icon} name=${icon} />${label}</span>`;
+const Badge = ({ style: [icon, hue, label], title }) => html`<span class="st" data-s=${hue} title=${inBlockTerms(title ?? "")}><${Icon} name=${icon} />${label}</span>`;
 
 function Vote({ branch }) {
   if (wasSkipped(branch)) return html`<span class="dim">${tp("vote", "none")}</span>`;

@@ -45,10 +45,16 @@ export function layout(events, width, now, draw = drawProtocol) {
   return { ...drawn, ticks: ticks(place, moment === null ? null : edge), now: moment === null ? null : edge, height: HEAD + picture.lanes.length * LANE };
 }
 
-const laneOf = (branch) => ({ name: branchName(branch), note: isOfBlock(branch) ? t("database") : `${locationOf(branch)}, ${branch.mode}` });
+function noteOf(branch) {
+  if (isOfBlock(branch)) return t("database");
+  // "xa" is the default, which the participant's author may never have seen.
+  return branch.mode === "xa" ? locationOf(branch) : `${locationOf(branch)}, ${branch.mode}`;
+}
+
+const laneOf = (branch) => ({ name: branchName(branch), note: noteOf(branch) });
 
 function drawProtocol(picture, tx, { place, moment, events }) {
-  picture.lanes = [{ name: t("decision"), note: t("register") }, { name: t("coordinator"), note: tx.node }, ...tx.branches.map(laneOf)];
+  picture.lanes = [{ name: t("decision"), note: t("commit or abort") }, { name: t("coordinator"), note: tx.node }, ...tx.branches.map(laneOf)];
   const eventsOf = (branch) => events.filter((event) => event.data?.seq === branch.seq);
   tx.branches.forEach((branch, i) => drawRetries(picture, eventsOf(branch), i + 2, place));
   drawDecision(picture, tx, place);

@@ -32,8 +32,13 @@ const blank = (given) => ({
 // A block's own writes to a database are a branch, named by the alias. Mirrors `BLOCK_PARTICIPANT`.
 const BLOCK_PARTICIPANT = "concord.atomic:";
 export const isOfBlock = (branch) => branch.participant.startsWith(BLOCK_PARTICIPANT);
-export const withAliases = (text) => text.replaceAll(BLOCK_PARTICIPANT, "");
-export const branchName = (branch) => withAliases(branch.participant);
+export const branchName = (branch) => branch.participant.replace(BLOCK_PARTICIPANT, "");
+
+// Reword a stored reason. Mirrors `in_block_terms()`.
+export const inBlockTerms = (text) => text
+  .replace(/concord\.atomic:(\S+) (?:had )?voted no\b/g, "$1 could not commit")
+  .replace(/concord\.atomic:(\S+) voted\b/g, "$1 could commit")
+  .replaceAll(BLOCK_PARTICIPANT, "");
 
 // Return where a branch runs: a local database alias, an HTTP service or another node.
 export const locationOf = (branch) => branch.using || (branch.mode === "http" ? t("a service") : branch.node);

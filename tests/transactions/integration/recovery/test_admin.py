@@ -1,9 +1,12 @@
 """The Django admin shows rows read-only; its actions need a reason and use the register."""
 
+import re
+
 import pytest
 from django.contrib.auth.models import Permission, User
 from django.test import Client
 from django.urls import reverse
+from django.utils.html import strip_tags
 
 from coordination import distributed_transaction
 from coordination.observing.tables import Event
@@ -141,3 +144,27 @@ def test_retry_now_makes_every_unfinished_branch_due(undecided: Transaction) -> 
 
     assert not Branch.objects.filter(transaction=undecided, next_at__isnull=False).exists()
     assert Event.objects.filter(name=undecided.gid, kind="branch.sent").count() == 2
+
+
+def test_abort_warns_only_of_a_pivot_without_a_vote(undecided, admin_client) -> None:
+    assert "pivot" not in act(admin_client, "abort_in_doubt", undecided).text
+
+    Branch.objects.filter(seq=2).update(form="pivot")
+
+    assert "A pivot without a vote" in act(admin_client, "abort_in_doubt", undecided).text
+
+
+def test_pages_of_a_block_have_no_terms_of_the_protocol(undecided, admin_client) -> None:
+    for branch in Branch.objects.all():
+        branch.participant = f"concord.atomic:{branch.using}"
+        branch.save()
+    Transaction.objects.update(reason="deadline 10 s passed before concord.atomic:bank_a voted")
+
+    detail = admin_client.get(reverse("admin:coordination_transaction_change", args=[undecided.pk]))
+    dialog = act(admin_client, "abort_in_doubt", undecided)
+    branches = admin_client.get(reverse("admin:coordination_branch_changelist"))
+
+    jargon = r"(?i)concord\.atomic|register|\bxa\b"
+    assert "before bank_a could commit" in detail.text
+    assert re.findall(f"{jargon}|vote|pivot", strip_tags(detail.text + dialog.text)) == []
+    assert re.findall(jargon, strip_tags(branches.text)) == []

@@ -207,7 +207,8 @@ class MessageRecordAdmin(InterventionAdmin):
     audit_object = "queue"
     count_format = ngettext_lazy("{count} message", "{count} messages", "count")
     confirmation_template = "admin/coordination/confirm_messages.html"
-    list_display = MESSAGE.pick("message", "key", "state", "attempts", "error")
+    list_display = MESSAGE.pick("key", "message", "state", "attempts", "error")
+    list_display_links = MESSAGE.pick("message")
     list_filter = (MessageFilter, MESSAGE.filter("state"))
     fieldsets = (
         MESSAGE.fieldset(None, "message", "key", "state", "priority", "group"),

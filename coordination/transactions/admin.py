@@ -239,10 +239,11 @@ class TransactionAdmin(InterventionAdmin):
     change_list_template = "admin/coordination/transactions.html"
     confirmation_template = "admin/coordination/confirm_transactions.html"
     form_fields = {"branch": "branch:{row.pk}"}
-    list_display = TRANSACTION.pick("gid", "name", "outcome", "heuristic", "created_at")
+    list_display = TRANSACTION.pick("name", "outcome", "heuristic", "created_at", "gid")
+    list_display_links = TRANSACTION.pick("name", "gid")
     list_filter = (OutcomeFilter, *map(TRANSACTION.filter, ("outcome", "protocol", "node")))
     fieldsets = (
-        TRANSACTION.fieldset(None, "gid", "name", "key", "node", "protocol", "register"),
+        TRANSACTION.fieldset(None, "name", "gid", "key", "node", "protocol", "register"),
         TRANSACTION.fieldset(
             _("Outcome"), "outcome", "reason", "decided_by", "heuristic", "pending", "unfinished"
         ),
@@ -358,7 +359,7 @@ class TransactionAdmin(InterventionAdmin):
 
 @admin.register(Branch)
 class BranchAdmin(ReadOnlyAdmin):
-    list_display = BRANCH.pick("transaction_id", "participant", "vote", "actual", "last_error")
+    list_display = BRANCH.pick("participant", "vote", "actual", "last_error", "transaction_id")
     list_filter = tuple(map(BRANCH.filter, ("vote", "actual", "mode", "form")))
     fieldsets = (
         BRANCH.fieldset(

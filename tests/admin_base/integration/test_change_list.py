@@ -84,3 +84,10 @@ def test_every_table_that_grows_has_a_window():
     pages = admin.site._registry.items()
     whole = {model.__name__ for model, page in pages if getattr(page, "window_column", None) == ""}
     assert whole == {"CacheRecord", "QueueRecord", "ScheduleRow"}
+
+
+def test_no_list_begins_with_an_id():
+    first_columns = {
+        getattr(page.list_display[0], "__name__", "") for page in admin.site._registry.values()
+    }
+    assert not first_columns & {"id", "gid", "transaction_id", "message", "token"}

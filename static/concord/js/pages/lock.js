@@ -74,13 +74,13 @@ function Grant({ grant }) {
   const [label, icon, hue] = shell.labels.grants[how] ?? shell.labels.grants.released;
   const end = endOf(grant, dataNow());
   const note = grant.actor ? `${grant.actor}: ${grant.reason}` : "";
-  return html`<tr><td class="pm mono main">${grant.token}</td><td class="cut pa mono" title=${grant.owner}>${grant.owner}</td>
+  return html`<tr><td class="cut pm mono main" title=${grant.owner}>${grant.owner}</td><td class="pa mono">${grant.token}</td>
     <td class="mono"><${Time} ms=${grant.granted} format="ms" /></td><td class="mono">${end === null ? html`<span class="dim">–</span>` : html`<${Time} ms=${end} format="ms" />`}</td>
     <td class="r pb mono">${span(Math.max(0, (end ?? dataNow()) - grant.granted))}</td><td class="r mono">${grant.waited === null ? "" : span(grant.waited)}</td>
     <td class="ps"><span class="st" data-s=${hue} title=${note}><${Icon} name=${icon} />${label}</span></td></tr>`;
 }
 
-const Grants = () => html`<table class="t ph2"><caption class="vh">${t("Grants, newest first")}</caption><thead><tr><th scope="col">${t("Token")}</th><th scope="col" class="cut">${t("Owner")}</th><th scope="col">${t("Granted")}</th><th scope="col">${t("Ended")}</th><th scope="col" class="r">${t("Hold time")}</th><th scope="col" class="r">${t("Wait time")}</th><th scope="col">${t("Status")}</th></tr></thead>
+const Grants = () => html`<table class="t ph2"><caption class="vh">${t("Grants, newest first")}</caption><thead><tr><th scope="col" class="cut">${t("Owner")}</th><th scope="col">${t("Token")}</th><th scope="col">${t("Granted")}</th><th scope="col">${t("Ended")}</th><th scope="col" class="r">${t("Hold time")}</th><th scope="col" class="r">${t("Wait time")}</th><th scope="col">${t("Status")}</th></tr></thead>
   <tbody>${grants.value.length === 0 ? html`<tr><td class="pm dim">${t("none yet")}</td><td></td><td></td><td></td><td></td><td></td><td></td></tr>`
     : grants.value.slice(0, data.grant_rows).map((grant) => html`<${Grant} key=${grant.token} grant=${grant} />`)}</tbody></table><${Omitted} />`;
 

@@ -4,6 +4,9 @@ import { computed, effect, signal } from "@preact/signals-core";
 import { t, tn } from "../i18n.js";
 import { html, render } from "../ui.js";
 
+// A message's row begins with a link to its task, which is not the row's own page.
+const linkOf = (row) => row.querySelector("a:not(.task-name)");
+
 const TYPING = "input:not([type=checkbox]), textarea, select, [contenteditable]";
 let handleKey = null; // of the table that was used last
 
@@ -63,7 +66,7 @@ export function selectable(container, bar = null) {
   function paint() {
     const all = rows(), selected = chosen.peek();
     for (const row of all) {
-      const name = () => (row.querySelector("a")?.textContent ?? row.dataset.id).trim();
+      const name = () => (linkOf(row)?.textContent ?? row.dataset.id).trim();
       const on = selected.has(row.dataset.id);
       checkboxOf(row, "td", () => t("Select {name}", { name: name() })).checked = on;
       row.toggleAttribute("data-selected", on);
@@ -101,7 +104,7 @@ export function selectable(container, bar = null) {
     const row = container.contains(target) ? target.closest("tr[data-id]") : null;
     const letter = key.toLowerCase();
     if (letter === "j" || letter === "k") move(row, letter === "j" ? 1 : -1, shiftKey && bar !== null);
-    else if (key === "Enter" && row !== null && target.matches("tr, .pick input")) row.querySelector(".pm a, a")?.click();
+    else if (key === "Enter" && row !== null && target.matches("tr, .pick input")) linkOf(row)?.click();
     else if (bar === null) return false;
     else if (letter === "x" && row !== null) toggle(row, shiftKey);
     else if (letter === "a" && shiftKey) chooseAll();

@@ -15,7 +15,7 @@ function TaskName({ task: { name, result_id: resultId } }) {
   return html`<a class="link mono task-name" title=${name} href=${`${data.task_results}${encodeURIComponent(resultId)}/`}><bdi>${name}</bdi></a>`;
 }
 
-const Named = ({ store, id, task }) => html`<td class="pm main mid"><a class="mono" href=${messageUrl(store, id)} title=${id}>${id}</a>${task && html`<${TaskName} task=${task} />`}</td>`;
+const Named = ({ store, id, task }) => html`<td class="pm main mid">${task && html`<${TaskName} task=${task} />`}<a class="mono" href=${messageUrl(store, id)} title=${id}>${id}</a></td>`;
 const When = ({ at, extra = "" }) => html`<td class=${`mono ${extra}`}>${at === null ? html`<span class="dim">–</span>` : html`<${Time} ms=${at} format="auto" />`}</td>`;
 const Head = ({ label, extra = "" }) => html`<th scope="col" class=${extra}>${label}</th>`;
 const Nothing = ({ note }) => html`<p class="pad dim">${note}</p>`;

@@ -37,6 +37,9 @@ def test_an_encrypted_dead_letter_names_its_task(client, settings, database, nam
     for url in urls:
         assert f'href="/task-results/{result.id}/"><bdi>{path}<' in client.get(url).text
 
+    rows = client.get(urls[0]).text.partition('id="rows"')[2]
+    assert rows.index(f">{path}<") < rows.index(f">{result.id}<")
+
     use_keys(settings, "first")
     TaskRow.objects.all().delete()
     for url in urls:

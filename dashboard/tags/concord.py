@@ -31,7 +31,6 @@ from ..web.import_map import build_import_map
 from ..web.languages import other_languages
 
 register = template.Library()
-register.filter("in_block_terms", in_block_terms)
 
 _TAIL = 6
 _TOKEN_TAIL = 7
@@ -96,6 +95,9 @@ def icon(name: str, extra: str = "") -> SafeString:
         asset_url("concord/img/icons.svg"),
         name,
     )
+
+
+register.filter("in_block_terms", in_block_terms)
 
 
 @register.filter

@@ -23,7 +23,7 @@ const VOTES = { yes: tp("vote", "yes"), no: tp("vote", "no"), read_only: tp("vot
 // Return the style of a branch's result. An aborted saga step without a vote may have run.
 function ends(branch) {
   if (wasSkipped(branch)) return ["idle", "ended", t("SKIPPED")];
-  if (branch.vote === "no") return ["idle", "ended", t("VOTED NO"), t("NO")];
+  if (branch.vote === "no" && !isOfBlock(branch)) return ["idle", "ended", t("VOTED NO"), t("NO")];
   if (branch.mode !== "saga" || branch.actual !== "aborted") return ENDS[branch.actual];
   if (wasNeverRequested(branch)) return ["idle", "ended", t("NEVER STARTED"), t("SKIPPED")];
   return branch.vote === null ? ENDS.aborted : ["idle", "undo", t("COMPENSATED"), t("UNDONE")];
@@ -54,7 +54,7 @@ function noteOf(branch) {
 const laneOf = (branch) => ({ name: branchName(branch), note: noteOf(branch) });
 
 function drawProtocol(picture, tx, { place, moment, events }) {
-  picture.lanes = [{ name: t("decision"), note: t("commit or abort") }, { name: t("coordinator"), note: tx.node }, ...tx.branches.map(laneOf)];
+  picture.lanes = [{ name: t("decision"), note: t("durable") }, { name: t("coordinator"), note: tx.node }, ...tx.branches.map(laneOf)];
   const eventsOf = (branch) => events.filter((event) => event.data?.seq === branch.seq);
   tx.branches.forEach((branch, i) => drawRetries(picture, eventsOf(branch), i + 2, place));
   drawDecision(picture, tx, place);

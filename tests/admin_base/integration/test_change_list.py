@@ -49,7 +49,7 @@ def test_list_states_its_window_and_links_to_more(client):
 
     assert "covers the 2 most recent rows" in page.text
     assert listed(client, "") == [5, 4, 1, 0]
-    assert listed(client, "?q=order&o=1&_facets=True") == [0, 1, 4, 5]
+    assert listed(client, "?q=order&o=5&_facets=True") == [0, 1, 4, 5]
     assert listed(client, page.context["cl"].wider_url) == [5, 4, 3, 2, 1, 0]
     assert "not a valid window" in client.get(reverse(LIST), {"window": "x"}, follow=True).text
 

@@ -44,8 +44,8 @@ def test_page_names_the_database_in_the_way_and_retries(web, open_tab):
     with open_tab(web, operator()) as page:
         with restored("bank_a"):
             page.goto(f"/transactions/{gid}/")
-        expect(page.locator("#explanation")).to_contain_text("'bank_a' was removed or replaced")
-        looks.take(page, "commit-orphaned")
+            expect(page.locator("#explanation")).to_contain_text("'bank_a' was removed or replaced")
+            looks.take(page, "commit-orphaned")
 
         page.locator("#retry").click()
 
@@ -68,7 +68,7 @@ def test_list_leads_to_the_commit_and_its_abort(web, open_tab, admin_user):
         with restored("bank_a"):
             page.locator("#retry").click()
             expect(page.locator("main")).to_contain_text("Rows may still be locked in: bank_b")
-        looks.take(page, "commit-still-locked")
+            looks.take(page, "commit-still-locked")
 
         page.locator("#resolve-open").click()
         page.locator("#resolve-confirm").fill(gid[-6:])

@@ -74,6 +74,9 @@ def read(gid: str) -> LiveCommit | None:
     """Search every database for a commit, without the coordinator. Raises as `find` does."""
     with Sessions() as sessions:
         traces = _search(sessions, gid, postgresql_aliases())
+        if traces.details is None and not traces.obstacles:
+            # A concurrent abort leaves its only record in a database that may have been read.
+            traces = _search(sessions, gid, postgresql_aliases())
         # A commit leaves a trace in at least two databases.
         if traces.details is None and len(traces.obstacles) > 1:
             problems = "; ".join(map(str, traces.obstacles))

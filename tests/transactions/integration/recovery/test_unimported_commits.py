@@ -19,6 +19,7 @@ from coordination.kernel.transaction_ids import make_gid
 from coordination.metrics import queries as metrics
 from coordination.transactions import task_handlers
 from coordination.transactions.branches.lock_holders import LockHolder
+from coordination.transactions.deciding import lookup, recovery
 from dashboard.format.problems import problem_link
 from tests.support.dashboard.users import operator, signed_in
 from tests.support.transactions.block.abandoned_commits import (
@@ -66,6 +67,20 @@ def test_ended_commit_is_known_at_once(admin_client):
     assert "2 of 2" in admin_client.get(f"/transactions/{pay()}/").text
     assert admin_client.get(f"{ADMIN}{pay()}/change/").status_code == 200
     assert admin_client.get(ADMIN, {"q": pay()}).context["cl"].result_count == 1
+
+
+@pytest.mark.slow
+def test_commit_is_found_if_it_is_aborted_during_the_search(tmp_path, monkeypatch):
+    gid = abandon(UNDECIDED, tmp_path)
+
+    def aliases():
+        yield "bank_a"
+        recovery.recover_database("bank_b", min_age_s=0)
+        yield "bank_b"
+
+    monkeypatch.setattr(lookup, "postgresql_aliases", aliases)
+
+    assert lookup.read(gid).outcome == "aborted"
 
 
 def test_verify_checks_commits_that_no_observer_has_imported():

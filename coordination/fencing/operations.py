@@ -63,6 +63,7 @@ class FenceTrigger(Operation):
         to_state: ProjectState,
     ) -> None:
         """Create the trigger."""
+        # SQLite gets none, because it would be lost whenever Django alters the table.
         names = self._names(app_label, schema_editor, to_state)
         if names is not None:
             # params=None, so that the % signs in the SQL are not read as placeholders.

@@ -71,7 +71,7 @@ class LockFunction:
             max_hold: Seconds after which renewal stops. None renews forever. Defaults to
                 LOCKS["MAX_HOLD"].
             using: The alias of the store. By default, ROUTES decides.
-            owner: A label for the holder. The default names the task and process, and is unique.
+            owner: A label for the holder. The default names the task or program, and is unique.
             metadata: JSON data to display next to the owner.
             reentrant: Let the thread, greenlet or asyncio task that holds the lock acquire it
                 again. It keeps one token, and the last release frees the lock.

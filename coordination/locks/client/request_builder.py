@@ -8,7 +8,7 @@ from coordination.locks.client import caller_context
 from coordination.locks.client.options import LockOptions
 from coordination.locks.core.types import RESULT_TTL_MS, LockRequest, Resource
 from coordination.runtime.process_identity import identity
-from coordination.runtime.task_names import current_task_name
+from coordination.runtime.task_names import current_task_name, program_name
 
 
 def build_request(resource: Resource, options: LockOptions) -> LockRequest:
@@ -29,8 +29,8 @@ def build_request(resource: Resource, options: LockOptions) -> LockRequest:
 
 def _default_owner(request_id: str) -> str:
     unique = f"{identity()}:{request_id[10:]}"
-    task = current_task_name()
-    return f"{task}@{unique}" if task else unique
+    name = current_task_name() or program_name()
+    return f"{name}@{unique}" if name else unique
 
 
 class _RequestIds:

@@ -20,7 +20,7 @@ from ..format.timestamps import epoch_ms
 from ..limits import BODY_CHARS
 from .policies import PolicyDescription, describe_policy
 from .progress import ProgressBar, progress_bar
-from .queries import to_row
+from .queries import all_tasks, to_row
 from .rows import TaskResultRow, whole_ms
 
 
@@ -79,28 +79,17 @@ def find_task_result(backends: TaskBackends, result_id: str) -> TaskResultDetail
 
     This works even if the task's function was renamed or removed. Only its policy is then unknown.
     """
-    stored = find_task(backends, result_id)
+    stored = find_task(backends, result_id, all_tasks)
     return None if stored is None else _detail(stored)
 
 
 def _detail(stored: Any) -> TaskResultDetail:
-    # A task that was cancelled or lost its worker did not finish with its last attempt.
-    is_timed = not stored.is_cancelled and stored.finished_at not in (None, stored.heard_until)
-    attempted = stored.last_attempted_at
-    duration = stored.finished_at - attempted if is_timed and attempted else None
     call = stored.call
     values = task_values(stored)
     run_after_ms = epoch_ms(due_at(call["run_after"]))
     ending = "".join(error["traceback"] for error in stored.errors[-1:] if _is_ending(error))
     free_run_count = free_runs.count(stored.free_runs)
-    annotations = {
-        "skipped": call.get("skipped"),
-        "attempt_count": len(stored.workers),
-        "run_after": call["run_after"],
-        "ended_at": stored.finished_at,
-        "duration": duration,
-    }
-    row = to_row(vars(stored) | annotations)
+    row = to_row(vars(stored))
     return TaskResultDetail(
         row=row,
         backend=call["backend"],

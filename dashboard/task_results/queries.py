@@ -45,13 +45,16 @@ Arguments and tracebacks are left out, because they can be large.
 def all_tasks(using: str) -> QuerySet[Any]:
     """Return a database's tasks, annotated with the columns of the list."""
     is_lost = Q(status="RUNNING") & in_states(["failed"], using=using)
+    # A task that was cancelled or lost its worker did not finish with its last attempt.
+    is_untimed = Q(is_cancelled=True) | Q(finished_at=F("heard_until"))
     tasks: QuerySet[Any] = listed_tasks(using).annotate(
         attempt_count=attempt_count(),
         run_after=call_text("run_after"),
         skipped=call_text("skipped"),
         ended_at=Case(When(is_lost, then="heard_until"), default="finished_at"),
         duration=Case(
-            When(is_cancelled=False, then=F("finished_at") - F("last_attempted_at")),
+            When(is_untimed, then=None),
+            default=F("finished_at") - F("last_attempted_at"),
             output_field=DurationField(),
         ),
     )

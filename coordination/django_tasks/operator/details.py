@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
+
+from django.db.models import QuerySet
 
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks import value_encoding
@@ -26,11 +29,13 @@ class TaskValues:
     errors: list[dict[str, str]]
 
 
-def find_task(backends: TaskBackends, result_id: str) -> Any:
-    """Return a decrypted row of `listed_tasks()`, or None. Raises DatabaseError."""
+def find_task(
+    backends: TaskBackends, result_id: str, tasks: Callable[[str], QuerySet[Any]] = listed_tasks
+) -> Any:
+    """Return a decrypted row of `tasks(using)`, or None. Raises DatabaseError."""
     for using in backends.databases:
         with statement_deadline(using):
-            stored = listed_tasks(using).filter(pk=storable(result_id)).first()
+            stored = tasks(using).filter(pk=storable(result_id)).first()
             if stored is not None:
                 from coordination.django_tasks.results import fail_if_worker_lost
 

@@ -1,19 +1,23 @@
 """Django admin pages for locks."""
 
+from datetime import timedelta
 from typing import Any
 
 from django.contrib import admin
-from django.db.models import Q
+from django.db.models import Q, QuerySet
+from django.db.models.functions import Coalesce, Now
+from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.columns import AdminColumns, display_value
+from coordination.admin_base.columns import EMPTY, AdminColumns, display_value
+from coordination.admin_base.durations import duration
 from coordination.admin_base.model_admins import (
     InterventionAdmin,
     ReadOnlyAdmin,
     StatusFilter,
 )
-from coordination.locks.observe.record_lookups import IN_USE_OR_VIOLATED, has_name
+from coordination.locks.observe.record_lookups import IN_USE_OR_VIOLATED, has_name, held_duration
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.translatable import Text
 
@@ -101,9 +105,10 @@ class LockRecordAdmin(InterventionAdmin):
     count_format = ngettext_lazy("{count} lock", "{count} locks", "count")
     confirmation_template = "admin/coordination/confirm_locks.html"
     list_display = (
-        *LOCK.pick("name", "store", "owner", "token"),
+        *LOCK.pick("name", "store", "owner"),
+        "held_for",
         "waiters_in_line",
-        *LOCK.pick("disputed"),
+        *LOCK.pick("token", "disputed"),
     )
     list_filter = (LockStatusFilter, LOCK.filter("kind"), LOCK.filter("store"))
     fieldsets = (
@@ -119,8 +124,19 @@ class LockRecordAdmin(InterventionAdmin):
     ordering = ("-waiting", "key")
     window_column = "changed_at"
 
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        records: QuerySet[Any] = super().get_queryset(request).annotate(held=held_duration(Now()))
+        return records
+
     def always_listed(self, search: str, using: str) -> Q:
         return IN_USE_OR_VIOLATED | has_name([search], using)
+
+    # As NULL, free locks would come before the lock that has been held longest.
+    @admin.display(description=_("Held for"), ordering=Coalesce("held", timedelta(0)))
+    def held_for(self, record: Any) -> str:
+        if record.held is None:
+            return EMPTY
+        return duration(record.held // timedelta(milliseconds=1))
 
     @admin.display(description=_("waiters"), ordering="waiting")
     def waiters_in_line(self, record: LockRecord) -> Text:
@@ -135,7 +151,7 @@ class LockRecordAdmin(InterventionAdmin):
 
 @admin.register(LockGrant)
 class LockGrantAdmin(ReadOnlyAdmin):
-    list_display = GRANT.pick("key", "token", "owner", "granted_at", "ended")
+    list_display = GRANT.pick("key", "owner", "granted_at", "ended", "token")
     list_filter = (GRANT.filter("ended"), GRANT.filter("mode"))
     fieldsets = (
         GRANT.fieldset(None, "key", "token", "mode", "owner", "context", "request"),

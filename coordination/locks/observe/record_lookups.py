@@ -1,4 +1,4 @@
-"""Conditions on `LockRecord` that an index serves, for the admin and the dashboard."""
+"""Conditions and expressions on `LockRecord`, for the admin and the dashboard."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from collections.abc import Collection
 from typing import Final
 
 from django.db import connections
-from django.db.models import Q
+from django.db.models import Case, DateTimeField, DurationField, Expression, Q, When
+from django.db.models.fields.json import KT
+from django.db.models.functions import Cast
 
 from coordination.locks.core.choices import ResourceKind
 
@@ -35,3 +37,9 @@ def has_name(names: Collection[str], using: str) -> Q:
         cursor.execute(_STORES, [kinds, list(names)])
         prefixes = [f"{store} {kind}" for (store,) in cursor.fetchall() for kind in kinds]
     return Q(key__in=[f"{prefix} {name}" for prefix in prefixes for name in names])
+
+
+def held_duration(now: Expression) -> Case:
+    """Return how long a lock's oldest holder has held it, or NULL unless it is known to be held."""
+    since = Cast(KT("holders__0__since"), DateTimeField())
+    return Case(When(until__gt=now, gap=False, then=now - since), output_field=DurationField())

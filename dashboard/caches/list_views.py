@@ -11,9 +11,11 @@ from django.views.decorators.http import require_safe
 
 from ..database import QueryTimeoutError
 from ..event_log.freshness import Freshness, read_freshness
+from ..format.links import cache_url
 from ..lists.sorting import SortColumn
 from ..web.page import render_page
 from ..web.permissions import viewer_required
+from ..web.rendering import template_name
 from ..web.timeouts import render_timeout
 from . import queries, ring_queries
 from .memory_tables import MemoryTable
@@ -44,6 +46,16 @@ class CacheListItem:
             hit_share=row.hit_share if is_known else None,
             stale_us=row.stale_us if is_known and was_read else None,
         )
+
+    @property
+    def derived(self) -> dict[str, object]:
+        """The values that `derive()` in `pages/caches.js` computes for a live row."""
+        return {
+            "url": cache_url(self.row.key),
+            "reads_per_s": self.reads_per_s,
+            "hit_share": self.hit_share,
+            "stale_us": self.stale_us,
+        }
 
 
 _CACHES: Final[MemoryTable[CacheListItem]] = MemoryTable(
@@ -110,6 +122,7 @@ def cache_list(request: HttpRequest) -> HttpResponse:
         title=_("Caches"),
         current="caches",
         data={"rows": [row.to_json() for row in rows], "sort": table["sort"]},
+        columns_template=template_name("columns/caches.html"),
         **table,
     )
 

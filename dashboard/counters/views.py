@@ -49,6 +49,15 @@ class CounterListItem:
         """Build the list item for `row` as of `now` (epoch milliseconds)."""
         return cls(row=row, state=row.state_at(now), rate=row.rate_at(now))
 
+    @property
+    def derived(self) -> dict[str, object]:
+        """The values that `derive()` in `pages/counters.js` computes for a live row."""
+        return {
+            "url": counter_url(self.row.store, self.row.name),
+            "rate": self.rate,
+            "bounds": self.row.bounds,
+        }
+
 
 PAGE: Final = ListPage(
     name="counters",

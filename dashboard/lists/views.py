@@ -33,6 +33,7 @@ from ..limits import FILTER_CHARS, QUERY_S
 from ..package import reverse_page
 from ..web.page import render_page
 from ..web.permissions import viewer_required
+from ..web.rendering import template_name
 from . import controls
 from .controls import ListAddress
 from .export import EXPORT_FORMATS, EXPORT_ROWS, export_response, export_values
@@ -65,7 +66,8 @@ class ListPage(Generic[Row, Cursor]):
     """The configuration and the view logic of one list page.
 
     A list that updates live in the browser must set `queries`, and its rows must implement
-    `ListRow`. Any other list sets `table` and `default_sort`, and its rows need only an `id`.
+    `ListRow`. Its columns are in `columns/<name>.html`; see `row_templates.py`. Any other list sets
+    `table` and `default_sort`, and its rows need only an `id`.
     """
 
     name: str
@@ -246,6 +248,7 @@ class ListPage(Generic[Row, Cursor]):
                 **context.pop("data", {}),
             },
             "order": order,
+            "columns_template": template_name(f"columns/{self.name}.html"),
             "live": live,
             "read_ms": now_ms(),
             "row_filter": address.row_filter,

@@ -251,6 +251,17 @@ class LockDisplayRow:
         claims = (*self.holders, *self.waiters)
         return " ".join((self.key, *(f"{c.owner} {c.context}" for c in claims))).casefold()
 
+    @property
+    def since_ms(self) -> int | None:
+        """When the first holder, who is the oldest, acquired the lock."""
+        return self.holders[0].since_ms if self.holders else None
+
+    def held_ms(self, now_ms: int) -> int | None:
+        """Return how long the first holder has held the lock, if it is known to be held."""
+        if self.gap or self.since_ms is None or (self.until_ms or 0) <= now_ms:
+            return None
+        return max(0, now_ms - self.since_ms)
+
     def state_at(self, now_ms: int) -> LockState:
         """Return the state to display at `now_ms`."""
         if self.disputed:
@@ -293,8 +304,11 @@ class LockDisplayRow:
             "v": self.version,
             "store": self.store,
             "kind": self.kind,
+            "kind_note": "" if self.kind == "lock" else self.kind_label,
             "name": self.name,
             "owner": self.owner,
+            "owners": summarize_owners(self.holders),
+            "since": self.since_ms,
             "holding": self.holding,
             "mode": first.mode if first else "",
             "limit": first.limit if first else None,

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from django.db.models import TextField, Value
+from django.db.models import Case, TextField, Value
 from django.db.models.functions import NullIf
 from django.utils.translation import gettext_lazy as _
 
+from coordination.locks.observe.record_lookups import held_duration
+
+from ..lists.conditions import time_at
 from ..lists.export import time_value
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
@@ -15,6 +18,10 @@ from .queries import WINDOW, matching_records, state_expression
 from .rows import LockDisplayRow
 
 _HOLDER: Final = NullIf("owner", Value(""), output_field=TextField())
+
+
+def _held(now_ms: int) -> Case:
+    return held_duration(Value(time_at(ms=now_ms)))
 
 
 def _holders(row: LockDisplayRow) -> list[str]:
@@ -29,10 +36,11 @@ TABLE: Final = RecordTable(
         SortColumn(key="name", label=_("Name"), by="name"),
         SortColumn(key="state", label=_("State"), by=state_expression),
         SortColumn(key="holder", label=_("Holder"), by=_HOLDER),
-        SortColumn(key="token", label=_("Token"), by="token", descending=True),
+        SortColumn(key="held", label=_("Held for"), by=_held, descending=True, css="r"),
         SortColumn(key="lease", label=_("Lease"), by="until"),
         SortColumn(key="waiters", label=_("Waiters"), by="waiting", descending=True, css="cut"),
         SortColumn(key="p95", label=_("Hold p95"), by="hold_ms_p95", descending=True, css="r"),
+        SortColumn(key="token", label=_("Token"), by="token", descending=True),
         SortColumn(key="store", label=_("Store"), by="store"),
     ),
     exports={

@@ -22,7 +22,7 @@ from ..event_log.failures import recent_failures
 from ..event_log.freshness import read_freshness
 from ..format import labels
 from ..format.guarantee_descriptions import EXCLUSION
-from ..format.links import lock_url
+from ..format.links import lock_key_url, lock_url
 from ..format.timestamps import now_ms
 from ..limits import COUNT_MAX, GRANT_ROWS, WAITER_ROWS
 from ..lists.bulk_actions import RowAction, render_results, run_each
@@ -58,6 +58,7 @@ class LockListItem:
 
     row: LockDisplayRow
     state: LockState
+    held_ms: int | None
     left_ms: int
     share: int
     """The remaining share of the lease, in percent."""
@@ -68,7 +69,18 @@ class LockListItem:
         left_ms = max(0, (row.until_ms or now) - now)
         lease_ms = row.lease_ms or left_ms
         share = min(100, round(100 * left_ms / lease_ms)) if lease_ms else 0
-        return cls(row=row, state=row.state_at(now), left_ms=left_ms, share=share)
+        return cls(
+            row=row, state=row.state_at(now), left_ms=left_ms, share=share, held_ms=row.held_ms(now)
+        )
+
+    @property
+    def derived(self) -> dict[str, object]:
+        """The values that `derive()` in `pages/locks.js` computes for a live row."""
+        return {
+            "url": lock_key_url(self.row.key),
+            "held_ms": self.held_ms,
+            "token_list": ",".join(self.row.tokens),
+        }
 
 
 _WITH_WAITERS_FACET: Final = Facet(

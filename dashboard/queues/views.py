@@ -83,6 +83,16 @@ class QueueListItem:
             acked=_rate(row.acked),
         )
 
+    @property
+    def derived(self) -> dict[str, object]:
+        """The values that `derive()` in `pages/queues.js` computes for a live row."""
+        return {
+            "url": queue_url(self.row.store, self.row.name),
+            "oldest_age_ms": self.oldest_ms,
+            "in_rate": self.incoming,
+            "out_rate": self.acked,
+        }
+
 
 def _rate(counts: tuple[int | None, ...]) -> float | None:
     last = counts[-1] if counts else None

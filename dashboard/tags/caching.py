@@ -7,6 +7,7 @@ from django.utils.safestring import SafeString
 
 from ..format import labels, links
 from ..format.humanize import micros as tiny
+from ..lists.row_templates import allow_in_rows
 from .concord import badge
 
 register = template.Library()
@@ -36,3 +37,6 @@ def unlocalized(part: float) -> str:
 def micros(us: int | None) -> str:
     """Format microseconds as `0.4 ms`, `126 ms` or `2.1 s`."""
     return "" if us is None else tiny(us)
+
+
+allow_in_rows(register, "micros", "share")

@@ -20,6 +20,7 @@ from ..event_log.freshness import read_freshness
 from ..format import humanize, labels, links
 from ..format.timestamps import now_ms
 from ..limits import COUNT_MAX
+from ..lists import row_templates
 from ..locks.rows import LockDisplayRow, lock_state_label, summarize_owners
 from ..overview import navigation
 from ..overview.menu import build_menu
@@ -31,6 +32,8 @@ from ..web.import_map import build_import_map
 from ..web.languages import other_languages
 
 register = template.Library()
+register.tags.update(row_templates.register.tags)
+register.filters.update(row_templates.register.filters)
 
 _TAIL = 6
 _TOKEN_TAIL = 7
@@ -348,3 +351,7 @@ def lanes(heights: str) -> list[dict[str, Any]]:
             }
         )
     return curves
+
+
+row_templates.allow_in_rows(register, "duration", "moment", "since", "span")
+row_templates.allow_in_rows(register, "gid", "rate", "tail", "thousands", "token_tail")

@@ -7,6 +7,7 @@ from django.utils.safestring import SafeString
 
 from ..counters.rows import CounterDisplayRow
 from ..format import labels, links
+from ..lists.row_templates import allow_in_rows
 from .concord import badge
 
 register = template.Library()
@@ -45,3 +46,6 @@ def per_second(rate: float) -> str:
     if rate == 0:
         return "0"
     return f"{rate:.1f}" if rate < 10 else f"{rate:,.0f}"
+
+
+allow_in_rows(register, "per_second", "signed")

@@ -31,7 +31,7 @@ from ..lists.quick_filters import Facet, Facets
 from ..lists.selection import SelectionError, posted_ids
 from ..lists.sorting import SortColumn, SortOrder
 from ..lists.tables import PositionedRow
-from ..lists.views import ListPage
+from ..lists.views import ListPage, PlainListItem
 from ..lists.windows import ListWindow
 from . import queries
 from .rows import TaskResultRow, badge
@@ -46,8 +46,8 @@ _ENQUEUED: Final = SortColumn(
     key="enqueued", label=_("Enqueued"), by="enqueued_at", descending=True
 )
 _SORTS: Final = (
-    SortColumn(key="status", label=_("Status"), by="state"),
     SortColumn(key="task", label=_("Task"), by="task"),
+    SortColumn(key="status", label=_("Status"), by="state"),
     SortColumn(key="queue", label=_("Queue"), by="queue_name"),
     SortColumn(key="attempts", label=_("Attempts"), by="attempt_count", descending=True, css="r"),
     _ENQUEUED,
@@ -69,6 +69,15 @@ _FACETS: Final = Facets(
 )
 
 
+class TaskListItem(PlainListItem):
+    """A task's row in the list."""
+
+    @property
+    def derived(self) -> dict[str, object]:
+        """The values that `derive()` in `pages/task-results.js` computes for a live row."""
+        return {"url": self.row.url, "running_ms": self.row.running_ms}
+
+
 def list_page(database: str, *, is_export: bool = False) -> ListPage[Any, Any]:
     """Return the `ListPage` for one request for the task results stored in `database`."""
     table = replace(task_table(database), is_export=is_export)
@@ -80,6 +89,7 @@ def list_page(database: str, *, is_export: bool = False) -> ListPage[Any, Any]:
         grammar=GRAMMAR,
         queries=newest_first(table),
         table=table,
+        make_item=TaskListItem,
         facets=_FACETS,
         summarize=lambda address: _search_summary(table, address),
     )

@@ -93,7 +93,7 @@ class TaskResultRow:
 
     def to_json(self) -> dict[str, Any]:
         """Return the row for the live list. It has no version: each update replaces the last."""
-        return asdict(self) | {"v": 0}
+        return asdict(self) | {"v": 0, "enqueued_ms": self.enqueued_ms}
 
     @property
     def url(self) -> str:

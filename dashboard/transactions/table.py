@@ -26,13 +26,17 @@ def _participants(row: TransactionDisplayRow) -> list[str]:
     return [branch.participant for branch in row.branches]
 
 
+def _enlisted_participants(row: TransactionDisplayRow) -> list[str]:
+    return [branch.participant for branch in row.branches if not branch.is_of_block]
+
+
 TABLE: Final = RecordTable(
     records=matching_records,
     to_row=TransactionDisplayRow.from_record,
     window=WINDOW,
     sorts=(
-        SortColumn(key="state", label=_("State"), by=state_expression),
         SortColumn(key="name", label=_("Name"), by="name"),
+        SortColumn(key="state", label=_("State"), by=state_expression),
         SortColumn(key="duration", label=_("Duration"), by=_duration, descending=True, css="r"),
         SortColumn(key="outcome", label=_("Outcome"), by="outcome"),
         SortColumn(key="started", label=_("Started"), by="begun_at", descending=True),
@@ -58,6 +62,6 @@ TABLE: Final = RecordTable(
         "name": "name",
         "protocol": "protocol",
         "node": "node",
-        "participant": _participants,
+        "participant": _enlisted_participants,
     },
 )

@@ -341,6 +341,16 @@ class TransactionListItem:
         """Whether the transaction is in doubt. Its progress icon then shows amber."""
         return self.state is TransactionDisplayState.IN_DOUBT
 
+    @property
+    def derived(self) -> dict[str, object]:
+        """The values that `derive()` in `pages/transactions.js` computes for a live row."""
+        return {
+            "url": reverse_page("transaction", self.row.gid),
+            "begun_ms": self.row.begun_ms,
+            "age_ms": self.age_ms,
+            "is_stuck": self.stuck,
+        }
+
 
 PAGE: Final = ListPage(
     name="transactions",

@@ -6,6 +6,7 @@ import { data, shell } from "../boot.js";
 import { capped, number } from "../format.js";
 import { t, tn } from "../i18n.js";
 import { selection } from "../parts/list_controls.js";
+import { rowComponent } from "./row_template.js";
 import { subscribe } from "./socket.js";
 import { Topic } from "./topic.js";
 import { html, render } from "../ui.js";
@@ -16,9 +17,14 @@ const formatCount = (count) => (data.count_max === null ? number(count) : capped
 const total = (counts) => Object.entries(counts)
   .reduce((sum, [key, count]) => (data.beside.includes(key) ? sum : sum + count), 0);
 
-// `idOf` and `before` identify and sort rows as the server does. `Row` receives the signal of one
-// row. Rows are reordered at most once per `arrangeMs`. Other settings come from the page's data.
-export function liveList({ idOf, before, Row, arrangeMs = 0, liveCounts = true }) {
+// `idOf` and `before` identify and sort rows as the server does. `derive` and `widgets` are those of
+// `rowComponent()`. Rows are reordered at most once per `arrangeMs`. Other settings come from the
+// page's data.
+export function liveList({ idOf, before, derive, widgets, arrangeMs = 0, liveCounts = true }) {
+  if (!data.live) return;
+  const Row = rowComponent({ derive, widgets });
+  // Reading the signal here redraws only the row that changed.
+  const LiveRow = ({ id, source }) => html`<${Row} id=${id} row=${source.value} />`;
   const body = document.getElementById("rows");
   const empty = document.getElementById("empty");
   const waiting = document.getElementById("waiting");
@@ -121,11 +127,10 @@ export function liveList({ idOf, before, Row, arrangeMs = 0, liveCounts = true }
     return shown.map((id) => {
       const source = rows.get(id) ?? retained.get(id);
       retained.set(id, source);
-      return html`<${Row} key=${id} source=${source} />`;
+      return html`<${LiveRow} key=${id} id=${id} source=${source} />`;
     });
   }
 
-  if (!data.live) return;
   data.rows.forEach(put);
   arrange();
   body.replaceChildren();

@@ -7,7 +7,6 @@ import { feedStatus } from "../live/socket.js";
 import { html, Icon } from "../ui.js";
 import { stateAt, stateLabel } from "./state.js";
 
-export const KINDS = { lock: tp("kind of lock", "lock"), semaphore: tp("kind of lock", "semaphore"), election: tp("kind of lock", "election"), barrier: tp("kind of lock", "barrier") };
 export const MODES = { exclusive: tp("lock mode", "exclusive"), shared: tp("lock mode", "shared"), permit: tp("lock mode", "permit"), party: tp("lock mode", "party") };
 
 // Without updates from the server, the state of a held lock is unknown. If only the observer is

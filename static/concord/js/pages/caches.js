@@ -1,4 +1,4 @@
-// The list of caches, with their hit rates and staleness.
+// The list of caches, with their hit rates and staleness. Its columns are in `columns/caches.html`.
 import { computed, signal } from "@preact/signals-core";
 import "@preact/signals";
 import "../shell.js";
@@ -6,9 +6,10 @@ import { data, shell } from "../boot.js";
 import { CacheState, ifFresh, Stat, stateNow } from "../cache/components.js";
 import { ABSENT, FETCHED, hitShare, HITS, LAG, most, readRate, readsOf, recent, STALE, sum } from "../cache/state.js";
 import { percent } from "../cache/summary.js";
-import { duration, figure, number, span, micros } from "../format.js";
+import { duration, figure, number, micros } from "../format.js";
 import { t, tn } from "../i18n.js";
 import { dataStale } from "../live/freshness.js";
+import { rowComponent } from "../live/row_template.js";
 import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
 import { HistoryCharts } from "../parts/history_chart.js";
@@ -58,17 +59,23 @@ function Stats() {
     <${Stat} icon=${unproven.length ? "unknown" : ""} label=${t("Unverified caches")} value=${ifFresh(number(unproven.length))} note=${dataStale.value ? t("unknown") : unproven.map((row) => row.id).join(", ") || t("all are reporting")} /><//>`;
 }
 
-function Row({ row }) {
-  const state = stateNow(row), reads = VALUES.reads(row), staleness = VALUES.staleness(row), unflushed = VALUES.unflushed(row);
-  return html`<tr data-id=${row.id}><td class="pm main cut"><a class="mono strong" href=${cacheUrl(row.id)} title=${row.id}>${row.id}</a></td>
-    <td class="ps"><${CacheState} key=${state} state=${state} /></td><td class="pa"><span class="tag">${row.policy}</span></td>
-    <td class="r mono">${reads === null ? "–" : ifFresh(figure(reads))}</td><td class="r pb mono"><span class="ponly">${t("Local hit rate")} </span>${ifFresh(percent(VALUES.hit_rate(row)))}</td>
-    <td class="r mono">${staleness === null ? "–" : ifFresh(micros(staleness))}</td><td class="r mono">${span(row.max_staleness)}</td>
-    <td class=${`r mono ${unflushed ? "" : "z"}`.trim()}>${unflushed === null ? "–" : number(unflushed)}</td></tr>`;
+function derive(row) {
+  const state = stateNow(row);
+  const isKnown = !dataStale.value && state !== "unknown";
+  return {
+    url: cacheUrl(row.id),
+    state,
+    reads_per_s: isKnown ? VALUES.reads(row) : null,
+    hit_share: isKnown ? VALUES.hit_rate(row) : null,
+    stale_us: isKnown ? VALUES.staleness(row) : null,
+  };
 }
 
+const widgets = { state: ({ row }) => html`<${CacheState} state=${row.state} />` };
+const Row = rowComponent({ derive, widgets });
+
 mount("stats", Stats);
-mount("rows", () => sorted.value.map((row) => html`<${Row} key=${row.id} row=${row} />`));
+mount("rows", () => sorted.value.map((row) => html`<${Row} key=${row.id} id=${row.id} row=${row} />`));
 mount("history", () => html`<${HistoryCharts} group="caches" />`);
 selectable(document.getElementById("rows"));
 

@@ -1,11 +1,8 @@
-// The live list of queues.
-import "@preact/signals";
-import { useRef } from "preact/hooks";
+// The live list of queues. Its columns are in `columns/queues.html`.
 import "../shell.js";
-import { number } from "../format.js";
-import { t } from "../i18n.js";
 import { liveList } from "../live/list.js";
-import { ageOf, Count, Flow, Oldest, QueueState, rateOf, formatRate, stateNow } from "../queue/components.js";
+import { Flash } from "../parts/flash.js";
+import { ageOf, Flow, QueueState, rateOf, stateNow } from "../queue/components.js";
 import { html, queueUrl } from "../ui.js";
 
 const ARRANGE_MS = 1000;
@@ -21,21 +18,17 @@ function before(a, b) {
 const FLASHING_STATES = new Set(["disputed", "unknown", "failing", "dead", "paused", "backing_up"]);
 const HUES = { backing_up: "wait", disputed: "bad", failing: "bad" };
 
-function Row({ source }) {
-  const row = source.value;
-  const state = stateNow(row);
-  const previousState = useRef(state);
-  const loud = previousState.current !== state && FLASHING_STATES.has(state);
-  if (previousState.current !== state && !loud) previousState.current = state;
-  return html`<tr data-id=${row.id}>
-    <td class="pm main cut"><a class="mono strong" href=${queueUrl(row.store, row.name)} title=${row.name}>${row.name}</a></td>
-    <td class="ps"><span class=${loud ? "flash" : ""}><${QueueState} state=${state} /></span></td>
-    <${Count} value=${row.ready} extra="pb" name=${t("Ready")} /><${Count} value=${row.counts || row.in_flight ? row.in_flight : null} /><${Count} value=${row.delayed} />
-    <${Count} value=${row.dead} extra=${row.dead ? "deadn" : ""} />
-    <td class=${`r mono ${ageOf(row) === null ? "z" : ""}`.trim()}><${Oldest} row=${row} /></td>
-    <td class="flowc"><${Flow} row=${row} hue=${HUES[state] ?? ""} /></td>
-    <td class="r mono">${formatRate(rateOf(row.came))} / ${formatRate(rateOf(row.acked))}</td>
-    <td class="pa"><span class="tag line">${row.store}</span>${row.dead > 0 && html`<span class="ponly deadn"> ${t("Dead letters")} ${number(row.dead)}</span>`}</td></tr>`;
-}
+const derive = (row) => ({
+  url: queueUrl(row.store, row.name),
+  state: stateNow(row),
+  oldest_age_ms: ageOf(row),
+  in_rate: rateOf(row.came),
+  out_rate: rateOf(row.acked),
+});
 
-liveList({ idOf: (row) => row.id, before, Row, arrangeMs: ARRANGE_MS });
+const widgets = {
+  state: ({ row }) => html`<${Flash} state=${row.state} isNotable=${FLASHING_STATES.has(row.state)}><${QueueState} state=${row.state} /><//>`,
+  flow: ({ row }) => html`<${Flow} row=${row} hue=${HUES[row.state] ?? ""} />`,
+};
+
+liveList({ idOf: (row) => row.id, before, derive, widgets, arrangeMs: ARRANGE_MS });

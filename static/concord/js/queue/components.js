@@ -1,6 +1,6 @@
-// Components for a queue: its state badges, counts and sparkline.
+// Components for a queue: its state badges, rates and sparkline.
 import { shell } from "../boot.js";
-import { duration, figure, number } from "../format.js";
+import { duration, figure } from "../format.js";
 import { t } from "../i18n.js";
 import { dataNow, dataStale } from "../live/freshness.js";
 import { feedStatus } from "../live/socket.js";
@@ -33,9 +33,6 @@ export const messageUrl = (store, id) => `${shell.messages}${encodeURIComponent(
 export const rateOf = (counts) => (!dataStale.value && counts.length && counts.at(-1) !== null ? counts.at(-1) / BUCKET_S : null);
 export const formatRate = (rate) => (rate === null ? "–" : figure(rate));
 export const ageOf = (row) => (row.oldest === null ? null : Math.max(0, timeOf(row) - row.oldest));
-
-export const Count = ({ value, extra = "", name = "" }) =>
-  html`<td class=${`r mono ${extra} ${value ? "" : "z"}`.trim()}>${name && html`<span class="ponly">${name} </span>`}${value === null ? "–" : number(value)}</td>`;
 
 const line = (points) => points.map(([x, y], i) => `${i ? "L" : "M"}${x.toFixed(1)},${y.toFixed(1)}`).join("");
 

@@ -165,7 +165,7 @@ def test_long_names_fit_the_transaction_pages(web, open_tab):
         assert_fits(page, "transaction", f"/transactions/{story.gid}/", "resolve")
         assert_fits(page, "transactions", "/transactions/")
         page.set_viewport_size({"width": 390, "height": 844})
-        expect(page.locator("#rows .phone-name")).to_be_visible()
+        expect(page.locator("#rows td.pm a")).to_be_visible()
 
 
 def test_long_names_fit_the_lock_pages(web, open_tab):

@@ -123,3 +123,20 @@ def test_unresponsive_store_is_reported(taken: LockRecord, freeze_redis: Any) ->
     freeze_redis()
     said = act(by, "force_release", taken, **shown(taken))
     assert "Nothing was done" in said
+
+
+def test_both_lists_show_and_sort_by_how_long_a_lock_has_been_held() -> None:
+    save(
+        record("brief", holders=[held("a", 1, left_s=600)]),
+        record("expired", holders=[held("b", 2, ago_s=90_000, left_s=-5)]),
+        record("free"),
+        record("stuck", holders=[held("c", 3, ago_s=7_200, left_s=600), held("d", 4)]),
+    )
+    operator = client()
+    admin = operator.get(reverse(LIST), {"o": "-4"})
+    dashboard = operator.get("/locks/", {"sort": "-held"})
+    assert [row.name for row in admin.context["cl"].result_list][:2] == ["stuck", "brief"]
+    assert [item.row.name for item in dashboard.context["rows"]][:2] == ["stuck", "brief"]
+    for page in (admin, dashboard):
+        assert "2 h 0 min" in page.content.decode()
+        assert "1 d 1 h" not in page.content.decode()

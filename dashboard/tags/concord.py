@@ -32,8 +32,6 @@ from ..web.import_map import build_import_map
 from ..web.languages import other_languages
 
 register = template.Library()
-register.tags.update(row_templates.register.tags)
-register.filters.update(row_templates.register.filters)
 
 _TAIL = 6
 _TOKEN_TAIL = 7
@@ -49,6 +47,8 @@ register.simple_tag(other_languages)
 register.simple_tag(links.object_url, name="object_of")
 register.simple_tag(links.message_url, name="message_of")
 register.simple_tag(links.queue_url, name="queue_of")
+register.tags.update(row_templates.register.tags)
+register.filters.update(row_templates.register.filters)
 
 
 @register.simple_tag(takes_context=True)

@@ -120,7 +120,7 @@ def itself(address, html):
 
 
 def tabs(address, html):
-    for facets in re.findall(r'<nav class="facets" id="facets".*?</nav>', html):
+    for facets in re.findall(r'<nav class="facets" id="facets".*?</nav>', html, re.DOTALL):
         yield from variants(address, facets)
 
 

@@ -82,10 +82,15 @@ def test_no_state_is_derived_from_the_time_after_the_observer_stopped():
     client = signed_in(viewer())
     pages = (f"/transactions/{story.gid}/", "/locks/redis/lock/a")
     assert [badge(client.get(url)) for url in pages] == ["In doubt", "Lease expired"]
-    assert "Stuck" in client.get("/transactions/").text
+    assert "Stuck" in listed_rows(client.get("/transactions/").text)
 
     stop_observer(ago_s=900)
 
     assert [badge(client.get(url)) for url in pages] == ["Voting", "Held"]
-    assert "Stuck" not in client.get("/transactions/").text
+    assert "Stuck" not in listed_rows(client.get("/transactions/").text)
     assert "<span>unknown</span>" in client.get("/locks/").text
+
+
+def listed_rows(html):
+    """Return a list's rows. The page also has the row template, with the texts of every case."""
+    return html.split('<tbody id="rows">')[1].partition("</tbody>")[0]

@@ -11,6 +11,7 @@ from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.errors import path_of
 from coordination.django_tasks.message_body import ENCODED
 from coordination.django_tasks.operator.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStage
+from coordination.django_tasks.operator.last_errors import error_line
 from coordination.django_tasks.schedule import repository
 from coordination.django_tasks.schedule.declarations import periodic_tasks
 from coordination.django_tasks.schedule.status import OVERDUE_US
@@ -18,6 +19,7 @@ from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import SKIPPED, TaskRow
 from coordination.health.rules.schedule_problems import FAILING_RUNS, RunFacts, ScheduleFacts
 from coordination.kernel.handler_signals import Reject
+from coordination.kernel.http_statuses import with_http_status
 from coordination.kernel.timestamps import to_us
 from coordination.queues.app_modules import load_declarations
 from coordination.runtime import clock, deadlines
@@ -84,10 +86,11 @@ def _read_runs(
     for name, status, enqueued_at, finished_at, errors, skipped in columns.order_by("-enqueued_at"):
         at = instants(finished_at or enqueued_at)[0]
         path = errors[-1]["exception_class_path"] if errors else ""
+        line = error_line(errors[-1]) if errors else ""
         run = RunFacts(
             status=status,
             age_ms=(now_us - to_us(at)) // 1000,
-            exception=path.rpartition(".")[2],
+            exception=with_http_status(path.rpartition(".")[2], line),
             was_refused=path in rejections,
             was_skipped=bool(skipped),
         )

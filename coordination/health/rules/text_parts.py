@@ -34,7 +34,10 @@ def with_error(text: Text, error: str) -> Text:
     """Return `text`, followed by a server's error message if there is one."""
     if not error:
         return text
-    return join_sentences(text, format_lazy(_("The error was: {error}"), error=error))
+    sentence = error.rstrip()
+    if not sentence.endswith((".", "?", "!", "…")):  # another sentence may follow
+        sentence += "."
+    return join_sentences(text, format_lazy(_("The error was: {error}"), error=sentence))
 
 
 def queue_label(key: str) -> str:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, Final
 
+from coordination.kernel.http_statuses import with_http_status
 from coordination.queues.core.encrypted_formats import parse_error
 
 PERIOD_MS: Final = 10_000
@@ -63,7 +64,7 @@ class FailedAttempt:
     at_ms: int
     task: str = ""
     exception: str = ""
-    """Only the class, because the text may quote the message, and alerts leave the project."""
+    """Only the class and any HTTP status: the text may quote data, and alerts leave the project."""
     is_final: bool = False
     crashes: Sequence[int] = ()
     """The numbers of the message's attempts whose process died, or whose lease expired."""
@@ -178,11 +179,11 @@ class AttemptHistory:
 
 
 def exception_in(error: str) -> str:
-    """Return the exception's class in a message's stored error, or "" if it names none."""
+    """Return the class and HTTP status in a message's stored error, or "" if it names none."""
     if (encrypted := parse_error(error)) is not None:
         return encrypted[0]
     match = _EXCEPTION.match(error)
-    return match[1] if match else ""
+    return with_http_status(match[1], error) if match else ""
 
 
 def known_fields(cls: type[Any], data: Mapping[str, Any]) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from coordination.connections.database_errors import (
     sqlstate_of,
 )
 from coordination.exceptions import CoordinationError, InvalidArgument, TransactionAborted
+from coordination.kernel.http_statuses import with_http_status
 from coordination.kernel.text_sanitizer import storable
 from coordination.security.clear_errors import without_message
 from coordination.security.encryption import HIDDEN
@@ -44,7 +45,7 @@ def of_reason(reason: str) -> str:
     participant, separator, vote = line.partition(VOTED_NO)
     vote = _MARKED_EXCEPTION.sub(r": \1", vote)
     line = participant + separator + _NUMBER_OR_ID.sub("#", vote)
-    return _BLOCK_VOTE.sub(r"database '\1' failed", line)
+    return with_http_status(_BLOCK_VOTE.sub(r"database '\1' failed", line), reason)
 
 
 def _one_line(text: str) -> str:

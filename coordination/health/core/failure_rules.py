@@ -18,6 +18,8 @@ CONFIRM_MS = 30_000
 """How long ago the failures must have begun. A failover or a restart takes less."""
 RECOVERY_MS = 15_000
 """How long ago the last failure must be, for later successes to end the problem."""
+BURST_MS = 5_000
+"""Failures within this time are one event, and do not show that later work would fail."""
 RETRY_GRACE_MS: Final = 300_000
 """How long after the last retry was due the failures still count. That retry may be slow."""
 MESSAGES_MIN: Final = 3
@@ -52,6 +54,8 @@ class WorkFailure:
     """Whether it did so just now. The queue may look empty, if its dead letters have a consumer."""
     is_confirmed: bool = True
     """False while a failover or a restart could still explain the failures."""
+    is_burst: bool = False
+    """Whether the messages became dead letters all at once, and nothing has failed since."""
     names: tuple[str, ...]
     """The failing tasks, handlers or commits, worst first."""
     error: str
@@ -79,7 +83,9 @@ def find_failure(
     found = [failure for failure in found if failure.is_confirmed] or found
     if not found:
         return None
-    found.sort(key=lambda failure: (failure.is_stopped, failure.failed), reverse=True)
+    found.sort(
+        key=lambda failure: (not failure.is_burst, failure.is_stopped, failure.failed), reverse=True
+    )
     names = dict.fromkeys(name for failure in found for name in failure.names)
     return replace(found[0], names=tuple(names))
 
@@ -173,11 +179,16 @@ def _mostly_fails(
     since_ms = min(starts, default=last_failure.at_ms)
     dead = sum(at_ms >= start_ms for history in histories for at_ms in history.dead_ms)
     is_harm_done = dead >= FAILURES_MIN
+    has_retries = any(period.failed > period.failed_first for period in window)
+    is_burst = is_harm_done and not has_retries and last_failure.at_ms - since_ms < BURST_MS
+    if is_burst and now_ms - last_failure.at_ms < BURST_MS and not is_ongoing:
+        return None  # it may be the start of lasting failures, which must not alert twice
     return replace(
         _evidence(recent, now_ms),
         failed=failed,
         attempts=attempts,
         since_ms=since_ms,
+        is_burst=is_burst and not is_ongoing,
         is_stopped=streak >= STOPPED_STREAK,
         is_confirmed=is_ongoing or is_harm_done or now_ms - since_ms >= CONFIRM_MS,
     )

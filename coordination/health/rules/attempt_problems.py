@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from typing import Final
 
 from django.utils.text import format_lazy
@@ -44,7 +45,7 @@ def problems_of(
         if failure is None or not failure.is_confirmed:
             continue
         if failure.is_dead_lettering or not are_messages_gone(key, failure):
-            yield _failing_queue(key, failure)
+            yield _burst(key, failure) if failure.is_burst else _failing_queue(key, failure)
 
 
 def _skipped_tasks(key: str, histories: list[AttemptHistory], now_ms: int) -> Iterator[RawProblem]:
@@ -53,6 +54,13 @@ def _skipped_tasks(key: str, histories: list[AttemptHistory], now_ms: int) -> It
         if runs := find_skipped_runs(of_task, now_ms=now_ms):
             status = HealthStatus.DEGRADED if runs.is_overdue else HealthStatus.OK
             yield stalled_queue(key, status, since_ms=runs.since_ms, task=task, is_skipped=True)
+
+
+def _burst(key: str, failure: WorkFailure) -> RawProblem:
+    """Return the problem that the queue's statistics show only later, and only to an observer."""
+    problem = _failing_queue(key, failure)
+    params = {**problem.params, "count": failure.failed, "grows": True}
+    return replace(problem, cause=Cause.DEAD_LETTERS, status=HealthStatus.DEGRADED, params=params)
 
 
 def _failing_queue(key: str, failure: WorkFailure) -> RawProblem:

@@ -33,6 +33,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 @pytest.fixture(autouse=True)
 def _without_delays(monkeypatch):
     monkeypatch.setattr(failure_rules, "CONFIRM_MS", 0)
+    monkeypatch.setattr(failure_rules, "BURST_MS", 0)
     monkeypatch.setattr(failure_rules, "RECOVERY_MS", 0)
     monkeypatch.setattr(schedule_problems, "FAILED_MS", 0)
     activity._reset()

@@ -4,7 +4,9 @@ import pytest
 
 from coordination.health.core.failure_rules import find_failure
 from coordination.health.probes import attempt_inspection
+from coordination.health.rules import attempt_problems
 from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
+from coordination.transactions.endings.error_lines import of_reason
 
 
 def history(*steps):
@@ -93,3 +95,35 @@ def test_dead_letters_that_are_taken_away_hide_no_ongoing_failure(monkeypatch, n
 def test_only_the_class_of_an_error_is_reported():
     assert exception_in("KeyError: 'ann@example.com'") == "KeyError"
     assert exception_in("no customer: ann") == ""
+
+
+@pytest.mark.parametrize(
+    ("message", "status"),
+    [
+        ("HTTP Error 503: Service Unavailable", " (HTTP 503)"),
+        ("429 Client Error: Too Many Requests for url: https://a.test/ann", " (HTTP 429)"),
+        ("Server error '502 Bad Gateway' for url 'https://a.test/ann'", " (HTTP 502)"),
+        ("500, message='ann', url='https://a.test'", " (HTTP 500)"),
+        ("503", ""),
+        ("ann owes 503", ""),
+    ],
+)
+def test_only_an_http_status_is_taken_from_the_message(message, status):
+    assert exception_in(f"HTTPError: {message}") == f"HTTPError{status}"
+    assert of_reason(f"pay voted no: HTTPError: {message}") == f"pay voted no: HTTPError{status}"
+
+
+@pytest.mark.parametrize(("lasts_s", "cause"), [(2, "dead_letters"), (60, "queue_failing")])
+def test_failures_without_retries_keep_one_cause(lasts_s, cause):
+    history = AttemptHistory(queue="redis imports", due_ms=0)
+    causes = set()
+    for now_ms in range(0, 90_000, 100):
+        if now_ms < lasts_s * 1000:
+            failure = FailedAttempt(message=str(now_ms), at_ms=now_ms, is_final=True)
+            history.add_failure(failure, is_retry=False, delay_ms=0)
+        found = attempt_problems.problems_of(
+            [history.shifted(-now_ms)], (), now_ms=now_ms, are_messages_gone=lambda *_: False
+        )
+        causes |= {problem.cause for problem in found}
+
+    assert causes == {cause}

@@ -15,6 +15,11 @@ from coordination.health.rules.text_parts import concord_command
 from coordination.translatable import Text, join_sentences
 
 CHECK_ID: Final = "concord.W183"
+_CONSEQUENCES: Final = {
+    "counters": _("In another store, counters start again."),
+    "locks": _("In another store, held locks are free."),
+    "messages": _("In another store, the queues are empty."),
+}
 
 
 def abandoned_problem(data: AbandonedData) -> RawProblem:
@@ -43,7 +48,7 @@ def _describe(subject: str, params: Params) -> ProblemDescription:
         _effect(params),
         join_sentences(
             format_lazy(fix, store=store),
-            _("If the move is intended, copy the counters, drain the queues and acknowledge it."),
+            _("If the change is intended, move the data that you still need, and acknowledge it."),
         ),
         concord_command("losses"),
         link=PageLink(_("Review and acknowledge"), "incidents", "losses/"),
@@ -62,11 +67,8 @@ def _effect(params: Params) -> Text:
         sentences.append(format_lazy(_("The names include {names}."), names=", ".join(names)))
     if params.get("is_unchecked"):
         sentences.append(_("Concord could not check what the store holds now."))
-    consequence = _(
-        "In another store, counters start again, held locks are free, and waiting messages and "
-        "tasks are missing."
-    )
-    return join_sentences(*sentences, consequence)
+    sentences += [text for kind, text in _CONSEQUENCES.items() if not counts or kind in counts]
+    return join_sentences(*sentences)
 
 
 RULES: Final = RuleSet(causes={Cause.DATA_ABANDONED: CauseDefinition(_describe, check_id=CHECK_ID)})

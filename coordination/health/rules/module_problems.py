@@ -33,7 +33,7 @@ def problems_of(modules: Iterable[SkippedModule]) -> Iterator[RawProblem]:
 
 
 def _describe(module: str, params: Params) -> ProblemDescription:
-    effect = _("Periodic tasks and consumers that it declares do not run.")
+    effect = _("The background work that it declares does not run.")
     if params.get("error"):
         return ProblemDescription(
             format_lazy(_("The module {name} cannot be imported"), name=module),

@@ -133,10 +133,15 @@ def _is_backed_up(queue: QueueFacts, *, is_ongoing: bool) -> bool:
 
 
 def _describe_consumer_missing(key: str, params: Params) -> ProblemDescription:
+    title = _("The queue {name} has no consumer")
+    fix = _("Start a consumer. If the messages are meant to wait, pause the queue.")
+    if is_task_queue(key):
+        title = _("No task worker runs the queue {name}")
+        fix = _("Start a task worker. If the tasks are meant to wait, pause the queue.")
     return ProblemDescription(
-        format_lazy(_("The queue {name} has no consumer"), name=queue_label(key)),
-        _waiting_messages(params),
-        _("Start a consumer. If the messages are meant to wait, pause the queue."),
+        format_lazy(title, name=queue_label(key)),
+        _waiting_work(key, params),
+        fix,
         _consumer_command(key),
         link=PageLink(_("View queue"), "queue", key=key),
     )
@@ -144,24 +149,29 @@ def _describe_consumer_missing(key: str, params: Params) -> ProblemDescription:
 
 def _describe_backlog(key: str, params: Params) -> ProblemDescription:
     name = queue_label(key)
-    effect = _waiting_messages(params)
+    effect = _waiting_work(key, params)
     link = PageLink(_("View queue"), "queue", key=key)
     if params.get("paused"):
         title = format_lazy(_("The queue {name} is paused"), name=name)
         return ProblemDescription(title, effect, _("Resume the queue on its page."), link=link)
     title = format_lazy(_("The queue {name} has a backlog"), name=name)
+    fix = _("Add consumers, or find out why they are slow.")
+    if is_task_queue(key):
+        fix = _("Add task workers, or find out why the tasks are slow.")
     return ProblemDescription(
         with_detail(title, params.get("task", "")),
         effect,
-        _("Add consumers, or find out why they are slow."),
+        fix,
         _consumer_command(key),
         link=link,
     )
 
 
-def _waiting_messages(params: Params) -> Text:
+def _waiting_work(key: str, params: Params) -> Text:
     count = params.get("count", 1)
     text = ngettext_lazy("{count:,} message is waiting.", "{count:,} messages are waiting.", count)
+    if is_task_queue(key):
+        text = ngettext_lazy("{count:,} task is waiting.", "{count:,} tasks are waiting.", count)
     return format_lazy(text, count=count)
 
 

@@ -70,6 +70,10 @@ def _describe_stall(queue: str, params: Params) -> ProblemDescription:
         title = _("Runs in the queue {name} keep being skipped")
         effect = _("The lock of their @locked decorator stays busy, so their work is not done.")
         fix = _("Find the lock's holder. If it hangs, restart its process.")
+    elif is_task_queue(queue):
+        title = _("The queue {name} is stalled")
+        effect = _("Its worker cannot start tasks, and keeps putting them back.")
+        fix = _("Fix the cause of the error. The tasks have used no attempt, and then run.")
     else:
         title = _("The queue {name} is stalled")
         effect = _("Its consumer cannot start messages, and keeps putting them back.")

@@ -19,7 +19,7 @@ from django.utils.log import log_response
 from django.utils.translation import gettext_lazy as _
 
 from coordination import conf
-from coordination.connections.database_errors import ErrorKind, classify
+from coordination.connections.database_errors import ErrorKind, classify, is_refusal
 from coordination.connections.django_db.deadlines import custom_deadline, statement_deadlines
 from coordination.connections.django_db.errors import UNREACHABLE
 from coordination.connections.django_db.polling import StatementTimeout
@@ -30,6 +30,7 @@ RETRY_AFTER_S: Final = 10
 
 # No user can be authenticated now, so the page has no address, name or error text.
 _UNREACHABLE: Final = _("The database is unreachable")
+_FULL: Final = _("The database is running, but its connections are full")
 _REJECTS_WRITES: Final = _("The database rejects writes")
 _EXPLANATION: Final = _(
     "This page needs the coordinator's database. No transaction can begin or finish until it is "
@@ -60,7 +61,7 @@ def with_outage_page(
     @wraps(route.callback)
     def view(request: HttpRequest, /, *args: Any, **kwargs: Any) -> Any:
         if (failure := _ping(partial(load_user, request))) is not None:
-            return _unavailable(request, render, _UNREACHABLE, failure)
+            return _unavailable(request, render, _title_of(failure), failure)
         try:
             # A web server waits for its requests before it stops, so no query may wait for ever.
             with statement_deadlines():
@@ -87,13 +88,17 @@ def _with_atomic_requests(view: Callable[..., Any]) -> Callable[..., Any]:
     return BaseHandler().make_view_atomic(copy)
 
 
+def _title_of(failure: Exception) -> Text:
+    return _FULL if is_refusal(failure) else _UNREACHABLE
+
+
 def _diagnose(error: Exception) -> Text | None:
     """Return the title of the outage that explains a view's error, or None if there is none."""
     if isinstance(error, (django.db.Error, *UNREACHABLE)):
         if classify(error) in (ErrorKind.READ_ONLY, ErrorKind.FULL):
             return _REJECTS_WRITES
-        if _ping() is not None:
-            return _UNREACHABLE
+        if (failure := _ping()) is not None:
+            return _title_of(failure)
     cause = error.__cause__ or error
     if isinstance(cause, StatementTimeout) or classify(cause) is ErrorKind.TIMEOUT:
         return _TIMED_OUT

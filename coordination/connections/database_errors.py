@@ -82,7 +82,7 @@ _WRAPAROUND_FUNCTIONS: Final = ("GetNewTransactionId", "GetNewMultiXactId")
 """These identify a refusal to assign transaction ids, also if the server translates messages."""
 
 # An error while connecting has no SQLSTATE. The last one is PgBouncer's.
-_REFUSALS: Final = (
+NO_CONNECTION_LEFT: Final = (
     "too many clients",
     "too many connections",
     "connection slots",
@@ -159,7 +159,7 @@ def is_transient(error: BaseException | None) -> bool:
 
 def is_refusal(error: BaseException) -> bool:
     """Return whether a server has refused a connection because it has none left."""
-    return any(text in str(error) for text in _REFUSALS)
+    return any(text in str(error) for text in NO_CONNECTION_LEFT)
 
 
 def has_safe_summary(error: BaseException | None) -> bool:

@@ -3,9 +3,11 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
-from django.core.checks import CheckMessage
+from django.core.checks import CheckMessage, Warning  # noqa: A004
+from django.utils import translation
 
-from coordination.health.login_failures import is_login_failure
+from coordination.health.causes import Cause
+from coordination.health.server_faults import READ_ONLY
 
 
 class ProbeFinding(StrEnum):
@@ -32,13 +34,18 @@ class Probe:
     finding: ProbeFinding = ProbeFinding.PRESENT
 
 
-def failure_phrase(error: str) -> str:
-    """Return "rejects the login" or "is unreachable", whichever describes the server's `error`."""
-    return "rejects the login" if is_login_failure(error) else "is unreachable"
+def failed_probe(name: str, cause: Cause, *, alias: str, error: str, check_id: str) -> Probe:
+    """Return the result for a failing server, in the words of the Overview and the alerts."""
+    # System checks import this module, and must not pay for loading the rules.
+    from coordination.health.rules.server_problems import title_and_fix
+
+    title, fix = title_and_fix(cause, alias, error)
+    with translation.override(None):
+        message = Warning(f"{title}: {error}", hint=str(fix), id=check_id)
+    return Probe(name=name, answered=False, detail=error, messages=(message,))
 
 
-def failure_hint(error: str, server: str, setting: str) -> str:
-    """Return advice on fixing a failed connection: correct the login, or check the server."""
-    if is_login_failure(error):
-        return f"Correct the user and the password in {setting}."
-    return f"Check that {server} is running and that {setting} is correct."
+def read_only_hint(setting: str) -> str:
+    """Return the Overview's fix for a read-only server."""
+    with translation.override(None):
+        return str(READ_ONLY.fix(setting))

@@ -7,8 +7,9 @@ from uuid import uuid4
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
 from coordination.celery_support.usage import is_celery_in_use
-from coordination.doctor import Probe, failure_hint, failure_phrase
+from coordination.doctor import Probe, failed_probe
 from coordination.exceptions import CoordinationError
+from coordination.health.causes import Cause
 from coordination.kernel.urls import MALFORMED
 
 if TYPE_CHECKING:
@@ -49,13 +50,10 @@ def probe(app: Any) -> Probe:
             is_rabbitmq = template.transport.driver_type == "amqp"
             rejects_control = is_rabbitmq and _rejects_control_queues(app, broker)
     except CoordinationError as error:
-        reason = error.reason or str(error)
-        message = Warning(
-            f"The broker {address} {failure_phrase(reason)}: {reason}",
-            hint=failure_hint(reason, "the broker", "CELERY_BROKER_URL"),
-            id="concord.W129",
+        reason = f"{address}: {error.reason or error}"
+        return failed_probe(
+            "broker", Cause.BROKER_UNREACHABLE, alias="", error=reason, check_id="concord.W129"
         )
-        return Probe(name="broker", answered=False, detail=reason, messages=(message,))
     messages = [_cluster_error(address)] if is_cluster else []
     if rejects_control:
         messages.append(_control_queue_warning(address))

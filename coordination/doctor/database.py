@@ -14,14 +14,14 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 from coordination import conf
-from coordination.connections.database_errors import is_refusal
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.postgresql.pooler_detection import (
     is_transaction_pooler,
     mixes_prepared_statements,
 )
-from coordination.doctor import Probe, connection_budget, failure_hint, failure_phrase, sequences
+from coordination.doctor import Probe, connection_budget, failed_probe, read_only_hint, sequences
 from coordination.doctor.connection_budget import Needs
+from coordination.health.causes import Cause
 from coordination.kernel.server_advice import ENABLE_PREPARE, PREPARED_MIN
 from coordination.routers import has_locks, migrate_advice, vendor_supports
 from coordination.transactions.participants.registry import participants_by_alias
@@ -121,23 +121,10 @@ def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Prob
     except DjangoError as error:
         # psycopg's message spans several lines.
         reason = " ".join(str(error).split())
-        message = _connection_warning(alias, reason, is_full=is_refusal(error))
-        return Probe(name=name, answered=False, detail=reason, messages=(message,))
-    return Probe(name=name, answered=True, detail=detail, messages=tuple(messages))
-
-
-def _connection_warning(alias: str, reason: str, *, is_full: bool) -> CheckMessage:
-    if is_full:
-        phrase = "is running, but its connections are full"
-        hint = (
-            "Restart the web server to free connections, then run `manage.py concord resolve`: "
-            "requests may be waiting for the rows of an unfinished transaction. If it lists none, "
-            "raise max_connections or the limit that the error names, or use a connection pool."
+        return failed_probe(
+            name, Cause.DATABASE_UNREACHABLE, alias=alias, error=reason, check_id="concord.W120"
         )
-    else:
-        phrase = failure_phrase(reason)
-        hint = failure_hint(reason, "the database", "its entry in DATABASES")
-    return Warning(f"The database {alias!r} {phrase}: {reason}", hint=hint, id="concord.W120")
+    return Probe(name=name, answered=True, detail=detail, messages=tuple(messages))
 
 
 def _check_postgresql(
@@ -153,7 +140,7 @@ def _check_postgresql(
     # A pooler decides itself how many connections it opens.
     limits = connection_budget.read_limits(cursor, alias, {} if is_pooled else needs)
     detail = _describe(status, connection_budget.describe(limits))
-    messages = list(check_server(alias, roles, status))
+    messages = list(check_server(alias, roles, status, is_pooled=is_pooled))
     if "locks" in roles and not status.read_only:
         detail += _restore_detection_note(alias)
     if roles:
@@ -174,7 +161,7 @@ def _describe(status: PostgresServerStatus, connections_in_use: str) -> str:
 
 
 def check_server(
-    alias: str, roles: frozenset[str], status: PostgresServerStatus
+    alias: str, roles: frozenset[str], status: PostgresServerStatus, *, is_pooled: bool = False
 ) -> Iterator[CheckMessage]:
     """Yield an error or warning for each server problem that affects Concord's use of a database.
 
@@ -190,9 +177,7 @@ def check_server(
         yield Error(
             f"The database {alias!r} is read-only. Either its address points to a standby, or it "
             "was configured as read-only.",
-            hint="Point the address at the primary. If HOST lists several servers, set "
-            "target_session_attrs to read-write in OPTIONS. If you use PgBouncer, run its "
-            "RECONNECT command.",
+            hint=_writable_hint(alias, is_pooled=is_pooled),
             id="concord.E136",
         )
     blocks_prepare = "block" in roles and alias not in conf.current().never_prepare
@@ -221,6 +206,15 @@ def check_server(
         yield from _check_durability(
             alias, fsync=status.fsync, synchronous_commit=status.synchronous_commit
         )
+
+
+def _writable_hint(alias: str, *, is_pooled: bool) -> str:
+    hint = read_only_hint(f"DATABASES[{alias!r}]")
+    if "," in str(connections.settings.get(alias, {}).get("HOST")):
+        hint += " HOST lists several servers, so set target_session_attrs to read-write in OPTIONS."
+    if is_pooled:
+        hint += " Then run PgBouncer's RECONNECT command."
+    return hint
 
 
 def _check_durability(alias: str, *, fsync: str, synchronous_commit: str) -> Iterator[CheckMessage]:

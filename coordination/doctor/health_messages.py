@@ -8,7 +8,12 @@ from django.core.checks import CheckMessage, Warning  # noqa: A004
 
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.exceptions import CoordinationError
-from coordination.health.causes import ABORT_CAUSES, SERVER_CAUSES, UNFINISHED_CAUSES
+from coordination.health.causes import (
+    ABORT_CAUSES,
+    SERVER_CAUSES,
+    TRANSACTION_CAUSES,
+    UNFINISHED_CAUSES,
+)
 from coordination.health.rules.catalog import DEFINITIONS
 from coordination.health.rules.text_parts import DOCTOR_COMMAND
 from coordination.health.types import Cause, Health, HealthStatus, Problem
@@ -32,11 +37,18 @@ def check_id(problem: Problem) -> str | None:
 
 def messages(health: Health) -> Iterator[CheckMessage]:
     """Yield the warnings for the problems. One that only repeats its problem has it as `obj`."""
+    # A transaction's general advice would lead away from a cause that is known.
+    known_fixes = {
+        symptom.key: root.fix
+        for root in health.problems
+        for symptom in root.symptoms
+        if symptom.cause in TRANSACTION_CAUSES
+    }
     for problem in (*health.problems_and_symptoms, *health.notices):
         if (check := check_id(problem)) is None:
             continue
         command = "" if problem.command in ("", DOCTOR_COMMAND) else f" Run: {problem.command}"
-        hint = f"{problem.fix}{command}"
+        hint = f"{known_fixes.get(problem.key, problem.fix)}{command}"
         if diagnoses := list(_diagnoses(problem)):
             yield from (Warning(each, hint=hint, id=check) for each in diagnoses)
         else:

@@ -14,8 +14,9 @@ from coordination.caches.operations import get_cache
 from coordination.connections.redis.errors import is_rejection
 from coordination.connections.redis.server_info import ServerInfo, info_by_server
 from coordination.connections.redis.store import RedisStore
-from coordination.doctor import Probe, failure_hint
+from coordination.doctor import Probe, failed_probe, read_only_hint
 from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.health.causes import Cause
 from coordination.observing.trimming.policy import memory_limit
 
 VERSION_MIN = (6, 2)
@@ -39,7 +40,9 @@ def probe(alias: str) -> Probe:
             *_check_keys(store),
         )
     except CoordinationError as error:
-        return _unreachable(name, error, "the store's LOCATION")
+        return failed_probe(
+            name, Cause.STORE_UNREACHABLE, alias=alias, error=str(error), check_id="concord.W124"
+        )
     return Probe(name=name, answered=True, detail=_detail(store, servers), messages=messages)
 
 
@@ -58,14 +61,10 @@ def probe_cache(alias: str) -> Probe:
         store.call("PING")
         messages = (*_check_channels(store), *_check_keys(store), *check_journal(alias))
     except CoordinationError as error:
-        return _unreachable(name, error, f"CACHES[{alias!r}]['LOCATION']")
+        return failed_probe(
+            name, Cause.CACHE_UNREACHABLE, alias=alias, error=str(error), check_id="concord.W124"
+        )
     return Probe(name=name, answered=True, detail=f"at {store.address}", messages=messages)
-
-
-def _unreachable(name: str, error: CoordinationError, setting: str) -> Probe:
-    hint = failure_hint(str(error), "Redis", setting)
-    message = Warning(str(error), hint=hint, id="concord.W124")
-    return Probe(name=name, answered=False, detail=str(error), messages=(message,))
 
 
 def _detail(store: RedisStore, servers: Mapping[str, ServerInfo]) -> str:
@@ -130,7 +129,7 @@ def _check_server(label: str, facts: ServerInfo) -> Iterator[CheckMessage]:
     if facts.get("role") == "slave":
         yield Error(
             f"The store {label} is a replica, which rejects writes.",
-            hint="Set LOCATION to the primary or to its Sentinels.",
+            hint=read_only_hint("LOCATION"),
             id="concord.E154",
         )
     policy = facts.get("maxmemory_policy", "noeviction")

@@ -10,7 +10,6 @@ from django.core.checks import ERROR, CheckMessage
 from coordination import conf
 from coordination.doctor import Probe, ProbeFinding
 from coordination.doctor.health_messages import check_id
-from coordination.health.causes import SERVER_CAUSES
 from coordination.health.rules.text_parts import DOCTOR_COMMAND
 from coordination.health.types import Health, HealthStatus, Problem
 
@@ -119,8 +118,7 @@ def _problem_lines(problem: Problem) -> Iterator[str]:
     if transactions := [each for each in problem.affected if each.kind == "transaction"]:
         names = ", ".join(f"{each.name} ({each.key})" for each in transactions)
         yield f"{_INDENT}Affected: {names}"
-    if problem.cause not in SERVER_CAUSES or check_id(problem):  # else its probe gave the fix
-        yield f"{_INDENT}{problem.fix}"
+    yield f"{_INDENT}{problem.fix}"
     if problem.command not in ("", DOCTOR_COMMAND):
         yield f"{_INDENT}$ {problem.command}"
 

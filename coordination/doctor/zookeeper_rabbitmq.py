@@ -3,11 +3,10 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from django.core.checks import Warning  # noqa: A004
-
 from coordination import registry
-from coordination.doctor import Probe
+from coordination.doctor import Probe, failed_probe
 from coordination.exceptions import CoordinationError
+from coordination.health.causes import Cause
 from coordination.kernel.settings.values import RABBITMQ, ZOOKEEPER
 
 if TYPE_CHECKING:
@@ -20,13 +19,9 @@ def probe(backend: str, alias: str) -> Probe:
     try:
         address = CHECKS_BY_BACKEND[backend](alias)
     except CoordinationError as error:
-        message = Warning(
-            str(error),
-            hint="Check that the server is running, that the store's LOCATION and permissions "
-            "are correct, and that the client library is installed.",
-            id="concord.W131",
+        return failed_probe(
+            name, Cause.STORE_UNREACHABLE, alias=alias, error=str(error), check_id="concord.W131"
         )
-        return Probe(name=name, answered=False, detail=str(error), messages=(message,))
     return Probe(name=name, answered=True, detail=address)
 
 

@@ -34,8 +34,8 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
     found = [Problem.from_raw(raw) for raw in find_problems(facts, ongoing)]
     found = _without_redundant(found, facts)
     active = [each for each in found if each.status is not HealthStatus.OK]
-    recovering = _recovering(active, recent, facts.now_ms)
-    problems = root_causes.group([each for each in active if each not in recovering])
+    unproven = _silenced(active) + _recovering(active, recent, facts.now_ms)
+    problems = root_causes.group([each for each in active if each not in unproven])
     notices = tuple(each for each in found if each.status is HealthStatus.OK)
     unknown = _unknown_causes(facts)
     if restarting := {each.cause for each in notices} & PROCESS_CAUSES:
@@ -53,9 +53,9 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
         problems=problems,
         notices=notices,
         observer_age_ms=None if facts.coordinator is None else facts.coordinator.observer.age_ms,
-        unknown=frozenset(unknown | {each.cause for each in recovering}),
+        unknown=frozenset(unknown | {each.cause for each in unproven}),
         unsampled_queues=facts.coordinator.unsampled_queues if facts.coordinator else frozenset(),
-        roles=process_problems.role_states(facts, found),
+        roles=process_problems.role_states(facts, found, unproven=unproven),
     )
 
 
@@ -83,6 +83,13 @@ def _without_redundant(found: list[Problem], facts: HealthFacts) -> list[Problem
         if problem.status.severity > other.status.severity:
             worst[problem.key] = problem
     return [problem for problem in worst.values() if problem.cause not in redundant]
+
+
+def _silenced(active: list[Problem]) -> list[Problem]:
+    """Return the missing processes that may be running, because another problem hides them."""
+    return [
+        process for process in active if any(root_causes.silences(root, process) for root in active)
+    ]
 
 
 def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[Problem]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from coordination.health.causes import Cause
+from coordination.health.core.peer_rules import PeerWait
 from coordination.health.findings import AffectedObject, ObserverProgress, ProblemKey, RawProblem
 from coordination.supervisor.roles import Role
 from coordination.transactions.core.endings import EndingCount
@@ -66,6 +67,8 @@ class ProjectNeeds:
 
     Nodes that the settings list as peers are left out, because they belong to other projects.
     """
+    peers: frozenset[str] = frozenset()
+    """The other projects that run participants."""
     acceptors: int = 0
     sends_heartbeats: bool = True
     checks_keys: bool = True
@@ -148,6 +151,9 @@ class CoordinatorFacts:
     sweep_overdue_ms: int = 0
     in_doubt: ObjectSample = ObjectSample()
     stuck: ObjectSample = ObjectSample()
+    stuck_steps: Sequence[str] = ()
+    """Which of `compensation` and `pivot` the stuck transactions have yet to finish."""
+    peer_waits: Sequence[PeerWait] = ()
     heuristic: ObjectSample = ObjectSample()
     unclaimed: Mapping[str, ObjectSample] = field(default_factory=dict)
     """For each node (service), the transactions that wait for one of its Celery workers.

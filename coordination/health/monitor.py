@@ -119,7 +119,19 @@ class HealthMonitor:
                 probe.wait(start + (wait_s if fresh else min(wait_s, INSPECTION_WAIT_S)))
         inspections = [each.inspection for each in self._probes if each.inspection]
         by_server = {server: histories[probe] for probe in histories if (server := probe.server)}
-        return _to_facts(self._needs, by_server, inspections, clock.monotonic(), clock.time_ms())
+        trials = {
+            server: probe.trial.history
+            for probe in histories
+            if probe.trial and (server := probe.server)
+        }
+        return _to_facts(
+            self._needs,
+            by_server,
+            inspections,
+            trials=trials,
+            now=clock.monotonic(),
+            now_ms=clock.time_ms(),
+        )
 
     def _follow(
         self, followers: Sequence[BackgroundProbe], *, until: float, fresh: bool, has_outage: bool
@@ -164,6 +176,7 @@ def _read_needs() -> ProjectNeeds:
         participant_nodes=frozenset(
             node for _, node in settings.participants if node not in settings.peers
         ),
+        peers=frozenset(node for _, node in settings.participants if node in settings.peers),
         acceptors=len(settings.consensus.acceptors),
         sends_heartbeats=sends_heartbeats(),
     )
@@ -173,6 +186,8 @@ def _to_facts(
     needs: ProjectNeeds,
     histories: Mapping[ServerUse, ProbeHistory],
     inspections: Sequence[Inspection],
+    *,
+    trials: Mapping[ServerUse, ProbeHistory],
     now: float,
     now_ms: int,
 ) -> HealthFacts:
@@ -185,6 +200,12 @@ def _to_facts(
     findings = [finding for each in inspections for finding in each.findings]
     inspected = [each for each in findings if isinstance(each, RawProblem)]
     is_denied = any(each.key == (Cause.GRANT_MISSING, needs.coordinator) for each in inspected)
+    # What a kept connection has read stays in use, because it may show why the server is full.
+    down = {
+        server: history
+        for server, history in (*trials.items(), *histories.items())
+        if history.is_down
+    }
     return HealthFacts(
         now_ms=now_ms,
         needs=needs,
@@ -194,8 +215,7 @@ def _to_facts(
                 error=each.error,
                 since_ms=now_ms - round((now - each.failing_since) * 1000),
             )
-            for server, each in histories.items()
-            if each.is_down
+            for server, each in down.items()
         ],
         unanswered=frozenset(
             server.cause

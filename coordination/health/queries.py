@@ -6,6 +6,7 @@ coordinator's own tables, so their data is current even while no observer proces
 
 # ruff: noqa: S608 - only constants are interpolated
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
@@ -16,6 +17,7 @@ from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
+from coordination.health.core.peer_rules import PeerWait
 from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts
 from coordination.health.object_names import name_in
 from coordination.health.rules.catalog import QUERY_RULES
@@ -28,6 +30,7 @@ from coordination.locks.core.wait_graph import ContendedResource, Contender
 from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_import.repository import UNIMPORTED_MAX
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.transactions.core.types import SKIPPED_REASON
 from coordination.transactions.endings.queries import LATE_ABORT_MS
 
 _COMMENT: Final = "/* concord health */"
@@ -121,6 +124,48 @@ unfinished AS MATERIALIZED (
         AND coalesce(last_vote_at, '-infinity')
             < greatest(created_at, {sql_ago(thresholds.UNCLAIMED_MS)})
 )"""
+
+_STUCK_STEPS: Final = f"""
+SELECT DISTINCT CASE WHEN outcome IS NULL THEN 'pivot' ELSE 'compensation' END
+FROM (SELECT * FROM stuck ORDER BY due_at LIMIT {thresholds.AFFECTED_MAX}) AS t
+WHERE EXISTS (SELECT FROM concord_branch WHERE transaction_id = t.gid AND actual IS NULL
+    AND (outcome IS NULL AND form = 'pivot' AND vote IS NULL
+        OR outcome = 'aborted' AND mode = 'saga') OFFSET 0)"""
+
+# The coordinator also records votes and results itself, for the branches that it gives up on.
+_IS_PEERS_ANSWER: Final = f"reason !~ '^(never asked for|deadline |{SKIPPED_REASON})'"
+# A peer is asked to vote once the steps before it have, and to compensate after the later ones.
+_PEER_WAITS: Final = f"""{_COMMENT} WITH {_TRANSACTIONS}, troubled AS (
+    SELECT gid, name, outcome, created_at, decided_at, true AS is_overdue,
+        coalesce(outcome = 'aborted' AND decided_at >= deadline_at, false) AS has_timed_out
+    FROM unfinished WHERE gid IN (SELECT gid FROM in_doubt UNION SELECT gid FROM stuck)
+    UNION ALL SELECT gid, name, outcome, created_at, decided_at, false, true
+    FROM decided WHERE timed_out
+    ORDER BY created_at DESC LIMIT 100
+), answers AS MATERIALIZED (
+    SELECT node, max(voted_at) AS voted_at, max(finished_at) AS finished_at
+    FROM (SELECT node, reason, voted_at, finished_at FROM concord_branch
+        ORDER BY id DESC LIMIT {ROWS_MAX}) AS recent
+    WHERE {_IS_PEERS_ANSWER} GROUP BY node
+)
+SELECT json_agg(x) FROM (
+    SELECT b.node, gid, name, is_overdue, has_timed_out, w.*
+    FROM troubled t, LATERAL (
+        SELECT * FROM concord_branch WHERE transaction_id = t.gid AND %(peers)s::jsonb ? node
+        OFFSET 0
+    ) AS b LEFT JOIN answers a USING (node), LATERAL (
+        SELECT {sql_ms("created_at")} AS asked_ms, {sql_ms("a.voted_at")} AS answered_ms
+        WHERE (b.vote IS NULL OR starts_with(b.reason, 'deadline '))
+            AND (outcome IS DISTINCT FROM 'aborted' OR NOT is_overdue)
+            AND NOT EXISTS (SELECT FROM concord_branch e WHERE e.transaction_id = t.gid
+                AND b."after" @> to_jsonb(e.seq) AND coalesce(e.vote, 'no') = 'no')
+        UNION ALL SELECT {sql_ms("decided_at")}, {sql_ms("a.finished_at")}
+        WHERE is_overdue AND b.actual IS NULL
+            AND (outcome = 'aborted' OR outcome = 'committed' AND b.vote = 'yes')
+            AND NOT EXISTS (SELECT FROM concord_branch l WHERE l.transaction_id = t.gid
+                AND b.mode = 'saga' AND l."after" @> to_jsonb(b.seq) AND l.actual IS NULL)
+    ) AS w
+) AS x"""
 
 _OPEN_VIOLATIONS: Final = (
     "concord_violation v WHERE acknowledged_at IS NULL AND verdict = g.verdict"
@@ -233,6 +278,8 @@ SELECT json_build_object(
         SELECT greatest(0, {sql_ms("statement_timestamp() - min(next_at)")}) FROM unfinished),
     'in_doubt', {_sample("in_doubt", "prepared_at")},
     'stuck', {_sample("stuck", "due_at")},
+    'stuck_steps', ARRAY({_STUCK_STEPS}),
+    'has_timeouts', EXISTS (SELECT FROM decided WHERE timed_out),
     'heuristic', {_sample("heuristic", "ended_at")},
     'unclaimed', (SELECT json_agg(x ORDER BY since_ms) FROM unclaimed AS x),
     'violations', (SELECT json_agg(x) FROM ({_VIOLATIONS}) AS x),
@@ -262,6 +309,12 @@ def read_coordinator(
     caches = row["caches"] or ()
     queues = [QueueFacts(**each) for each in row["queues"] or ()]
     needs_incidents = row["has_incident_table"] and any(q.ready or q.new_dead for q in queues)
+    peer_waits = None
+    if settings.peers and (
+        row["has_timeouts"] or row["in_doubt"]["count"] or row["stuck"]["count"]
+    ):
+        peers = json.dumps(list(settings.peers))
+        peer_waits = pool.value(_PEER_WAITS, {**values, "peers": peers}, deadline_ms=deadline_ms)
     return CoordinatorFacts(
         now_ms=now_ms,
         observer=parse_observer(row["observer"]),
@@ -269,6 +322,8 @@ def read_coordinator(
         sweep_overdue_ms=row["sweep_overdue_ms"],
         in_doubt=_parse_sample(row["in_doubt"]),
         stuck=_parse_sample(row["stuck"]),
+        stuck_steps=row["stuck_steps"],
+        peer_waits=[PeerWait(**wait) for wait in peer_waits or ()],
         heuristic=_parse_sample(row["heuristic"]),
         unclaimed=_parse_unclaimed(row["unclaimed"] or (), settings),
         violations={

@@ -9,6 +9,14 @@ LOADING_S: Final = 7.0
 """The same for a Redis that is restarting. After a longer time, its heartbeats would look stale."""
 CURRENT_S: Final = 15.0
 """How long a successful check's result stays in use while later checks fail or are pending."""
+ERROR_CHARS_MAX: Final = 600
+"""Enough for an error that lists an attempt for each of a host's addresses."""
+
+
+def error_summary(error: Exception) -> str:
+    """Return the error of a server's check as one line."""
+    text = getattr(error, "reason", None) or str(error) or type(error).__name__
+    return " ".join(str(text).split())[:ERROR_CHARS_MAX]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

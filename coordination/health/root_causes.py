@@ -17,6 +17,18 @@ from coordination.health.rules.text_parts import is_task_queue, queue_name
 from coordination.health.types import Problem, ProblemKey
 
 _ORDER: Final = {cause: index for index, cause in enumerate(Cause)}
+_FAILURE_CAUSES: Final = (Cause.SCHEDULE_FAILED, Cause.QUEUE_FAILING, Cause.DEAD_LETTERS)
+_OUTAGE_EXCEPTIONS: Final = {
+    Cause.DATABASE_UNREACHABLE: (
+        "OperationalError",
+        "InterfaceError",
+        "InternalError",
+        "DatabaseUnavailable",
+        "StoreUnavailable",
+    ),
+    Cause.STORE_UNREACHABLE: ("StoreUnavailable", "OutcomeUnknown"),
+}
+"""The classes with which a task or handler fails while such a server is down."""
 
 
 def explains(root: Problem, symptom: Problem) -> bool:
@@ -54,7 +66,7 @@ def _is_same_work(root: Problem, symptom: Problem) -> bool:
         piles_up = symptom.cause in (Cause.DEAD_LETTERS, Cause.BACKLOG)
         return piles_up and symptom.subject == root.subject
     if root.cause in (Cause.QUEUE_STALLED, Cause.SCHEDULE_FAILED) and root.cause != symptom.cause:
-        fails = symptom.cause in (Cause.SCHEDULE_FAILED, Cause.QUEUE_FAILING, Cause.DEAD_LETTERS)
+        fails = symptom.cause in _FAILURE_CAUSES
         return fails and bool(_task_of(root)) and _task_of(root) == _task_of(symptom)
     return False
 
@@ -69,6 +81,21 @@ def _task_of(problem: Problem) -> str:
     return problem.subject if is_schedule else str(problem.params.get("task", ""))
 
 
+def silences(root: Problem, process: Problem) -> bool:
+    """Return whether `root` makes a running process look like the missing `process`."""
+    if process.cause is Cause.OBSERVER_MISSING:
+        return root.cause in SERVER_CAUSES and explains(root, process)
+    if root.cause is Cause.FINISH_WORKER_MISSING:  # that worker receives the answers of peers
+        return "peer" in process.params
+    return root.cause is Cause.BROKER_UNREACHABLE and process.cause in CELERY_WORKER_CAUSES
+
+
+def _fails_with_outage(server: Problem, work: Problem) -> bool:
+    if work.cause not in _FAILURE_CAUSES or server.status is not HealthStatus.DOWN:
+        return False
+    return work.params.get("error") in _OUTAGE_EXCEPTIONS.get(server.cause, ())
+
+
 def _server_explains(server: Problem, symptom: Problem) -> bool:
     if symptom.cause in SERVER_CAUSES:
         address = server.params["address"]
@@ -80,6 +107,8 @@ def _server_explains(server: Problem, symptom: Problem) -> bool:
             (Cause.DATABASE_UNREACHABLE, symptom.subject),
             (Cause.STORE_UNREACHABLE, symptom.params["store"]),
         )
+    if _fails_with_outage(server, symptom):
+        return True
     if symptom.cause in QUEUE_CAUSES:
         is_store = server.cause is Cause.STORE_UNREACHABLE
         return is_store and symptom.subject.partition(" ")[0] == server.subject

@@ -27,6 +27,7 @@ from coordination.health.probes.attempt_inspection import AttemptInspection
 from coordination.health.probes.block_databases import BlockDatabases
 from coordination.health.probes.broker_check import BrokerConnection, WaitingTaskInspection
 from coordination.health.probes.commit_inspection import CommitInspection
+from coordination.health.probes.connection_trial import CONNECT_MS
 from coordination.health.probes.database_inspection import OutboxInspection, PostgreSQLInspection
 from coordination.health.probes.ending_inspection import EndingInspection
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
@@ -43,6 +44,7 @@ from coordination.kernel.settings.values import (
     Settings,
     StoreSettings,
 )
+from coordination.runtime import clock
 from coordination.supervisor import project
 from coordination.supervisor.roles import on_demand_roles
 from coordination.transactions.participants.registry import project_participants
@@ -54,7 +56,11 @@ __all__ = ["DEADLINE_MS", "configured_checks", "database_pool"]
 def configured_checks() -> list[ServerCheck]:
     """Return the checks of the project's databases, stores, caches and broker. Does no I/O."""
     settings = conf.current()
-    checks = [*_database_checks(settings), *_store_checks(settings), *_cache_checks()]
+    checks = [
+        *map(_with_trial, _database_checks(settings)),
+        *_store_checks(settings),
+        *_cache_checks(),
+    ]
     inspections = [check.inspection for check in checks]
     databases = [each for each in inspections if isinstance(each, PostgreSQLInspection)]
     checks.append(ServerCheck(None, inspection=CommitInspection(databases)))
@@ -65,7 +71,9 @@ def configured_checks() -> list[ServerCheck]:
         server = ServerUse(cause=Cause.BROKER_UNREACHABLE, address=broker.address)
         roles = on_demand_roles(project.read_facts())
         inspection = WaitingTaskInspection(roles, settings.node) if roles else None
-        checks.append(ServerCheck(server, broker.ping, broker.close, inspection))
+        checks.append(
+            ServerCheck(server, broker.ping, broker.close, inspection, connect=broker.connect)
+        )
     if not conf.is_silenced(KEY_CHECK_ID):
         checks.append(ServerCheck(None, inspection=KeyInspection()))
     if not sends_heartbeats():
@@ -91,6 +99,17 @@ def _probe_pool(alias: str) -> PostgreSQLPool:
     if alias in visits.current().servers:
         return SharedSessionPool(alias, store=alias)
     return database_pool(alias)
+
+
+def _with_trial(check: ServerCheck) -> ServerCheck:
+    """Add the trial of a new connection to the check of a PostgreSQL database."""
+    if check.server is None or connections[check.server.alias].vendor != "postgresql":
+        return check
+    return replace(check, connect=partial(_connect, database_pool(check.server.alias)))
+
+
+def _connect(pool: PostgreSQLPool) -> None:
+    pool.open(clock.monotonic() + CONNECT_MS / 1000, prepares=False).close()
 
 
 def _is_essential(store: StoreSettings, settings: Settings) -> bool:
@@ -190,7 +209,8 @@ def _cache_checks() -> Iterator[ServerCheck]:
             address=address_of(location),
             is_essential=alias in write_back,
         )
-        yield ServerCheck(server, partial(store_pings.ping_cache, alias))
+        connect = partial(store_pings.connect_to_cache, alias)
+        yield ServerCheck(server, partial(store_pings.ping_cache, alias), connect=connect)
 
 
 def _store_checks(settings: Settings) -> Iterator[ServerCheck]:
@@ -211,4 +231,5 @@ def _store_checks(settings: Settings) -> Iterator[ServerCheck]:
                 holds_heartbeats=holds_heartbeats,
             )
             run = partial(store_pings.read_heartbeats if holds_heartbeats else ping, store.alias)
-            yield ServerCheck(server, run)
+            connect = partial(store_pings.connect_to_redis, store.alias)
+            yield ServerCheck(server, run, connect=connect if is_redis(store.location) else None)

@@ -77,6 +77,15 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
         """
         return self.take_idle() or self._open(until)
 
+    def try_connecting(self, until: float) -> None:
+        """Ping the server on a new connection, and close it. Raises like `acquire`."""
+        connection = self._open(until)
+        try:
+            connection.send(encode_commands([("PING",)]), until)
+            check_handshake_reply(("PING",), connection.read(until))
+        finally:
+            connection.close()
+
     def release(self, connection: RedisConnection) -> None:
         """Return a connection to the pool. All its replies must have been read."""
         if len(self._idle) < self._idle_max:

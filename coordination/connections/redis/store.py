@@ -153,6 +153,12 @@ class RedisStore:
             for server in self._servers(until)
         }
 
+    def try_connecting(self, *, deadline_ms: int) -> None:
+        """Test that every primary accepts a new connection. Raises like `RedisPool.acquire`."""
+        until = self._until(deadline_ms)
+        for server in self._servers(until):
+            server.pool.try_connecting(until)
+
     def hash_tag_per_primary(self) -> list[str]:
         """Return one hash tag for each primary, which puts a key there. Raises like `call`."""
         primaries = self._servers(self._until(None))

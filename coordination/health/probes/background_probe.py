@@ -6,8 +6,9 @@ from typing import Final
 
 from coordination import runtime
 from coordination.health.facts import ServerUse
+from coordination.health.probes.connection_trial import ConnectionTrial
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
-from coordination.health.reachability import ProbeHistory
+from coordination.health.reachability import ProbeHistory, error_summary
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -20,7 +21,6 @@ HUNG_S: Final = 2 * DEADLINE_MS / 1000
 
 The limit is needed because some steps, such as a DNS lookup, have no timeout of their own.
 """
-ERROR_CHARS_MAX: Final = 300
 
 
 class BackgroundProbe:
@@ -31,6 +31,7 @@ class BackgroundProbe:
 
     def __init__(self, check: ServerCheck) -> None:
         self.inspection = check.inspection
+        self.trial = ConnectionTrial(check.connect) if check.connect else None
         self._check = check
         self._history = ProbeHistory()
         self._attempt_at: float | None = None
@@ -106,9 +107,11 @@ class BackgroundProbe:
                 self._attempt_at = clock.monotonic()  # A slow server that answers does not hang.
             if self.server is not None:
                 result = self._check.run()
+                if self.trial is not None:
+                    self.trial.run_if_due()
         except Exception as failure:  # each server's client has its own errors
             logger.debug("The health check of %s failed.", self.server, exc_info=True)
-            error = _describe(failure)
+            error = error_summary(failure)
         with self._thread.mutex:
             now = clock.monotonic()
             if error is None:
@@ -121,8 +124,3 @@ class BackgroundProbe:
             else:
                 self._attempt_at = now
                 self._thread.changed.wait_for(lambda: self._is_closed, RETRY_S)
-
-
-def _describe(error: Exception) -> str:
-    text = getattr(error, "reason", None) or str(error) or type(error).__name__
-    return " ".join(str(text).split())[:ERROR_CHARS_MAX]

@@ -1,7 +1,7 @@
 """Tests that Celery's broker accepts tasks, and counts those that wait in it."""
 
 from collections.abc import Collection
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
 
 from coordination.celery_support import application
@@ -10,6 +10,7 @@ from coordination.connections.celery_broker import Broker
 from coordination.exceptions import StoreUnavailable, Unroutable
 from coordination.health.causes import ROLE_CAUSES
 from coordination.health.facts import WaitingTasks
+from coordination.health.probes.connection_trial import CONNECT_MS
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.probes.store_pings import PROBE_KEY, address_of, only_write_rejections
 from coordination.kernel.urls import MALFORMED
@@ -23,6 +24,7 @@ class BrokerConnection:
     def __init__(self, app: Any) -> None:
         self._app = app
         self._broker: Broker | None = None
+        self._trial_broker: Broker | None = None
         self._is_amqp = False
         self.address = address_of(str(app.conf.broker_write_url))
 
@@ -40,6 +42,14 @@ class BrokerConnection:
                 self._broker.publish("ping", mandatory=False, exchange="", routing_key=PROBE_KEY)
         else:
             self._broker.read(_ping_broker, timeout_s=DEADLINE_MS / 1000)
+
+    def connect(self) -> None:
+        """Open and close a new connection to a Redis broker. RabbitMQ would log each one."""
+        template = self._app.connection_for_write()
+        if template.get_transport_cls().driver_type == "redis":
+            self._trial_broker = self._trial_broker or Broker(template)
+            with closing(self._trial_broker) as broker:
+                broker.read(_ping_broker, timeout_s=CONNECT_MS / 1000)
 
     def close(self) -> None:
         """Close the connection. Never raises."""

@@ -74,3 +74,5 @@ class ServerCheck:
     """Runs before `run` in the same thread, so that it needs no connection of its own."""
     current_use: Callable[[], ServerUse | None] | None = None
     """Replaces `server` if no setting names it. Returns None until it is known to be in use."""
+    connect: Callable[[], None] | None = None
+    """Opens and closes a new connection, for a `ConnectionTrial`."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from coordination import conf, registry
 from coordination.exceptions import StoreUnavailable
 from coordination.health.facts import ServerReading
+from coordination.health.probes.connection_trial import CONNECT_MS
 from coordination.health.probes.inspections import DEADLINE_MS
 from coordination.health.write_rejections import is_write_rejection
 from coordination.kernel.settings.values import (
@@ -64,9 +65,23 @@ def ping_redis(alias: str) -> None:
 
 def ping_cache(alias: str) -> None:
     """Ping the Redis of one of Concord's caches."""
+    _try_redis_write(_store_of_cache(alias))
+
+
+def connect_to_redis(alias: str) -> None:
+    """Open and close a new connection to a Redis store."""
+    registry.redis_store(alias).try_connecting(deadline_ms=CONNECT_MS)
+
+
+def connect_to_cache(alias: str) -> None:
+    """Open and close a new connection to the Redis of one of Concord's caches."""
+    _store_of_cache(alias).try_connecting(deadline_ms=CONNECT_MS)
+
+
+def _store_of_cache(alias: str) -> "RedisStore":
     from coordination.caches.operations import get_cache
 
-    _try_redis_write(get_cache(alias).tiers.values.store)
+    return get_cache(alias).tiers.values.store
 
 
 def _try_redis_write(store: "RedisStore") -> None:

@@ -50,6 +50,7 @@ class VisitingProbe(BackgroundProbe):
         assert check.inspection is not None
         self._alias = check.server.alias
         self._lanes = lanes
+        self.trial = None  # each visit connects anew
         plan = visits.current()
         self._address = plan.servers[self._alias]
         every_s = max(check.inspection.every_s, plan.transient_count(self._alias) / VISITS_PER_S)

@@ -93,13 +93,17 @@ def _find(
         return
     lately = [group.count for group in endings if now_ms - group.last_ms < failure_rules.CONFIRM_MS]
     if not failure.is_confirmed and sum(lately) < BUSY_COMMITS:
-        yield _problem(Cause.ABORTS_SPIKING, HealthStatus.OK, failure, endings)
+        cause = Cause.ABORTS_SPIKING
+        status = HealthStatus.OK
     elif failure.is_stopped:
-        yield _problem(Cause.COMMITS_STOPPED, HealthStatus.DOWN, failure, endings)
+        cause = Cause.COMMITS_STOPPED
+        status = HealthStatus.DOWN
     else:
         # A recovery stays in its incident, instead of opening a second one.
         cause = Cause.COMMITS_STOPPED if had_stopped else Cause.ABORTS_SPIKING
-        yield _problem(cause, HealthStatus.DEGRADED, failure, endings)
+        status = HealthStatus.DEGRADED
+    has_workers = bool(facts.needs.participant_nodes or facts.needs.peers)
+    yield _problem(cause, status, failure, endings, has_workers=has_workers)
 
 
 def _find_participants(
@@ -127,7 +131,12 @@ def _participant_ending(row: dict[str, Any]) -> EndingCount:
 
 
 def _problem(
-    cause: Cause, status: HealthStatus, failure: WorkFailure, endings: Sequence[EndingCount]
+    cause: Cause,
+    status: HealthStatus,
+    failure: WorkFailure,
+    endings: Sequence[EndingCount],
+    *,
+    has_workers: bool = False,
 ) -> RawProblem:
     names = failure.names[: thresholds.AFFECTED_MAX]
     affected = [
@@ -138,12 +147,22 @@ def _problem(
     params = {
         "participants" if cause is Cause.PARTICIPANT_FAILING else "names": names,
         "error": failure.error,
+        "has_timeouts": any(group.timed_out for group in endings if group.error == failure.error),
+        "has_workers": has_workers,
         "count": failure.failed,
         "attempts": failure.attempts,
         "percent": round(100 * failure.failed / failure.attempts),  # for earlier releases
         "affected": affected[: thresholds.AFFECTED_MAX],
     }
     return RawProblem(cause=cause, status=status, params=params, since_ms=failure.since_ms)
+
+
+def _fix(params: Params) -> Text:
+    if not params.get("has_timeouts"):
+        return _("Read their errors and fix the cause.")
+    if params.get("has_workers"):
+        return _("They time out. Add workers, or finish the transactions that block them.")
+    return _("They time out. Find the slow step, or finish the transactions that block them.")
 
 
 def _describe(title: Text, _subject: str, params: Params) -> ProblemDescription:
@@ -158,10 +177,7 @@ def _describe(title: Text, _subject: str, params: Params) -> ProblemDescription:
     return ProblemDescription(
         with_detail(title, name_list(names)),
         with_error(effect, params.get("error", "")),
-        _(
-            "Read their errors and fix the cause. If they timed out, add workers or finish the "
-            "transactions that block them."
-        ),
+        _fix(params),
         DOCTOR_COMMAND,
         link=PageLink(_("View failed commits"), "commit-summary", f"?{urlencode(query)}"),
     )

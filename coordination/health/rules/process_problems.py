@@ -16,10 +16,12 @@ from coordination.health.causes import (
     Cause,
     HealthStatus,
 )
+from coordination.health.core.peer_rules import find_silent_peers
 from coordination.health.facts import HealthFacts, ObjectSample
-from coordination.health.findings import PageLink, ProblemDescription, RawProblem
+from coordination.health.findings import AffectedObject, PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command, queue_label, queue_name
+from coordination.health.rules.transaction_problems import UNFINISHED_LINK
 from coordination.supervisor.roles import CHECK_IDS, Role, has_role
 from coordination.translatable import Text, join_sentences
 from coordination.workers.types import SILENT_MS, LastHeartbeat, ProcessStatus
@@ -44,16 +46,19 @@ def _find(facts: HealthFacts) -> list[RawProblem]:
         since_ms = max((each.since_ms for each in missing if each.since_ms), default=None)
         cause = Cause.ALL_PROCESSES_MISSING
         problems.append(RawProblem(cause=cause, status=HealthStatus.DEGRADED, since_ms=since_ms))
-    return [*problems, *_participant_workers(facts)]
+    return [*problems, *_participant_workers(facts), *_silent_peers(facts)]
 
 
-def role_states(facts: HealthFacts, problems: Sequence[RawProblem]) -> dict[Role, bool | None]:
-    """Return the value of `Health.roles`."""
-    causes = {each.cause for each in problems}
+def role_states(
+    facts: HealthFacts, problems: Sequence[RawProblem], *, unproven: Sequence[RawProblem]
+) -> dict[Role, bool | None]:
+    """Return the value of `Health.roles`. Some of the `problems` may be `unproven`."""
+    causes = {each.cause for each in problems if each not in unproven}
+    doubts = {each.cause for each in unproven}
     states: dict[Role, bool | None] = {}
     for role in Role:
         if _is_needed(role, facts):
-            is_seen = all(
+            is_seen = ROLE_CAUSES[role] not in doubts and all(
                 _is_seen(role, own_facts) for _role, _queue, own_facts in _processes(role, facts)
             )
             states[role] = ROLE_CAUSES[role] not in causes and (is_seen or None)
@@ -205,6 +210,21 @@ def _participant_workers(facts: HealthFacts) -> Iterator[RawProblem]:
             )
 
 
+def _silent_peers(facts: HealthFacts) -> Iterator[RawProblem]:
+    if facts.coordinator is None:
+        return
+    for node, waits in find_silent_peers(facts.coordinator.peer_waits).items():
+        affected = {wait.gid: AffectedObject("transaction", wait.gid, wait.name) for wait in waits}
+        has_timeouts = any(wait.has_timed_out for wait in waits)
+        yield RawProblem(
+            cause=Cause.PARTICIPANT_WORKER_MISSING,
+            subject=f"{node}.prepare",
+            status=HealthStatus.DOWN if has_timeouts else HealthStatus.DEGRADED,
+            params={"peer": node, "affected": list(affected.values())[: thresholds.AFFECTED_MAX]},
+            since_ms=waits[0].asked_ms,
+        )
+
+
 def _last_heartbeat_ms(heartbeats: Sequence[LastHeartbeat], facts: HealthFacts) -> int | None:
     return max((facts.now_ms - each.ago_ms for each in heartbeats), default=None)
 
@@ -276,7 +296,22 @@ def _describe_consumer(key: str, _params: Params) -> ProblemDescription:
     )
 
 
-def _describe_participant_worker(queue: str, _params: Params) -> ProblemDescription:
+def _describe_peer(node: str) -> ProblemDescription:
+    fix = _(
+        "Start the workers of the project {name}, with manage.py concord run there. If they are "
+        "running, read their log, and check that both projects share the broker and a key in PEERS."
+    )
+    return ProblemDescription(
+        format_lazy(_("The project {name} does not answer"), name=node),
+        _("Transactions with a participant in that project abort or cannot finish."),
+        format_lazy(fix, name=node),
+        link=UNFINISHED_LINK,
+    )
+
+
+def _describe_participant_worker(queue: str, params: Params) -> ProblemDescription:
+    if "peer" in params:
+        return _describe_peer(params["peer"])
     return ProblemDescription(
         format_lazy(_("No worker consumes the queue {name}"), name=queue),
         _("Transactions with a participant on that node wait, and abort at their deadline."),
@@ -294,7 +329,7 @@ def _describe_observer_missing(_subject: str, params: Params) -> ProblemDescript
 def _describe_observer_lagging(_subject: str, params: Params) -> ProblemDescription:
     return ProblemDescription(
         _("The observer is behind"),
-        join_sentences(_data_age(params), _("Queues, caches and locks are not checked meanwhile.")),
+        join_sentences(_data_age(params), _("Some problems cannot be detected meanwhile.")),
         _("Wait for it to catch up. If it does not, read its log and give it more CPU."),
     )
 

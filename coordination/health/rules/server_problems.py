@@ -10,11 +10,17 @@ from django.utils.translation import gettext_lazy as _
 from coordination.health.causes import CELERY_WORKER_CAUSES, TRANSACTION_CAUSES, Cause, HealthStatus
 from coordination.health.facts import HealthFacts
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
-from coordination.health.login_failures import is_login_failure
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import DOCTOR_COMMAND, with_error
-from coordination.health.write_rejections import is_denial, is_redis_full, is_write_rejection
+from coordination.health.server_faults import REDIS_OUT_OF_MEMORY, ServerState, fault_of
 from coordination.translatable import Text, join_sentences
+
+_NAMES_AND_SETTINGS: Final = {
+    Cause.DATABASE_UNREACHABLE: (_("The database {name}"), "DATABASES[{!r}]"),
+    Cause.STORE_UNREACHABLE: (_("The store {name}"), "COORDINATION['STORES'][{!r}]"),
+    Cause.CACHE_UNREACHABLE: (_("The Redis of the cache {name}"), "CACHES[{!r}]"),
+    Cause.BROKER_UNREACHABLE: (_("The broker"), "CELERY_BROKER_URL"),
+}
 
 
 def _find(facts: HealthFacts) -> Iterator[RawProblem]:
@@ -35,6 +41,7 @@ def _find(facts: HealthFacts) -> Iterator[RawProblem]:
                 "holds_heartbeats": server.holds_heartbeats,
                 "is_for_blocks": server.is_for_blocks,
                 "is_written_by_blocks": server.is_written_by_blocks,
+                "has_participants": bool(facts.needs.participant_nodes or facts.needs.peers),
             },
             since_ms=outage.since_ms,
         )
@@ -56,84 +63,62 @@ def unmigrated_store(alias: str) -> RawProblem:
     )
 
 
+def title_and_fix(
+    cause: Cause, alias: str, error: str, *, holds_events: bool = False
+) -> tuple[Text, Text]:
+    """Return what the error of the server `alias` means, and what the operator should do."""
+    name, setting = _NAMES_AND_SETTINGS[cause]
+    fault = fault_of(error)
+    fix = fault.fix(setting.format(alias))
+    if fault is REDIS_OUT_OF_MEMORY and holds_events:
+        history = _(
+            "Concord's history of events may be the cause. Make sure that manage.py concord run "
+            "is running, because its observer trims that history."
+        )
+        fix = join_sentences(fix, history)
+    return fault.title(format_lazy(name, name=alias)), fix
+
+
 def _describe_database(alias: str, params: Params) -> ProblemDescription:
-    effect = _("Transactions with a participant in this database abort or cannot finish.")
+    effect = _("Work that uses this database fails or cannot finish.")
     if params.get("is_for_blocks"):
         effect = _("The distributed_atomic() blocks that use this database fail.")
     if params.get("is_coordinator"):
         effect = _("No transaction can begin or finish, and nothing is audited.")
-    titles = (
-        _("The database {name} is unreachable"),
-        _("The database {name} rejects the login"),
-        _("The database {name} rejects writes"),
-    )
-    return _server(titles, alias, effect, f"DATABASES[{alias!r}]", params)
+    return _server(Cause.DATABASE_UNREACHABLE, alias, effect, params)
 
 
 def _describe_store(alias: str, params: Params) -> ProblemDescription:
-    effect = _("Calls on its locks, counters and queues fail.")
-    titles = (
-        _("The store {name} is unreachable"),
-        _("The store {name} rejects the login"),
-        _("The store {name} rejects writes"),
-    )
-    return _server(titles, alias, effect, f"COORDINATION['STORES'][{alias!r}]", params)
+    return _server(Cause.STORE_UNREACHABLE, alias, _("Calls that use this store fail."), params)
 
 
 def _describe_cache(alias: str, params: Params) -> ProblemDescription:
     effect = _("The caches on this server cannot store or invalidate values.")
-    titles = (
-        _("The Redis of the cache {name} is unreachable"),
-        _("The Redis of the cache {name} rejects the login"),
-        _("The Redis of the cache {name} rejects writes"),
-    )
-    description = _server(titles, alias, effect, f"CACHES[{alias!r}]", params)
+    description = _server(Cause.CACHE_UNREACHABLE, alias, effect, params)
     return description._replace(effect=effect, link=PageLink(_("View caches"), "caches"))
 
 
 def _describe_broker(_subject: str, params: Params) -> ProblemDescription:
-    effect = _("Celery's workers receive no tasks, so participants in workers do not run.")
-    titles = (
-        _("The broker is unreachable"),
-        _("The broker rejects the login"),
-        _("The broker rejects writes"),
-    )
-    return _server(titles, "", effect, "CELERY_BROKER_URL", params)
+    effect = _("Celery's workers receive no tasks.")
+    if params.get("has_participants"):
+        effect = _("Celery's workers receive no tasks, so participants in workers do not run.")
+    return _server(Cause.BROKER_UNREACHABLE, "", effect, params)
 
 
-def _server(
-    titles: tuple[Text, Text, Text], alias: str, effect: Text, setting: str, params: Params
-) -> ProblemDescription:
+def _server(cause: Cause, alias: str, effect: Text, params: Params) -> ProblemDescription:
     error = params.get("error", "")
+    fault = fault_of(error)
     if not params.get("stops_work", True):
         effect = _("Work goes on without this server.")
-    rejects_writes = is_write_rejection(error)
-    if params.get("holds_heartbeats") and not rejects_writes:
+    elif fault.refuses_connections:
+        effect = _("Work that needs a new connection to it fails.")
+    may_be_readable = fault.refuses_connections or fault.state is ServerState.REJECTS_WRITES
+    if params.get("holds_heartbeats") and not may_be_readable:
         effect = join_sentences(effect, _("The heartbeats of the processes cannot be read."))
-    if is_login_failure(error):
-        title = titles[1]
-        advice = _("Correct the user and the password in {setting}.")
-    elif is_denial(error):
-        title = titles[2]
-        advice = _("Give the account in {setting} the permission that it lacks.")
-    elif is_redis_full(error):
-        title = titles[2]
-        advice = _(
-            "Redis is full, and Concord's history of events may be the cause. Make sure that "
-            "manage.py concord run is running, because its observer trims that history. Otherwise "
-            "drain queues, or raise maxmemory on the server in {setting}."
-        )
-    elif rejects_writes:
-        title = titles[2]
-        advice = _(
-            "Free memory or disk space, make the server writable, or point {setting} at the "
-            "primary."
-        )
-    else:
-        title = titles[0]
-        advice = _("Start the server, or correct its address in {setting}.")
-    fix = with_error(format_lazy(advice, setting=setting), error)
-    return ProblemDescription(format_lazy(title, name=alias), effect, fix, DOCTOR_COMMAND)
+    # One Redis may be both the broker and a store.
+    causes = {cause, *(symptom["cause"] for symptom in params.get("symptoms", ()))}
+    title, fix = title_and_fix(cause, alias, error, holds_events=Cause.STORE_UNREACHABLE in causes)
+    return ProblemDescription(title, effect, with_error(fix, error), DOCTOR_COMMAND)
 
 
 def _describe_not_migrated(alias: str, params: Params) -> ProblemDescription:

@@ -20,12 +20,23 @@ from coordination.health.findings import (
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet, problem_if_any
 from coordination.health.rules.text_parts import concord_command
 from coordination.transactions.core.live_commit import LiveCommit
-from coordination.translatable import Text
+from coordination.translatable import Text, join_sentences
+
+UNFINISHED_LINK: Final = PageLink(
+    _("View unfinished transactions"), "transactions", "?q=state:voting,in_doubt,applying,undoing"
+)
+_STEP_ADVICE: Final = {
+    "compensation": _("A compensation that cannot succeed can be marked done by hand."),
+    "pivot": _(
+        "An external pivot without a result may have taken effect: check, and then commit or "
+        "abort the transaction."
+    ),
+}
 
 
 def _find(facts: CoordinatorFacts, _ongoing: Collection[ProblemKey]) -> Iterator[RawProblem]:
     yield from problem_if_any(Cause.IN_DOUBT, facts.in_doubt)
-    yield from problem_if_any(Cause.STUCK, facts.stuck)
+    yield from problem_if_any(Cause.STUCK, facts.stuck, steps=facts.stuck_steps)
     yield from problem_if_any(Cause.HEURISTIC, facts.heuristic)
 
 
@@ -90,21 +101,17 @@ def _describe_stuck(alias: str, params: Params) -> ProblemDescription:
     )
     if alias:
         return _describe_commits(format_lazy(title, count=count), alias, params)
+    fix = _(
+        "The transaction's page names the error or the blocking session. Fix that, and "
+        "recovery is automatic."
+    )
+    of_steps = [text for step, text in _STEP_ADVICE.items() if step in params.get("steps", ())]
     return ProblemDescription(
         format_lazy(title, count=count),
         _("Unfinished branches keep their locks, and readers may see a partial result."),
-        _(
-            "The transaction's page names the error or the blocking session. Fix that, and "
-            "recovery is automatic. A compensation that cannot succeed can be marked done by hand. "
-            "An external pivot without a result may have taken effect: check, and then commit or "
-            "abort the transaction."
-        ),
+        join_sentences(fix, *of_steps),
         concord_command("resolve", _first_gid(params), "--explain"),
-        link=PageLink(
-            _("View unfinished transactions"),
-            "transactions",
-            "?q=state:voting,in_doubt,applying,undoing",
-        ),
+        link=UNFINISHED_LINK,
     )
 
 

@@ -87,5 +87,6 @@ def test_full_server_is_not_taken_for_a_stopped_one(unconfigured, tmp_path):
             superuser.execute("ALTER ROLE concord CONNECTION LIMIT -1")
 
     assert doctor.returncode == 1
-    assert "'default' is running, but its connections are full" in doctor.stdout
-    assert "Check that the database is running" not in doctor.stdout
+    assert "W120: The database default is running, but its connections are full" in doctor.stdout
+    assert doctor.stdout.count("raise the role's CONNECTION LIMIT") == 2, "the probe and health"
+    assert "Start the server" not in doctor.stdout

@@ -193,13 +193,13 @@ CASES = {
     "broker": (
         facts(outages=[BROKER], silent=["call", "sweep"], outcomes=TIMEOUTS),
         [
-            "down broker_unreachable < call_worker_missing < commits_stopped",
+            "down broker_unreachable < commits_stopped",
             "degraded sweeper_missing",
         ],
     ),
     "one Redis is broker and store": (
         blind(outages=[REDIS, BROKER], observer=observer(11_000)),
-        ["down broker_unreachable < store_unreachable < observer_missing"],
+        ["down broker_unreachable < store_unreachable"],
     ),
     "one server has two databases": (
         replace(
@@ -318,6 +318,16 @@ def test_symptoms_get_time_to_end_after_their_cause():
     assert after(outage, aftermath, ms=11_000) == []
     assert after(outage, aftermath, ms=13_000) == ["degraded call_worker_missing"]
     assert after(outage, aftermath, ms=80_000)[0] == "down commits_stopped"
+
+
+def test_a_worker_without_its_broker_is_unknown_until_it_can_have_reconnected():
+    during = assess(CASES["broker"][0], {})
+    just_after = assess(facts(silent=["call"]), remember({}, during, NOW - 5_000))
+
+    assert during.roles[Role.SWEEP] is False
+    for health in (during, just_after):
+        assert health.roles[Role.CALL] is None
+        assert Cause.CALL_WORKER_MISSING in health.unknown
 
 
 def test_commits_recover_within_their_incident():

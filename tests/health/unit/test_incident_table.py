@@ -9,6 +9,7 @@ import pytest
 
 from coordination.alerts.content import Alert, email_body
 from coordination.health.assessment import assess
+from coordination.health.core.peer_rules import PeerWait
 from coordination.health.facts import (
     CoordinatorFacts,
     HealthFacts,
@@ -21,7 +22,7 @@ from coordination.health.facts import (
 from coordination.health.rules import attempt_problems, schedule_problems
 from coordination.health.rules.schedule_problems import RunFacts, ScheduleFacts
 from coordination.health.types import AffectedObject, Cause, ObserverProgress
-from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt
+from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
 from coordination.queues.core.stall_rules import BusyConsumer, QueueStall
 from coordination.supervisor.roles import Role
 from coordination.transactions.core.endings import EndingCount, ending_of, merge
@@ -50,7 +51,7 @@ def done(task, times, *, count=1, **fields):
     return {"attempts": [built.compacted()]}
 
 
-def failed(task, error, *, messages, attempts_at=(60, 58, 54, 48, 36)):
+def failed(task, error, *, messages, attempts_at=(60, 58, 54, 48, 36), gives_up=True):
     built = history(task)
     for ago_s in attempts_at:
         for number in range(messages):
@@ -59,7 +60,7 @@ def failed(task, error, *, messages, attempts_at=(60, 58, 54, 48, 36)):
                 at_ms=-ago_s * 1000,
                 task=task,
                 exception=error,
-                is_final=ago_s == attempts_at[-1],
+                is_final=gives_up and ago_s == attempts_at[-1],
             )
             built.add_failure(failure, is_retry=ago_s != attempts_at[0], delay_ms=0)
     return {"attempts": [built]}
@@ -102,8 +103,8 @@ def dead(count, *, new=None, ago_s=40):
     )
 
 
-def busy(task, **fields):
-    return {"busy": [BusyConsumer(queue=QUEUE, task=task, threads=4, ms=40_000, **fields)]}
+def busy(task, ms=40_000, **fields):
+    return {"busy": [BusyConsumer(queue=QUEUE, task=task, threads=4, ms=ms, **fields)]}
 
 
 def stall(task, error, **fields):
@@ -115,13 +116,33 @@ def schedule(task, *runs):
     return {"inspected": list(schedule_problems.problems_of(facts, NOW))}
 
 
-def outage(alias, error):
-    server = ServerUse(cause=Cause.DATABASE_UNREACHABLE, alias=alias)
+def outage(alias, error, cause=Cause.DATABASE_UNREACHABLE):
+    server = ServerUse(cause=cause, alias=alias)
     return {"outages": [ServerOutage(server=server, error=error, since_ms=NOW - 60_000)]}
 
 
 def in_doubt(name):
     return {"in_doubt": [AffectedObject("transaction", "shop-1", name)]}
+
+
+def stuck(name, *steps):
+    return {"stuck": [AffectedObject("transaction", "shop-1", name)], "stuck_steps": steps}
+
+
+def unanswered(peer, times, *, answered_s=600):
+    waits = [
+        PeerWait(
+            node=peer,
+            gid=f"shop-{ago_s}",
+            name="ship",
+            asked_ms=NOW - ago_s * 1000,
+            answered_ms=NOW - answered_s * 1000,
+            has_timed_out=True,
+            is_overdue=False,
+        )
+        for ago_s in times
+    ]
+    return {"peer_waits": waits}
 
 
 def run_stopped(ago_s):
@@ -142,6 +163,7 @@ def assess_shop(*events):
         attempts=tuple(given["attempts"]),
         busy_consumers=tuple(given["busy"]),
         stalls=tuple(given["stalls"]),
+        task_queues=("default default",),
     )
     worker = LastHeartbeat(name="tasks", ago_ms=0, report=ProcessStatus.read(status.text()))
     of_attempts = attempt_problems.problems_of(
@@ -152,16 +174,25 @@ def assess_shop(*events):
         observer=ObserverProgress(is_stopped=False, is_lagging=False, as_of_ms=NOW, age_ms=0),
         queues=given["queues"],
         in_doubt=ObjectSample(count=len(given["in_doubt"]), objects=tuple(given["in_doubt"])),
+        stuck=ObjectSample(count=len(given["stuck"]), objects=tuple(given["stuck"])),
+        stuck_steps=given["stuck_steps"],
+        peer_waits=given["peer_waits"],
         rule_rows=dict(given["rule_rows"]),
     )
     facts = HealthFacts(
         now_ms=NOW,
-        needs=ProjectNeeds(node="shop", roles=frozenset({Role.TASKS})),
+        needs=ProjectNeeds(
+            node="shop",
+            roles=frozenset({Role.TASKS, *given["silent_roles"]}),
+            task_queues=("default default", *given["new_queues"]),
+        ),
         outages=given["outages"],
         inspected=[*given["inspected"], *of_attempts],
         commits=merge(given["commits"]),
         heartbeats=[] if given["stopped"] else [worker],
-        shutdowns=[replace(worker, ago_ms=ago_ms) for ago_ms in given["stopped"]],
+        shutdowns=[
+            replace(worker, ago_ms=ago_ms) for ago_ms in given["stopped"] + given["replaced"]
+        ],
         coordinator=coordinator,
     )
     return assess(facts, {})
@@ -181,9 +212,65 @@ LOCK_ROW = {
     "holding": 1,
     "first_ms": NOW - 35_000,
 }
+HTTP_503 = exception_in("HTTPError: HTTP Error 503: no receipt for ann")
+AUDIT_ROW = {"name": "atomicity", "reason": "billing failed", "checked_ms": NOW, "stores": []}
 
 # Each row has the status, the words that the alerts must contain, and what has happened.
+# They must not contain a word that has a minus sign.
 TABLE = {
+    "second database read-only": (
+        "down",
+        "billing writable checkout -disk -participant",
+        [
+            outage("billing", "The database is read-only."),
+            commits("checkout", MINUTE, "InternalError"),
+        ],
+    ),
+    "second server's connections full": (
+        "down",
+        "billing max_connections audit checkout make_invoice -unreachable -address",
+        [
+            outage("billing", "FATAL: sorry, too many clients already"),
+            commits("checkout", MINUTE, "OperationalError"),
+            failed("make_invoice", "OperationalError", messages=20),
+            {"rule_rows": [(Cause.VERDICT_OVERDUE, [AUDIT_ROW])]},
+        ],
+    ),
+    "broker down": (
+        "down",
+        "broker CELERY_BROKER_URL -running -participants",
+        [
+            outage("", "refused", Cause.BROKER_UNREACHABLE),
+            {"silent_roles": [Role.PREPARE, Role.FINISH, Role.CALL]},
+        ],
+    ),
+    "deploy adds a queue that no worker runs": (
+        "down",
+        "reports",
+        [{"new_queues": ["default reports"]}],
+    ),
+    "provider returns 503": (
+        "down",
+        "send_receipt HTTPError 503). -ann",
+        [failed("send_receipt", HTTP_503, messages=37), dead(37)],
+    ),
+    "peer project's workers are gone": (
+        "down",
+        "warehouse ship -compensation -pivot",
+        [unanswered("warehouse", MINUTE), commits("ship", MINUTE, "Timeout"), stuck("ship")],
+    ),
+    "no worker receives a peer's answers": (
+        "degraded",
+        "finish -warehouse",
+        [unanswered("warehouse", MINUTE), stuck("ship"), {"silent_roles": [Role.FINISH]}],
+    ),
+    "commit is stuck": ("degraded", "ship -compensation -pivot", [stuck("ship")]),
+    "compensation is stuck": ("degraded", "compensation -pivot", [stuck("trip", "compensation")]),
+    "burst of failures in a new queue": (
+        "degraded",
+        "50 import_row ValueError",
+        [failed("import_row", "ValueError", messages=50, attempts_at=[6]), dead(50, ago_s=5)],
+    ),
     "second database down": (
         "down",
         "billing checkout",
@@ -195,7 +282,7 @@ TABLE = {
         "booking ConnectionError",
         [commits("booking", MINUTE, "hotel voted no: ConnectionError: refused")],
     ),
-    "stuck lock": ("degraded", "ledger", [{"rule_rows": [(Cause.LOCK_STUCK, [LOCK_ROW])]}]),
+    "lock held too long": ("degraded", "ledger", [{"rule_rows": [(Cause.LOCK_STUCK, [LOCK_ROW])]}]),
     "bad deploy": ("down", "make_invoice KeyError", [BAD_DEPLOY, dead(300)]),
     "bad deploy beside healthy tasks": ("down", "make_invoice KeyError", [BAD_DEPLOY, RECEIPTS]),
     "a few inputs fail among rejects": (
@@ -239,14 +326,14 @@ TABLE = {
         "tasks.default",
         [waiting(90, 80, 70, 60, finished=0)],
     ),
-    "worker falls behind": (
+    "tasks arrive faster than they end": (
         "degraded",
-        "send_receipt",
+        "send_receipt workers -consumers -messages",
         [RECEIPTS, waiting(60, 70, 80, 90, finished=99)],
     ),
     "commits fail": (
         "down",
-        "checkout IntegrityError",
+        "checkout IntegrityError. -workers",
         [commits("checkout", [61]), commits("checkout", MINUTE, "IntegrityError", count=3)],
     ),
     "rare commits fail": (
@@ -272,6 +359,30 @@ TABLE = {
     "slow commits succeed": ("ok", "", [commits("checkout", MINUTE[::18])]),
     "run restarts": ("ok", "", [run_stopped(10)]),
     "PostgreSQL restarts": ("ok", "", [commits("checkout", MINUTE[-12:], "OperationalError")]),
+    "200 s import task": ("ok", "", [busy("import_rows", ms=200_000), queue(in_flight=4)]),
+    "rolling deploy": (
+        "ok",
+        "",
+        [{"replaced": [40_000, 5_000]}, RECEIPTS, waiting(0, 30, 20, 10, finished=40)],
+    ),
+    "15 s provider blip": (
+        "ok",
+        "",
+        [
+            done("send_receipt", MINUTE[:45]),
+            failed("send_receipt", HTTP_503, messages=1, attempts_at=(15, 14, 12, 9, 4)),
+            failed("send_receipt", HTTP_503, messages=14, attempts_at=(9, 6, 1), gives_up=False),
+            dead(1, ago_s=4),
+        ],
+    ),
+    "2,000 tasks for tomorrow": ("ok", "", [queue(published=2_000, delivered=0, depths=[0] * 6)]),
+    "double clicks with one retried deadlock": (
+        "ok",
+        "",
+        [commits("checkout", MINUTE, count=2), commits("checkout", [35], "Deadlock")],
+    ),
+    "peer is slow once": ("ok", "", [unanswered("warehouse", [20])]),
+    "peer is back": ("ok", "", [unanswered("warehouse", MINUTE[:30], answered_s=2)]),
     "sold out": ("ok", "", [commits("checkout", MINUTE, "stock voted no: sold out")]),
     "declined cards": ("ok", "", [commits("booking", MINUTE[:22], "card voted no: declined")]),
     "four failed tasks": ("ok", "", [RECEIPTS, failed("export", "OSError", messages=4), dead(4)]),
@@ -325,7 +436,8 @@ def test_status_and_name(status, words, events):
     mails = [mail_about(problem) for problem in health.problems]
 
     assert health.status == status
-    assert [word for word in words.split() if word not in "".join(mails)] == []
+    for word in words.split():
+        assert (word.removeprefix("-") in "".join(mails)) != word.startswith("-"), (word, mails)
     assert "add_to_cart" not in "".join(mails)
     assert len(mails) <= 1 + any("stopped" in event for event in events), "one cause, one alert"
 

@@ -12,7 +12,7 @@ from coordination.counters.stores.redis.store import shard_of
 from coordination.doctor import redis as doctor
 from coordination.exceptions import StoreUnavailable
 from coordination.fencing.stores.redis.store import PREFIXES
-from coordination.health.rules.server_problems import _server
+from coordination.health.rules.server_problems import _describe_store
 from coordination.locks.stores.redis.events import STREAM_KEYS as LOCK_STREAMS
 from coordination.management import trimmed_streams
 from coordination.observing import feed
@@ -147,7 +147,7 @@ def test_full_redis_recovers_but_keeps_what_a_counter_retry_needs(own, hides_lim
         assert length() == EVENTS + 1
     cell._script(lost)(*cell._script_arguments(lost, is_retry=True))
     assert counter("c").get() == EVENTS + 1
-    problem = _server(("", "", ""), "redis", "", "STORES", {"error": str(full.value)})
+    problem = _describe_store("redis", {"error": str(full.value)})
     assert "history" in str(problem.fix)
 
 

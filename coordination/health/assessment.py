@@ -108,17 +108,18 @@ def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[P
         symptom
         for symptom in active
         if symptom.cause not in SERVER_CAUSES
-        and any(
-            root_causes.explains(seen.problem, symptom)
-            and now_ms - seen.at_ms < _aftermath_ms(symptom.cause)
-            for seen in ended
-        )
+        and any(_is_after_effect(symptom, seen, now_ms) for seen in ended)
     ]
 
 
-def _aftermath_ms(cause: Cause) -> int:
-    is_slow = DEFINITIONS[cause].recovers_slowly
-    return _OUTCOME_AFTERMATH_MS if is_slow else thresholds.RECONNECT_MS
+def _is_after_effect(symptom: Problem, ended: ProblemSighting, now_ms: int) -> bool:
+    # A peer's silence is inferred from the last minute's timeouts, which outlast their cause.
+    is_slow = DEFINITIONS[symptom.cause].recovers_slowly or "peer" in symptom.params
+    aftermath_ms = _OUTCOME_AFTERMATH_MS if is_slow else thresholds.RECONNECT_MS
+    if now_ms - ended.at_ms >= aftermath_ms:
+        return False
+    root = ended.problem
+    return root_causes.explains(root, symptom) or root_causes.silences(root, symptom)
 
 
 def _interrupts_sampling(problem: Problem) -> bool:

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from coordination.health.assessment import assess, remember
+from coordination.health.core.peer_rules import PeerWait
 from coordination.health.facts import (
     CoordinatorFacts,
     HealthFacts,
@@ -328,6 +329,15 @@ def test_a_worker_without_its_broker_is_unknown_until_it_can_have_reconnected():
     for health in (during, just_after):
         assert health.roles[Role.CALL] is None
         assert Cause.CALL_WORKER_MISSING in health.unknown
+
+
+@pytest.mark.parametrize("cause", ["broker", "finish"])
+def test_a_peer_is_not_blamed_for_the_timeouts_of_our_own_outage(cause):
+    fields = {"node": "far", "name": "ship", "asked_ms": NOW - 40_000, "answered_ms": None}
+    waits = [PeerWait(gid=gid, has_timed_out=True, is_overdue=False, **fields) for gid in "abc"]
+
+    assert after(CASES[cause][0], facts(peer_waits=waits), ms=30_000) == []
+    assert after(CASES[cause][0], facts(peer_waits=waits), ms=80_000) != []
 
 
 def test_commits_recover_within_their_incident():

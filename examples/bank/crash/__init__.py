@@ -1,1 +1,1 @@
-"""Lets a visitor of the demo kill a transfer's process in mid-commit, and watch the recovery."""
+"""Lets a visitor of the demo kill a transfer in mid-commit, or leave a lock stuck."""

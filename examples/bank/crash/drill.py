@@ -32,7 +32,7 @@ POLL_S = 0.01
 """Short, because another transfer finishes a stalled commit after a tenth of a second."""
 
 _NO_ACCOUNTS = _("The accounts are not open yet. Try again in a few seconds.")
-_NO_COMMIT = _("The transfer did not reach its commit. See the output of make up.")
+_NO_COMMIT = _("The transfer did not reach its commit. See the demo's terminal.")
 _TOO_FAST = _("Concord recovered the transfer before this page could read its state. Try again.")
 _NO_RECOVERY = _("The killed transfer is still unfinished. Check that concord run is running.")
 

@@ -1,7 +1,10 @@
-"""The route of the demo's card."""
+"""The routes of the demo's card."""
 
 from django.urls import path
 
-from examples.bank.crash.views import crash
+from examples.bank.crash.views import crash, stuck_lock
 
-urlpatterns = [path("crash", crash, name="demo-crash")]
+urlpatterns = [
+    path("crash", crash, name="demo-crash"),
+    path("lock", stuck_lock, name="demo-lock"),
+]

@@ -1,4 +1,4 @@
-"""The endpoint behind the demo's card on the Overview."""
+"""The endpoints behind the demo's card on the Overview."""
 
 import threading
 from copy import copy
@@ -14,6 +14,7 @@ from coordination.audit.actions import Action
 from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.translatable import Text
 from examples.bank.crash.drill import FAILPOINTS, Drill
+from examples.bank.crash.stuck_lock import StuckLock
 
 
 class DrillRunner:
@@ -21,34 +22,51 @@ class DrillRunner:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self.latest: Drill | None = None
+        self.latest: Drill | StuckLock | None = None
 
-    def start(self, failpoint: str) -> None:
+    def start(self, drill: Drill | StuckLock) -> None:
         """Start a drill in the background, unless one is running."""
         with self._lock:
             if self.latest is None or self.latest.is_over:
-                self.latest = Drill(failpoint=failpoint)
-                threading.Thread(target=self.latest.run, name="drill", daemon=True).start()
+                self.latest = drill
+                threading.Thread(target=drill.run, name="drill", daemon=True).start()
 
 
 runner = DrillRunner()
+lock_runner = DrillRunner()
 
 
 @never_cache
 @require_http_methods(["GET", "POST"])
 def crash(request: HttpRequest) -> HttpResponse:
     """Render the latest drill as a part of the card. A POST starts a new drill first."""
-    if not VIEW_DASHBOARD.is_held_by(request.user):
-        return _error(missing_permission(VIEW_DASHBOARD), HTTPStatus.FORBIDDEN)
+    if cause := _refusal(request, Action.RESOLVE_TRANSACTION):
+        return _error(cause, HTTPStatus.FORBIDDEN)
     if request.method == "POST":
-        if cause := refusal_cause(request.user, Action.RESOLVE_TRANSACTION):
-            return _error(cause, HTTPStatus.FORBIDDEN)
         when = request.POST.get("when", "")
         if when not in FAILPOINTS:
             return _error(f"when={when!r}: choose 'between' or 'before'", HTTPStatus.BAD_REQUEST)
-        runner.start(FAILPOINTS[when])
+        runner.start(Drill(failpoint=FAILPOINTS[when]))
     # The drill must not advance while the template reads it.
     return render(request, "bank/drill.html", {"drill": copy(runner.latest)})
+
+
+@never_cache
+@require_http_methods(["GET", "POST"])
+def stuck_lock(request: HttpRequest) -> HttpResponse:
+    """Render the latest stuck lock as a part of the card. A POST leaves the lock stuck first."""
+    if cause := _refusal(request, Action.FORCE_RELEASE_LOCK):
+        return _error(cause, HTTPStatus.FORBIDDEN)
+    if request.method == "POST":
+        lock_runner.start(StuckLock())
+    return render(request, "bank/stuck-lock.html", {"drill": copy(lock_runner.latest)})
+
+
+def _refusal(request: HttpRequest, repair: Action) -> Text | None:
+    """Return why the request is refused. Only a user who may repair a fault may cause it."""
+    if not VIEW_DASHBOARD.is_held_by(request.user):
+        return missing_permission(VIEW_DASHBOARD)
+    return refusal_cause(request.user, repair) if request.method == "POST" else None
 
 
 def _error(message: Text, status: HTTPStatus) -> HttpResponse:

@@ -1,5 +1,6 @@
-"""A visitor of the demo kills a transfer in its commit, and sees the balances recover."""
+"""A visitor of the demo kills a transfer or leaves a lock stuck, and sees the repair."""
 
+import re
 from copy import deepcopy
 
 import psutil
@@ -8,18 +9,25 @@ from django.contrib.auth.models import Permission
 from django.db.transaction import atomic
 from django.urls import include, path
 
+from coordination import lock
 from examples.bank.books import Books
-from examples.bank.crash import views
+from examples.bank.crash import stuck_lock, views
 from examples.bank.crash.drill import Balances
 from examples.bank.databases import ALIASES, DATABASES
+from examples.bank.models import InterestRate
 from examples.bank.seed_data import VISITOR_ACCOUNTS, seed
 from examples.bank.totals import settled_total, total
+from tests.support.connections.own_redis import own, own_redis
+from tests.support.locks.observers import observe
 from tests.support.transactions.block.writes import list_databases
 from tests.support.waiting import until
+
+__all__ = ["own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=True)
 
 URL = "/demo/crash"
+LOCK_URL = "/demo/lock"
 OPENING = Balances(50_000, 50_000)
 
 
@@ -38,6 +46,7 @@ def _demo(settings, monkeypatch, process_environment):
     settings.TEMPLATES = templates
     settings.ROOT_URLCONF = Routes
     monkeypatch.setattr(views, "runner", views.DrillRunner())
+    monkeypatch.setattr(views, "lock_runner", views.DrillRunner())
     for name, value in (process_environment | {"DEMO_ATOMIC": "1"}).items():
         monkeypatch.setenv(name, value)
 
@@ -99,8 +108,41 @@ def test_refused_requests_start_no_drill(client, admin_client, django_user_model
     client.force_login(viewer)
     assert client.get(URL).status_code == 200
     assert client.post(URL, {"when": "between"}).status_code == 403
+    assert client.post(LOCK_URL).status_code == 403
     assert admin_client.post(URL, {"when": "later"}).status_code == 400
     settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
     assert admin_client.post(URL, {"when": "between"}).status_code == 403
+    assert admin_client.post(LOCK_URL).status_code == 403
 
     assert views.runner.latest is None
+    assert views.lock_runner.latest is None
+
+
+@pytest.mark.slow
+def test_forgotten_stuck_lock_ends_by_itself(admin_client, own, monkeypatch):
+    monkeypatch.setattr(stuck_lock, "TTL_S", 1)
+    monkeypatch.setattr(stuck_lock, "HANG_S", 1)
+    monkeypatch.setattr(stuck_lock, "WAIT_S", 0.2)
+    admin_client.post(LOCK_URL)
+
+    until(lambda: views.lock_runner.latest.is_over, within_s=60)
+    assert "rejected its stale" in admin_client.get(LOCK_URL).text
+
+
+@pytest.mark.slow
+@pytest.mark.core
+def test_stuck_lock_leads_to_the_admin_and_its_release_frees_the_next_job(admin_client, own):
+    for _round in range(2):
+        assert "Waiting for the observer" in admin_client.post(LOCK_URL).text
+        until(lambda: lock(stuck_lock.NAME).info().waiters, "the next job waits")
+        observe()
+        [link] = re.findall(r'href="(/admin/[^"]+)"', admin_client.post(LOCK_URL).text)
+        admin_page = admin_client.get(link).text
+        assert "hung-job" in admin_page
+        assert "Force release" in admin_page
+
+        lock.force_release(stuck_lock.NAME, actor="visitor", reason="The job hangs")
+
+        until(lambda: views.lock_runner.latest.is_over, within_s=60)
+        assert "rejected its stale" in admin_client.get(LOCK_URL).text
+        assert InterestRate.objects.using("bank_a").get().basis_points == 125

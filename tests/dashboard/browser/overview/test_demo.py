@@ -53,5 +53,14 @@ def test_demo_shows_every_scene_and_stays_healthy(up, browser):
         page.get_by_role("button", name=button).click()
         expect(page.locator("#drill")).to_contain_text(text, timeout=60_000)
 
+    page.get_by_role("button", name="Leave a lock stuck").click()
+    with page.expect_popup() as popup:
+        page.get_by_role("link", name="Release it in the admin").click()
+    admin = popup.value
+    admin.get_by_role("button", name="Force release").click()
+    admin.fill("[name=reason]", "The job hangs")
+    admin.keyboard.press("Enter")
+    expect(page.locator("#stuck-lock")).to_contain_text("rejected its stale", timeout=60_000)
+
     expect(page.locator("h1")).to_have_attribute("data-health", "ok")
     assert page.request.get("/incidents/?format=json").json()["rows"] == []

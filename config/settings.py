@@ -3,6 +3,7 @@
 config/README.md describes every variable. Nothing here is secret or machine-specific.
 """
 
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -46,14 +47,21 @@ DEMO_ATOMIC = DEMO and env.bool("DEMO_ATOMIC", default=False)
 
 # --- Security: the defaults assume HTTPS; `make up` and the tests set HTTPS=0 ---
 
-HTTPS = env.bool("HTTPS", default=not DEBUG)
+_is_development_server = sys.argv[1:2] in (["runserver"], ["testserver"])
+_is_behind_proxy = env.bool("BEHIND_PROXY", default=False)
+_can_serve_https = _is_behind_proxy or not _is_development_server
+HTTPS = env.bool("HTTPS", default=_can_serve_https and not DEBUG)
 SECURE_SSL_REDIRECT = env.bool("SECURE_SSL_REDIRECT", default=HTTPS)
 SECURE_REDIRECT_EXEMPT = [r"^livez$", r"^readyz$"]
 SECURE_HSTS_SECONDS = env.int("SECURE_HSTS_SECONDS", default=31_536_000 if HTTPS else 0)
+if _is_development_server:
+    # A browser would remember both, also for the next project on this address.
+    SECURE_SSL_REDIRECT = False
+    SECURE_HSTS_SECONDS = 0
 SECURE_HSTS_INCLUDE_SUBDOMAINS = HTTPS
 SECURE_HSTS_PRELOAD = HTTPS
 # Trust X-Forwarded-Proto only behind a proxy that always sets it.
-if env.bool("BEHIND_PROXY", default=False):
+if _is_behind_proxy:
     SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
 SECURE_REFERRER_POLICY = "same-origin"
 SECURE_CONTENT_TYPE_NOSNIFF = True
@@ -152,7 +160,7 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 STATIC_URL = "static/"
 STATICFILES_DIRS = [BASE_DIR / "static"]
 # Serve the hashed files of `collectstatic`. When off, files are served from the checkout.
-STATIC_MANIFEST = env.bool("STATIC_MANIFEST", default=not DEBUG)
+STATIC_MANIFEST = env.bool("STATIC_MANIFEST", default=not (DEBUG or _is_development_server))
 STATIC_ROOT = (
     env.path("STATIC_ROOT", default=BASE_DIR / "var" / "static") if STATIC_MANIFEST else None
 )

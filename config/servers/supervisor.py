@@ -12,6 +12,7 @@ import os
 import signal
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -78,7 +79,8 @@ class Supervisor:
             response = {"ok": True} | self._handle(**request)
         except ServerError as error:
             response = {"ok": False, "error": str(error)}
-        os.write(1, json.dumps(response).encode() + b"\n")
+        with suppress(BrokenPipeError):  # Ctrl-C has interrupted the owner's request.
+            os.write(1, json.dumps(response).encode() + b"\n")
 
     def _handle(self, action: str, **arguments: Any) -> dict[str, Any]:
         match action:

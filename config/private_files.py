@@ -4,13 +4,13 @@ import os
 import secrets
 from pathlib import Path
 
-_FOLDER = Path(__file__).resolve().parent.parent / "var"
+PRIVATE_FOLDER = Path(__file__).resolve().parent.parent / "var"
 
 
 def private_folder() -> Path:
     """Return the private folder, creating it if necessary."""
-    _FOLDER.mkdir(mode=0o700, exist_ok=True)
-    return _FOLDER
+    PRIVATE_FOLDER.mkdir(mode=0o700, exist_ok=True)
+    return PRIVATE_FOLDER
 
 
 def write_private(path: Path, text: str) -> None:

@@ -3,14 +3,14 @@
 import os
 import subprocess
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import psutil
 import pytest
 
+from config.command_line import DEPLOYMENT_VARIABLES
 from config.servers.ports import free_port
-from config.servers.server_types import VARIABLES
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -22,16 +22,20 @@ def arguments_of(process: psutil.Process) -> list[str]:
         return []
 
 
-class Up:
-    """A running `make up` that has printed its address."""
+def unconfigured_environment() -> dict[str, str]:
+    ours = {*DEPLOYMENT_VARIABLES, "DEMO", "HTTPS", "STATIC_MANIFEST"}
+    return {name: value for name, value in os.environ.items() if name not in ours}
 
-    def __init__(self) -> None:
-        ours = {*VARIABLES.values(), "BANK_A_URL", "BANK_B_URL", "STATIC_MANIFEST", "SECRET_KEY"}
+
+class Up:
+    """A running demo that has printed its address."""
+
+    def __init__(self, command: Sequence[str] = ("make", "up"), folder: Path = ROOT) -> None:
         self.port = free_port()
         self.make = subprocess.Popen(
-            ["make", "up"],
-            cwd=ROOT,
-            env={k: v for k, v in os.environ.items() if k not in ours}
+            command,
+            cwd=folder,
+            env=unconfigured_environment()
             | {"PORT": str(self.port), "DEMO_PASSWORD": "seen-by-the-test"},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

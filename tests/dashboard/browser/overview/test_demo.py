@@ -49,6 +49,10 @@ def test_demo_shows_every_scene_and_stays_healthy(up, browser):
 
             until(is_shown, f"{address} shows {text}", within_s=WITHIN_S)
 
+    page.set_viewport_size({"width": 1440, "height": 900})
+    expect(page.locator("#panels dd").first).to_be_in_viewport()
+    assert page.evaluate("document.documentElement.scrollHeight") <= 1_800
+
     for button, text in KILLS.items():
         page.get_by_role("button", name=button).click()
         expect(page.locator("#drill")).to_contain_text(text, timeout=60_000)

@@ -291,7 +291,7 @@ def distributed_transaction(
     register: str | None = _DEFAULT,
     **unknown: Never,
 ) -> DistributedTransaction:
-    """Create a transaction. Use it in a `with` block, or call `enlist` and then `submit`.
+    """Create a transaction. Use it in a `with` statement, or call `enlist` and then `submit`.
 
     Args:
         name: the kind of transaction, used to group it in the dashboard and in metrics.
@@ -300,7 +300,7 @@ def distributed_transaction(
             TRANSACTIONS["DEADLINE"] (10).
         key: an idempotency key: a str, an int, a UUID or a path. The same key and arguments
             refer to the same transaction until TRANSACTIONS["RETENTION"] after it has ended.
-        wait: whether leaving the `with` block waits for the decision.
+        wait: whether leaving the `with` statement waits for the decision.
         then: a Celery signature that is sent at least once after the decision, with the
             argument `{"ok", "gid", "code", "reason"}`.
         register: where the outcome is decided: "database" (the coordinator's row), "paxos"

@@ -252,7 +252,7 @@ class CoherentCache(AsyncCacheMethods):
         self.tiers.delete_many([self._name(key, version) for key in keys])
 
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
-        """Delete values when the current `atomic()` block commits, or now if there is none.
+        """Delete values when the current `atomic()` commits, or now if there is none.
 
         Until the commit, other callers still get the old values, and `get_or_set` in this
         transaction computes a value without storing it.
@@ -297,13 +297,13 @@ class CoherentCache(AsyncCacheMethods):
     def reading(
         self, level: str, ticket: SessionTicket | None = None
     ) -> AbstractContextManager[SessionTicket]:
-        """Set the consistency level of this cache's reads inside a `with` block.
+        """Set the consistency level of this cache's reads inside a `with` statement.
 
-        The block yields a `SessionTicket`.
+        The context manager yields a `SessionTicket`.
 
         Args:
             level: "bounded", "session" or "linearizable"; see `ReadLevel`.
-            ticket: the ticket that an earlier block yielded, to continue its session.
+            ticket: the ticket that an earlier call yielded, to continue its session.
                 It is updated in place. By default, a new session starts.
         """
         return read_level(self._reading, level, ticket)

@@ -41,7 +41,7 @@ _current: ContextVar[_Deletion | None] = ContextVar("concord_deletion", default=
 
 @contextmanager
 def cascading(token: Token) -> Iterator[_Deletion]:
-    """Allow deletes in this block to cascade to fenced rows, checking each against `token`.
+    """Allow the enclosed deletes to cascade to fenced rows, checking each against `token`.
 
     A delete raises StaleToken, and deletes nothing, if one of the rows has a newer token.
     """

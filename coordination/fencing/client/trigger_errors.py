@@ -18,9 +18,9 @@ TRIGGER_MESSAGE = re.compile(r"a row of (.+) was written with token (\d+); (\d+)
 
 @contextmanager
 def stale_tokens(using: str = "default") -> Iterator[None]:
-    """Raise StaleToken if the `FenceTrigger` rejects a statement in this block.
+    """Raise StaleToken if the `FenceTrigger` rejects an enclosed statement.
 
-    As after any PostgreSQL error, an enclosing `atomic()` block must be rolled back.
+    As after any PostgreSQL error, an enclosing `atomic()` must be rolled back.
     """
     try:
         yield

@@ -103,12 +103,12 @@ def distributed_atomic(
     durable: bool = False,
     **unknown: Never,
 ) -> DistributedAtomic:
-    """Commit the writes of a block or function in all of the databases `using`, or in none.
+    """Commit the writes of the enclosed code in all of the databases `using`, or in none.
 
     Args:
         using: the database aliases.
         name: the label on the dashboard. The default is the name of the calling function.
-        deadline: seconds until the block aborts. By default it has no time limit. A nested block
+        deadline: seconds until the block aborts. By default it has no time limit. A nested call
             has the name and deadline of the outermost one.
         savepoint: as for `atomic()`.
         durable: as for `atomic()`.

@@ -59,7 +59,7 @@ class Enlistments:
 class AtomicTransaction(Enlisting):
     """Lets participants join a `distributed_atomic()` block.
 
-    They run when the outermost block ends. A rollback to a savepoint also undoes the calls of
+    They run when the whole block ends. A rollback to a savepoint also undoes the calls of
     `enlist`, `publish` and `add` since that savepoint.
     """
 

@@ -84,7 +84,7 @@ class Attempt:
         return self.stage is Stage.SUCCEEDED
 
     def set(self, value: Any) -> None:
-        """Write this JSON value at the end of the block. If called twice, the last value is used.
+        """Write this JSON value when the attempt ends. If called twice, the last value is used.
 
         Raises InvalidArgument if the value is not JSON-serialisable or is larger than 256 KiB.
         """

@@ -25,6 +25,8 @@ class ServerState(Enum):
     """The server runs, but lacks the database or virtual host."""
     REJECTS_WRITES = auto()
     BUSY = auto()
+    OVERLOADED = auto()
+    """It answers simple statements, so the project's work may go on."""
 
 
 class ServerFault(NamedTuple):
@@ -55,6 +57,7 @@ _TITLES: Final = {
     ServerState.MISSING: _("{server} does not exist on its server"),
     ServerState.REJECTS_WRITES: _("{server} rejects writes"),
     ServerState.BUSY: _("{server} is running, but does not serve requests"),
+    ServerState.OVERLOADED: _("{server} is overloaded"),
 }
 
 
@@ -81,6 +84,11 @@ READ_ONLY: Final = ServerFault(
     ServerState.REJECTS_WRITES,
     "against a read only replica|read-only|during recovery",
     _("Make the server writable, or point {setting} at the primary."),
+)
+OVERLOADED: Final = ServerFault(
+    ServerState.OVERLOADED,
+    "The health query timed out, but a simpler one did not",
+    _("Find the work that blocks or overloads the server, and end it."),
 )
 UNKNOWN: Final = ServerFault(
     ServerState.UNREACHABLE, "", _("Start the server, or correct its address in {setting}.")
@@ -148,6 +156,7 @@ _FAULTS: Final = (
         _("Make the file and its folder writable, and open it for writing in {setting}."),
     ),
     READ_ONLY,
+    OVERLOADED,
     ServerFault(
         ServerState.BUSY,
         "is loading the dataset|system is (starting up|in recovery mode|not yet accepting)",

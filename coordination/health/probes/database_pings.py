@@ -13,12 +13,13 @@ from coordination import registry
 from coordination.connections import sqlstates
 from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
 from coordination.connections.postgresql.pool import PostgreSQLPool
-from coordination.exceptions import StoreUnavailable
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.health import queries
 from coordination.health.facts import CoordinatorFacts, ServerReading
 from coordination.health.probes.block_databases import BlockDatabases
 from coordination.health.probes.database_inspection import PostgreSQLInspection
 from coordination.health.probes.inspections import DEADLINE_MS
+from coordination.health.server_faults import OVERLOADED
 from coordination.kernel.settings.values import (
     Settings,
     StoreSettings,
@@ -125,9 +126,14 @@ class CoordinatorReader:
                 "Queries on Concord's tables do not finish. The previous health query is still "
                 "running; check whether another session has locked a table."
             )
+        has_just_answered = self._has_failed
         self._has_failed = True
         try:
             facts = queries.read_coordinator(self._pool, self._settings, deadline_ms=DEADLINE_MS)
+        except OutcomeUnknown as error:
+            if has_just_answered and "no answer" in str(error):
+                raise StoreUnavailable(OVERLOADED.pattern) from error
+            raise
         except StoreUnavailable as error:
             is_denied = classify(error) is ErrorKind.DENIED
             if is_denied and not self._inspection.denied:

@@ -29,10 +29,11 @@ def _find(facts: HealthFacts) -> Iterator[RawProblem]:
     for outage in facts.outages:
         server = outage.server
         stops_work = server.is_essential or (server.is_acceptor and not has_majority)
+        is_down = stops_work and fault_of(outage.error).state is not ServerState.OVERLOADED
         yield RawProblem(
             cause=server.cause,
             subject=server.alias,
-            status=HealthStatus.DOWN if stops_work else HealthStatus.DEGRADED,
+            status=HealthStatus.DOWN if is_down else HealthStatus.DEGRADED,
             params={
                 "address": server.address,
                 "error": outage.error,
@@ -110,6 +111,8 @@ def _server(cause: Cause, alias: str, effect: Text, params: Params) -> ProblemDe
     fault = fault_of(error)
     if not params.get("stops_work", True):
         effect = _("Work goes on without this server.")
+    elif fault.state is ServerState.OVERLOADED:
+        effect = _("Work may be slow, and other problems cannot be checked.")
     elif fault.refuses_connections:
         effect = _("Work that needs a new connection to it fails.")
     may_be_readable = fault.refuses_connections or fault.state is ServerState.REJECTS_WRITES

@@ -113,3 +113,15 @@ def test_a_slow_database_is_reported_with_its_round_trip(stack, monkeypatch, set
     assert problem.key == (Cause.DATABASE_SLOW, "bank_a")
     assert f"{problem.params['round_trip_ms']:,} ms" in str(problem.effect)
     assert problems() == ()
+
+
+def test_a_database_that_is_too_busy_for_the_health_query_is_not_called_down(stack, monkeypatch):
+    def read_slowly(pool, settings, deadline_ms):
+        pool.rows("SELECT pg_sleep(2)", deadline_ms=200)
+
+    monkeypatch.setattr("coordination.health.queries.read_coordinator", read_slowly)
+
+    def reported():
+        return [(str(problem.title), problem.status) for problem in problems()]
+
+    until(lambda: reported() == [("The database default is overloaded", "degraded")])

@@ -20,6 +20,7 @@ from coordination.health.facts import (
     ServerUse,
 )
 from coordination.health.rules import attempt_problems, schedule_problems
+from coordination.health.rules.hanging_problems import RoundTripWatch
 from coordination.health.rules.schedule_problems import RunFacts, ScheduleFacts
 from coordination.health.types import AffectedObject, Cause, ObserverProgress
 from coordination.queues.core.attempt_history import AttemptHistory, FailedAttempt, exception_in
@@ -27,6 +28,7 @@ from coordination.queues.core.stall_rules import BusyConsumer, QueueStall
 from coordination.supervisor.roles import Role
 from coordination.transactions.core.endings import EndingCount, ending_of, merge
 from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
+from tests.support.hanging import blocked, waiter
 
 NOW = 1_800_000_000_000
 QUEUE = "database tasks.default"
@@ -212,6 +214,7 @@ LOCK_ROW = {
     "holding": 1,
     "first_ms": NOW - 35_000,
 }
+CHECKOUTS = [waiter(pid, table="shop_product") for pid in range(2, 14)]
 HTTP_503 = exception_in("HTTPError: HTTP Error 503: no receipt for ann")
 AUDIT_ROW = {"name": "atomicity", "reason": "billing failed", "checked_ms": NOW, "stores": []}
 
@@ -235,6 +238,16 @@ TABLE = {
             failed("make_invoice", "OperationalError", messages=20),
             {"rule_rows": [(Cause.VERDICT_OVERDUE, [AUDIT_ROW])]},
         ],
+    ),
+    "psql holds a popular row": (
+        "degraded",
+        "psql shop_product 148 pg_terminate_backend(1)",
+        [{"inspected": blocked([CHECKOUTS] * 3, application="psql", age_ms=148_000)}],
+    ),
+    "second database 400 ms slower": (
+        "degraded",
+        "billing slow 400 -unreachable",
+        [{"inspected": list(RoundTripWatch("billing", "db:5432").update(400, NOW))}],
     ),
     "broker down": (
         "down",
@@ -360,6 +373,11 @@ TABLE = {
     "run restarts": ("ok", "", [run_stopped(10)]),
     "PostgreSQL restarts": ("ok", "", [commits("checkout", MINUTE[-12:], "OperationalError")]),
     "200 s import task": ("ok", "", [busy("import_rows", ms=200_000), queue(in_flight=4)]),
+    "2-minute batch in one atomic() under a lock": (
+        "ok",
+        "",
+        [{"inspected": blocked([CHECKOUTS[:1]] * 24, idle_ms=0)}, busy("reprice", ms=120_000)],
+    ),
     "rolling deploy": (
         "ok",
         "",

@@ -26,7 +26,6 @@ from ..package import reverse_page
 
 LINES_MAX: Final = 200
 TOP_ERRORS: Final = 3
-_DAY_S: Final = 86_400
 _FIGURES: Final = {
     "failure_rate": _("Failure rate"),
     "failed": _("Failed"),
@@ -120,10 +119,3 @@ def _read_apply_times() -> list[ApplyTimeRow]:
         ApplyTimeRow(label=label, count=count, percent=round(100 * count / total))
         for label, count in zip(WINDOWS.values(), counts, strict=True)
     ]
-
-
-def deadlocked_blocks() -> list[CommitSummary]:
-    """Return the names whose deadlocks Concord broke in the last day. Raises QueryTimeoutError."""
-    with query_timeout():
-        summaries = queries.summaries(_DAY_S).rows
-    return [summary for summary in summaries if summary.deadlocks][:LINES_MAX]

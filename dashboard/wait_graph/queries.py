@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from coordination.health.api import blocking_sessions, read_health
 from coordination.health.core.blockers import BlockerHarm, SessionBlocker
@@ -17,11 +17,15 @@ from coordination.locks.core import wait_graph
 from coordination.locks.core.types import LockMode
 from coordination.locks.core.wait_graph import ContendedResource, Contender, WaitCycle, WaitEdge
 from coordination.locks.observe.records import LockDeadlock, LockRecord
+from coordination.transactions.core.endings import CommitSummary
+from coordination.transactions.endings import queries as ending_queries
 
 from ..database import query_timeout
 from ..event_log.changes import until_changed
 from ..format.timestamps import epoch_ms, to_datetime
 from ..limits import CONTENDED_ROWS, DEADLOCK_ROWS, SLOW_REREAD_MS, WAIT_ROWS
+
+_DAY_S: Final = 86_400
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,6 +134,13 @@ def current_deadlocks() -> tuple[WaitCycle, ...]:
         records = LockRecord.objects.using(using).filter(waiting__gt=0, holding__gt=0)
         contended = list(records.order_by("-waiting", "key")[:CONTENDED_ROWS])
     return wait_graph.cycles(wait_graph.edges(map(_contended, contended)))
+
+
+def deadlocked_blocks() -> list[CommitSummary]:
+    """Return the names whose deadlocks Concord broke in the last day. Raises QueryTimeoutError."""
+    with query_timeout():
+        summaries = ending_queries.summaries(_DAY_S).rows
+    return [summary for summary in summaries if summary.deadlocks][:WAIT_ROWS]
 
 
 def waits_json(graph: WaitGraphData) -> dict[str, Any]:

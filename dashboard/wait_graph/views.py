@@ -10,14 +10,13 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 from django.views.decorators.http import require_safe
 
-from ..commits.summaries import deadlocked_blocks
 from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness
 from ..format.humanize import number
 from ..format.timestamps import epoch_ms
 from ..web.page import render_page
 from ..web.permissions import viewer_required
-from .queries import WaitGraphData, read_wait_graph, waits_json
+from .queries import WaitGraphData, deadlocked_blocks, read_wait_graph, waits_json
 
 _EMPTY_GRAPH = WaitGraphData(
     edges=(), cycles=(), behind=frozenset(), total=0, locks=0, deadlocks=()

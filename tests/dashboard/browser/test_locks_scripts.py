@@ -1,10 +1,12 @@
 """The lock scripts agree with the server, and their diagrams do not overlap."""
 
 import itertools
+import json
 import re
 from typing import Any
 
 import pytest
+from django.core.serializers.json import DjangoJSONEncoder
 
 from dashboard.format.labels import LOCK_STATES
 from dashboard.format.links import lock_key_url
@@ -38,6 +40,11 @@ GRAPH = """async (graph) => {
 }"""
 
 
+def as_sent(data):
+    """Return the data with its lazy texts translated, as the socket sends it."""
+    return json.loads(json.dumps(data, cls=DjangoJSONEncoder))
+
+
 def some_rows() -> list[LockDisplayRow]:
     """Return rows with every combination of mode, remaining lease and lost events."""
     made = []
@@ -67,7 +74,7 @@ def test_states_and_labels_match_the_server(web: Web, open_tab: OpenTab) -> None
     with open_tab(web, viewer()) as page:
         live(page, "/locks/")
         labels = {state: [str(label)] for state, (label, *_) in LOCK_STATES.items()}
-        said = page.evaluate(STATES, [[row.to_json() for row in rows], at, limits, labels])
+        said = page.evaluate(STATES, [[as_sent(row.to_json()) for row in rows], at, limits, labels])
     assert said == [
         [row.state_at(at).value, lock_state_label(row.state_at(at).value, row)] for row in rows
     ]
@@ -97,7 +104,7 @@ def test_any_lock_can_be_drawn_within_its_width(web: Web, open_tab: OpenTab, wid
     with open_tab(web, viewer()) as page:
         live(page, "/locks/")
         pictures = [
-            page.evaluate(LANES, [row.to_detail_json(), now_ms(), width])
+            page.evaluate(LANES, [as_sent(row.to_detail_json()), now_ms(), width])
             for row in some_rows()[::5]
         ]
     for picture in pictures:

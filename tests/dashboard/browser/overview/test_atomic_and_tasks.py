@@ -14,7 +14,7 @@ pytestmark = MARKS
 OVERVIEW = "/ops/concord/"
 START_MS = 120_000
 PHONE_BAR = ["Overview", "Transactions", "Tasks", "Incidents"]
-MENU = [*PHONE_BAR, "History", "Workers", "Verdicts", "Audit log"]
+MENU = [*PHONE_BAR, "History", "Workers", "Verdicts", "Wait-for", "Audit log"]
 PROTOCOL_TERMS = re.compile(
     r"register|\bxa\b|2pc|concord\.atomic|vote|branch|payload|seq ", re.IGNORECASE
 )

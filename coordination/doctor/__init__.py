@@ -2,12 +2,15 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import TYPE_CHECKING
 
 from django.core.checks import CheckMessage, Warning  # noqa: A004
 from django.utils import translation
 
-from coordination.health.causes import Cause
 from coordination.health.server_faults import READ_ONLY
+
+if TYPE_CHECKING:
+    from coordination.health.causes import Cause
 
 
 class ProbeFinding(StrEnum):
@@ -34,7 +37,7 @@ class Probe:
     finding: ProbeFinding = ProbeFinding.PRESENT
 
 
-def failed_probe(name: str, cause: Cause, *, alias: str, error: str, check_id: str) -> Probe:
+def failed_probe(name: str, cause: "Cause", *, alias: str, error: str, check_id: str) -> Probe:
     """Return the result for a failing server, in the words of the Overview and the alerts."""
     # System checks import this module, and must not pay for loading the rules.
     from coordination.health.rules.server_problems import title_and_fix

@@ -9,7 +9,6 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from coordination.celery_support.usage import is_celery_in_use
 from coordination.doctor import Probe, failed_probe
 from coordination.exceptions import CoordinationError
-from coordination.health.causes import Cause
 from coordination.kernel.urls import MALFORMED
 
 if TYPE_CHECKING:
@@ -39,6 +38,7 @@ def probe(app: Any) -> Probe:
     """Open one connection to the app's broker. An unreachable broker is reported, not raised."""
     from coordination.celery_support import application
     from coordination.connections.celery_broker import Broker
+    from coordination.health.causes import Cause
 
     if application.has_malformed_broker_url(app):
         return Probe(name="broker", answered=False, detail=f"CELERY_BROKER_URL: {MALFORMED}")

@@ -122,7 +122,9 @@ class BoundedPool(Generic[ConnectionT]):
             try:
                 connection = loan.connection = self._usable_connection(loan) or connect()
             except Exception as error:
-                if not self.size or clock.monotonic() >= until:
+                with self._mutex:  # A connection that is changing hands is neither idle nor lent.
+                    has_others = self.size > 0
+                if not has_others or clock.monotonic() >= until:
                     raise
                 refusal = error
                 self._refused_until = clock.monotonic() + REFUSED_S

@@ -1,8 +1,10 @@
 """All primitives of a process share one bounded pool of PostgreSQL connections."""
 
 import os
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from threading import Event
 
 import psycopg
 import pytest
@@ -15,9 +17,10 @@ from coordination.connections.postgresql.pool import SHARE_MAX, PostgreSQLPool, 
 from coordination.connections.shared_connections import close_idle, shared_connections
 from coordination.consensus import register
 from coordination.exceptions import StoreUnavailable
+from coordination.runtime import clock
 from tests.support.threads import at_once
 from tests.support.transactions.ledger import execute
-from tests.support.waiting import until
+from tests.support.waiting import pass_time, until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -239,6 +242,33 @@ def test_loops_go_on_when_the_server_refuses_connections(monkeypatch):
 
     with refused_connections():
         assert at_once(*[borrow] * 6) == first * 6
+
+
+def test_refused_call_waits_for_a_connection_that_is_just_changing_hands(monkeypatch):
+    monkeypatch.setattr(bounded_pool, "WAIT_S", 0)
+    primitive = new_primitive()
+    pool = pool_of("default")
+    deadline = clock.monotonic() + 60
+    first = bounded_pool.Loan()
+    second = bounded_pool.Loan()
+    only = pool.acquire(first, lambda: primitive.open(deadline), deadline)
+    is_in_transit = Event()
+
+    class SlowDeque(deque):
+        def append(self, released):
+            is_in_transit.set()
+            pass_time(0.1)
+            super().append(released)
+
+    def refuse():
+        threads.submit(pool.release, first, reuse=True)
+        is_in_transit.wait()
+        raise ConnectionRefusedError
+
+    pool._idle = SlowDeque()
+    with ThreadPoolExecutor(1) as threads:
+        assert pool.acquire(second, refuse, deadline) is only
+    pool.release(second, reuse=False)
 
 
 def test_renewal_goes_first_when_the_pool_cannot_grow():

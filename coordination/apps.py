@@ -54,6 +54,7 @@ class CoordinationConfig(AppConfig):
         from coordination.routers import overrule_routers
         from coordination.runtime import testmode
         from coordination.security import telemetry
+        from coordination.transactions.block import listed_databases
 
         telemetry.install()
         patches.import_first_in_shell(self.name)
@@ -67,6 +68,7 @@ class CoordinationConfig(AppConfig):
         _check_failpoints_are_allowed()
         _set_up_celery()
         self._import_participants()
+        listed_databases.load_recovery()
 
     def _import_participants(self) -> None:
         """Import every other app's `participants`. Concord's own are imported on first use."""

@@ -98,6 +98,12 @@ def apply_settings() -> None:
             _watch_waits()
 
 
+def load_recovery() -> None:
+    """Import what the first connection needs, which may be opened under a call's short deadline."""
+    if _is_set():
+        from coordination.transactions.deciding import waiting_statements  # noqa: F401
+
+
 def _watch_waits(**_: object) -> None:
     with suppress(ImproperlyConfigured):  # which the system checks report
         if len(aliases()) > 1 and apps.models_ready:

@@ -316,3 +316,22 @@ def hold():
 gevent.joinall([gevent.spawn(hold) for _ in range(3)], raise_error=True)
 """
     run(program, redis=True, before=patch if patched == "before setup" else "")
+
+
+LIST_TWO_DATABASES = """
+import first_use
+first_use.DATABASES["other"] = dict(first_use.DATABASES["default"])
+first_use.COORDINATION["ATOMIC_DATABASES"] = ["default", "other"]
+"""
+CONNECT = """
+from django.db import connection
+before = set(sys.modules)
+connection.ensure_connection()
+assert not (new := [name for name in set(sys.modules) - before if "coordination" in name]), new
+"""
+
+
+def test_the_first_connection_of_listed_databases_spends_no_deadline_on_imports(run):
+    modules = run(CONNECT, before=LIST_TWO_DATABASES)
+
+    assert "coordination.transactions.deciding.waiting_statements" in modules

@@ -133,13 +133,13 @@ $(VENV)/.runtime: requirements.txt | $(BIN)/pip
 	@$(PIP) -r requirements.txt >&2
 	@touch $@
 
-$(VENV)/.development: requirements-dev.txt requirements-beat.txt $(VENV)/.runtime
-	@echo "installing requirements-dev.txt" >&2
-	@$(PIP) -r requirements-dev.txt >&2
-	@$(PIP) --no-deps -r requirements-beat.txt >&2
+$(VENV)/.development: requirements/dev.txt requirements/beat.txt $(VENV)/.runtime
+	@echo "installing requirements/dev.txt" >&2
+	@$(PIP) -r requirements/dev.txt >&2
+	@$(PIP) --no-deps -r requirements/beat.txt >&2
 	@touch $@
 
 # The peers that are measured beside us; without them the bench says so and goes on.
-$(VENV)/.bench: requirements-bench.txt $(VENV)/.runtime
-	@echo "installing requirements-bench.txt" >&2
-	@$(PIP) --no-deps -r requirements-bench.txt >&2 && touch $@ || echo "peers are left out" >&2
+$(VENV)/.bench: requirements/bench.txt $(VENV)/.runtime
+	@echo "installing requirements/bench.txt" >&2
+	@$(PIP) --no-deps -r requirements/bench.txt >&2 && touch $@ || echo "peers are left out" >&2

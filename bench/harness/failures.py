@@ -14,7 +14,7 @@ PEER_MODULES = frozenset(
         *("tooz", "uvloop"),
     }
 )
-"""The packages of `requirements-bench.txt` that cases import."""
+"""The packages of `requirements/bench.txt` that cases import."""
 
 _MISSING_MODULE = re.compile(r"No module named '?([\w.]+)'?$")
 

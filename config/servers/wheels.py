@@ -10,7 +10,7 @@ from config.servers import binaries
 from config.servers.errors import ServerError
 from config.servers.server_types import VARIABLES
 
-_REQUIREMENTS = Path(__file__).resolve().parents[2] / "requirements-servers.txt"
+_REQUIREMENTS = Path(__file__).resolve().parents[2] / "requirements/servers.txt"
 
 
 def install_if_missing() -> None:

@@ -44,12 +44,12 @@ def test_oldest_pins_are_the_lower_bounds():
     groups = [PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()]
     bounds = versions([line for group in groups for line in group], ">=")
 
-    assert bounds - versions(lines_of("requirements-oldest.txt"), "==") == set()
+    assert bounds - versions(lines_of("requirements/oldest.txt"), "==") == set()
 
 
 def test_ends_have_the_python_and_django_of_the_classifiers():
     pythons = dict(re.findall(r"(\w+)\) version=([\d.]+)", (ROOT / ".ci/matrix").read_text()))
-    django = dict(versions(lines_of("requirements-newest.txt"), "=="))["django"]
+    django = dict(versions(lines_of("requirements/newest.txt"), "=="))["django"]
 
     assert pythons == {"oldest": claimed("Python")[0], "newest": claimed("Python")[-1]}
     assert f"{django.major}.{django.minor}" == claimed("Django")[-1]

@@ -1,0 +1,40 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # `make test` installs its servers and Chromium by their Debian names.
+    container:
+      image: debian:12
+      # The tests kill processes, which init must reap, and keep their files in /dev/shm.
+      options: --init --tmpfs /dev/shm:rw,exec,size=6g
+    steps:
+      - name: Install the tools
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends \
+            build-essential ca-certificates git procps python3-dev python3-venv
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The upgrade tests take the releases from the history.
+          persist-credentials: false
+      - name: Install micromamba, for the newest Python and servers
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run

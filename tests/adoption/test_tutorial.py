@@ -248,7 +248,8 @@ def roll_back(reader, example):
 
 
 def check_atomic_example(reader):
-    settings, _server_setting, example = readme_blocks("Concord")  # the test server has it
+    # The test server already has the server setting.
+    settings, _server_setting, example = readme_blocks("Commit to several databases")
     installation, start = readme_blocks("Install it")
     reader.follow(installation, settings, start)
 

@@ -13,7 +13,12 @@ from coordination.health.causes import (
     HealthStatus,
 )
 from coordination.health.rules.catalog import DEFINITIONS
-from coordination.health.rules.text_parts import is_task_queue, queue_name
+from coordination.health.rules.text_parts import (
+    is_task_queue,
+    queue_name,
+    store_alias,
+    task_queue_name,
+)
 from coordination.health.types import Problem, ProblemKey
 
 _ORDER: Final = {cause: index for index, cause in enumerate(Cause)}
@@ -43,11 +48,9 @@ def explains(root: Problem, symptom: Problem) -> bool:
         return True
     if root.cause is Cause.TASK_WORKER_MISSING:
         waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
-        is_its_queue = queue_name(root.subject) in (
-            "",
-            queue_name(symptom.subject).partition(".")[2],
-        )
-        return waits and is_task_queue(symptom.subject) and is_its_queue
+        lacks_every_worker = not queue_name(root.subject)
+        is_its_queue = queue_name(root.subject) == task_queue_name(symptom.subject)
+        return waits and is_task_queue(symptom.subject) and (lacks_every_worker or is_its_queue)
     if root.cause in (Cause.CONSUMER_STOPPED, Cause.QUEUE_STALLED):
         waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
         return waits and symptom.subject == root.subject
@@ -111,7 +114,7 @@ def _server_explains(server: Problem, symptom: Problem) -> bool:
         return True
     if symptom.cause in QUEUE_CAUSES:
         is_store = server.cause is Cause.STORE_UNREACHABLE
-        return is_store and symptom.subject.partition(" ")[0] == server.subject
+        return is_store and store_alias(symptom.subject) == server.subject
     if server.params["holds_heartbeats"]:
         return symptom.cause in PROCESS_CAUSES | CELERY_WORKER_CAUSES | {Cause.OBSERVER_LAGGING}
     stalls = symptom.cause in (Cause.OBSERVER_MISSING, Cause.OBSERVER_LAGGING)

@@ -16,7 +16,10 @@ PARKED_MS: Final = 86_400_000
 ENDED_US: Final = 1
 """The stored due time of a message whose delay was skipped."""
 EXACT_RUNS: Final = 10
-"""Later runs count double each time, so a task that polls soon lets any `run_after` arrive."""
+"""After this many runs, each further run doubles a message's simulated delay.
+
+A task that polls every second would otherwise run 86,400 times before one that is due tomorrow.
+"""
 
 
 class _Delayed(NamedTuple):

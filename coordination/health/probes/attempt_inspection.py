@@ -12,6 +12,7 @@ from coordination.health.core.failure_rules import WorkFailure
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.rules.attempt_problems import problems_of
+from coordination.health.rules.text_parts import queue_name, store_alias
 from coordination.kernel.settings.values import RABBITMQ
 from coordination.queues.stores.backends import queue_store
 from coordination.runtime import clock
@@ -39,7 +40,8 @@ def _queue_names(alias: str) -> set[str]:
 
 def _are_messages_gone(key: str, failure: WorkFailure, names_in: Callable[[str], set[str]]) -> bool:
     """Return whether the failed messages have left the queue, for example through a purge."""
-    alias, _, name = key.partition(" ")
+    alias = store_alias(key)
+    name = queue_name(key)
     settings = conf.current().stores.get(alias)
     if settings is None:
         return True

@@ -34,6 +34,8 @@ from coordination.health.rules.text_parts import (
     concord_command,
     is_task_queue,
     queue_label,
+    queue_name,
+    store_alias,
     with_detail,
 )
 from coordination.queues.core.attempt_history import AttemptHistory
@@ -178,7 +180,8 @@ def _waiting_work(key: str, params: Params) -> Text:
 def _consumer_command(key: str) -> str:
     if is_task_queue(key):
         return concord_command("run", "--only", "tasks")
-    store, _space, name = key.partition(" ")
+    store = store_alias(key)
+    name = queue_name(key)
     if (store, name) in declared_consumers(strict=False):
         return concord_command("run", "--only", "consume")
     return concord_command("consume", name, "--using", store, "--handler", "HANDLER")

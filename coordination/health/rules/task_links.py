@@ -5,7 +5,7 @@ from urllib.parse import urlencode
 from coordination import registry
 from coordination.connections.backend_settings import task_entries
 from coordination.health.findings import PageLink
-from coordination.health.rules.text_parts import queue_name
+from coordination.health.rules.text_parts import store_alias, task_queue_name
 from coordination.translatable import Text
 
 
@@ -19,8 +19,8 @@ def link_to_tasks(label: Text, *, backend: str, **terms: str) -> PageLink:
 
 def link_to_tasks_of(key: str, label: Text, **terms: str) -> PageLink:
     """Return a link to the tasks that match `terms` in the queue with this key."""
-    store = key.partition(" ")[0]
-    name = queue_name(key).partition(".")[2]
+    store = store_alias(key)
+    name = task_queue_name(key)
     routed = registry.route("queue", "tasks.default", using=None)
     backends = [
         alias

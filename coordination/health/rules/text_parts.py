@@ -30,6 +30,16 @@ def queue_name(key: str) -> str:
     return key.partition(" ")[2]
 
 
+def store_alias(key: str) -> str:
+    """Return the store's alias in a queue's key."""
+    return key.partition(" ")[0]
+
+
+def task_queue_name(key: str) -> str:
+    """Return the name that TASKS has for the queue with this key."""
+    return queue_name(key).removeprefix(_TASK_QUEUE_PREFIX)
+
+
 def with_error(text: Text, error: str) -> Text:
     """Return `text`, followed by a server's error message if there is one."""
     if not error:
@@ -42,7 +52,8 @@ def with_error(text: Text, error: str) -> Text:
 
 def queue_label(key: str) -> str:
     """Return the queue's name, with its store unless that is the default store."""
-    store, _space, name = key.partition(" ")
+    store = store_alias(key)
+    name = queue_name(key)
     return name if store == conf.current().default else f"{name} ({store})"
 
 

@@ -26,6 +26,10 @@ ScriptCall = tuple[Sequence[Argument], Sequence[Argument]]
 NO_EXPIRY, MISSING = -1, -2
 """The results of Redis's PTTL command for a key that never expires, and for a missing key."""
 _CONCORD_KEY = re.compile(rb"concord:|[\w-]+:concord:\{")  # without and with a store's PREFIX
+_VALUE_OR_LEASE = b"[vl][ae][la][us]e:"
+"""Matches "value:" and "lease:" letter by letter, because SCAN's patterns have no alternatives."""
+_CACHE_KEY_INDEX = 5
+"""Where `RedisValueStore._call` puts the cache's key among a script's arguments."""
 
 
 class FallbackScript(BatchedScript):
@@ -59,7 +63,7 @@ class FallbackScript(BatchedScript):
     def _wrapped(self, call: ScriptCall) -> ScriptCall:
         keys, arguments = call
         values = self._values
-        legacy = values.legacy_key(arguments[5])
+        legacy = values.legacy_key(arguments[_CACHE_KEY_INDEX])
         from_django_redis = "1" if values.has_django_redis_settings else ""
         return (*keys, legacy, values.marker), (*arguments, self._mode, from_django_redis)
 
@@ -170,8 +174,7 @@ class FallbackValueStore(RedisValueStore):
 
     def _scan(self, pattern: bytes) -> Iterator[list[bytes]]:
         prefix = self.prefix.encode()
-        # One pass for "value:" and "lease:", which are equally long.
-        for page in self.store.keys(escape_glob(prefix) + b"[vl][ae][la][us]e:" + pattern):
+        for page in self.store.keys(escape_glob(prefix) + _VALUE_OR_LEASE + pattern):
             yield [key[len(prefix) + len(b"value:") :] for key in page]
         if self.can_access_legacy_keys:
             for page in self.store.keys(pattern):

@@ -39,6 +39,9 @@ HOLDS_MAX = 1_000
 The reservations are stored in the counter's znode, so each one makes every read larger.
 """
 
+_NOT_ADDED = ChangeStatus.MISMATCH
+"""The stored status of a hold that has not changed the value, such as a cancelled one."""
+
 HoldDecision = HoldState | tuple[CounterNode, ChangeStatus | None, HoldState]
 """What the `decide` callback of `_HoldCall.settle` returns for one reserved amount (a hold).
 
@@ -100,7 +103,7 @@ class ZooKeeperCounterHolds:
             if outcome is not None:
                 return outcome
             new = replace(snapshot.state, held=_without(snapshot.state.held, branch))
-            return new, ChangeStatus.MISMATCH, HoldState.CANCELLED
+            return new, _NOT_ADDED, HoldState.CANCELLED
 
         return self._hold_call(rules, branch, 0).settle(decide)
 
@@ -120,11 +123,14 @@ class ZooKeeperCounterHolds:
 
     def kept(self) -> list[ActiveHold]:
         """Read the counters' znodes one after the other."""
-        store, holds = self._counters.zookeeper, list[ActiveHold]()
-        (listed,) = store.execute(
+        (listed,) = self._counters.zookeeper.execute(
             GetChildren(self._counters.top), deadline_ms=self._counters.deadline_ms
         )
-        for node in [] if isinstance(listed, ZooKeeperRefused) else listed[0]:
+        if isinstance(listed, ZooKeeperRefused):
+            return []
+        children = listed[0]
+        holds: list[ActiveHold] = []
+        for node in children:
             name = unquote(node)
             path = f"{self._counters.top}/{node}"
             state = CounterCall(self._counters, CounterRules(name), path).read_node().state
@@ -208,9 +214,7 @@ class _HoldCall(CounterCall):
         new_bucket = call.op_id and self._bucket_is_expired(snapshot)
         if new_bucket:
             new = replace(new, bucket=snapshot.state.bucket + 1, since_ms=snapshot.written_ms)
-        result = ChangeResult(
-            status or ChangeStatus.MISMATCH, new.value, new.version, call.signature
-        )
+        result = ChangeResult(status or _NOT_ADDED, new.value, new.version, call.signature)
         (reply,) = self._execute(Multi(self._steps(call, snapshot, new, result)))
         if isinstance(reply, ZooKeeperRefused):
             self._create_missing_parents(reply)

@@ -21,8 +21,14 @@ pytestmark = [
 ]
 
 MERGE = "SELECT concord_queue_merge(id) FROM concord_queue"
-RESERVE = "SELECT taken FROM concord_queue_reserve('queues test', 'a', %s, 1, 1, %s, 0, '', 'c', 1)"
-ACK = "SELECT concord_queue_settle('queues test', 'a', %s, 1, '', %s, %s, %s, '', '', '')"
+RESERVE = """
+SELECT taken FROM concord_queue_reserve(
+    p_node => 'queues test', p_queue => 'a', p_op => %s, p_kept_ms => 1, p_count => 1,
+    p_visibility_us => %s, p_max_attempts => 0, p_dead => '', p_channel => 'c', p_stay_us => 1)"""
+ACK = """
+SELECT concord_queue_settle(
+    p_node => 'queues test', p_queue => 'a', p_op => %s, p_kept_ms => 1, p_dead => '',
+    p_receipts => %s, p_seqs => %s, p_ids => %s, p_verbs => '', p_delays => '', p_errors => '')"""
 # Unlike the counts of fetched rows, those of index entries include the deleted rows.
 ENTRIES_READ = """
 SELECT relname, pg_stat_get_xact_tuples_returned(oid) FROM pg_class

@@ -75,7 +75,8 @@ class ChangeListener:
         subscribed. No ping is sent while a recent one is still unanswered.
         """
         runtime.check_fork()
-        if not runtime.acquire_within(self._mutex, 0):
+        mutex = self._mutex  # A fork replaces it, and a greenlet outlives the fork.
+        if not runtime.acquire_within(mutex, 0):
             return
         try:
             if not self._thread.is_running:
@@ -88,7 +89,7 @@ class ChangeListener:
                 if self._is_probe_deferred:
                     self._pending_probes.pop(probe_id, None)
         finally:
-            self._mutex.release()
+            mutex.release()
 
     def close(self) -> None:
         """Stop the listener thread permanently, after which no local copy is confirmed as

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from coordination.caches.client.notification_listener import POLL_S
+from coordination.caches.client.notification_listener import POLL_S, ChangeListener
 from coordination.caches.core.types import NEVER
 from tests.support.caches.backends import ON_BOTH_SERVERS, Make, is_copied
 from tests.support.connections.own_redis import tls_url
@@ -36,6 +36,19 @@ def test_no_copies_are_kept_with_l1_disabled(make: Make) -> None:
     cache.set("key", 1)
     assert cache.get("key") == 1
     assert not cache.tiers.near.copies
+
+
+@pytest.mark.sample(1)
+def test_probe_that_a_fork_interrupts_releases_only_its_own_mutex(make: Make) -> None:
+    tiers = make().tiers
+    listener = ChangeListener(tiers.values, tiers.near, resend_after_s=1)
+    parents_mutex = listener._mutex
+    # Under gevent, a greenlet that is in the middle of a probe goes on in the child.
+    listener._start = listener.reset_after_fork
+
+    listener.request_probe()
+
+    assert not parents_mutex.locked()
 
 
 @pytest.mark.sample(2)

@@ -50,7 +50,7 @@ class VisitingProbe(BackgroundProbe):
         assert check.inspection is not None
         self._alias = check.server.alias
         self._lanes = lanes
-        self.trial = None  # each visit connects anew
+        self.trial = None  # each visit opens a connection
         plan = visits.current()
         self._address = plan.servers[self._alias]
         every_s = max(check.inspection.every_s, plan.transient_count(self._alias) / VISITS_PER_S)

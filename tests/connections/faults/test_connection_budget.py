@@ -30,6 +30,9 @@ ORDINARY_MAX = process_pool.OPEN_MAX - bounded_pool.URGENT_RESERVE
 
 @pytest.fixture(autouse=True)
 def _new_pool(monkeypatch, transactional_db):
+    # The idle sessions of earlier tests would use up the connection limits that these tests set.
+    process_pool.drop_all()
+    close_idle()
     connection.ensure_connection()  # before the name changes, so that it is not counted
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], "application_name", "budget")
     monkeypatch.setattr(process_pool, "_pools", {})
@@ -169,6 +172,7 @@ def test_queue_of_callers_takes_only_connections_that_the_server_can_spare(
         return {session_id(sleep_s=0.01) for _ in range(8)}
 
     never_grow_for(monkeypatch, "STUCK_S", "WAIT_S")
+    session_id()  # Connect first, because other sessions may still count against the limit.
     with altered_database("CONNECTION LIMIT", limit, -1):
         used = set().union(*at_once(*[keep_calling] * 10))
 

@@ -33,6 +33,7 @@ AND attnum > 0 AND NOT attisdropped AND attidentity = '' AND attgenerated = ''""
 
 def create_site(backend, queue_name):
     """Use every primitive once. Return the arguments of each route that shows one object."""
+    _discard_dead_records()
     tasks = every_status(backend, queue_name)
     scheduled(queue_name, 1)
     with lock(NAME, using="database"):
@@ -56,6 +57,16 @@ def create_site(backend, queue_name):
         "transaction-events": (scene.gid,),
         "verdict": ("atomicity",),
     }
+
+
+def _discard_dead_records():
+    """Remove the index entries of earlier tests' rows, which would count as rows read.
+
+    VACUUM cannot, while another test has a transaction open on the same server.
+    """
+    tables = [table for table in _GROWING if table.endswith(("_record", "_grant"))]
+    with connection.cursor() as cursor:
+        cursor.execute(f"TRUNCATE {', '.join(tables)}")
 
 
 def add_copies(first, last):

@@ -1,4 +1,4 @@
-"""The migration operation that installs or replaces Concord's PostgreSQL functions."""
+"""The migration operations that install, replace or drop Concord's PostgreSQL functions."""
 
 import re
 from collections.abc import Container, Iterable
@@ -70,11 +70,38 @@ class ReplaceFunctions(RunSchemaCode):
             schema_editor.execute(self._reverse_sql, params=None)
 
     def _earlier_definitions(self) -> dict[str, str]:
-        return read_definitions(
-            path
-            for path in sorted(SOURCES.glob("*.sql"))
-            if path.name < self._source and not path.stem.endswith("_reverse")
-        )
+        return read_definitions(path for path in _source_files() if path.name < self._source)
+
+
+class DropFunctions(RunSchemaCode):
+    """Drops functions that no supported release calls. The reverse restores their last versions.
+
+    `requires` is a remaining function that the same databases have.
+    """
+
+    def __init__(self, *names: str, requires: str) -> None:
+        super().__init__(self._drop, self._restore, elidable=False)
+        self.names = names
+        self._requires = requires
+
+    def describe(self) -> str:
+        """Return the heading that `sqlmigrate` prints."""
+        return "Drop unused functions"
+
+    def _drop(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+        if exists(schema_editor, self._requires):
+            schema_editor.execute(f"DROP FUNCTION IF EXISTS {', '.join(self.names)}")
+
+    def _restore(self, apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+        if not exists(schema_editor, self._requires):
+            return
+        definitions = read_definitions(_source_files())
+        for name in self.names:
+            schema_editor.execute(definitions[name], params=None)
+
+
+def _source_files() -> list[Path]:
+    return [path for path in sorted(SOURCES.glob("*.sql")) if not path.stem.endswith("_reverse")]
 
 
 def read_definitions(paths: Iterable[Path]) -> dict[str, str]:

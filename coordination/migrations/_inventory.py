@@ -10,7 +10,7 @@ from django.db.migrations.operations.base import Operation
 from django.db.migrations.state import ProjectState
 from django.db.models import Model
 
-from coordination.migrations._functions import ReplaceFunctions
+from coordination.migrations._functions import DropFunctions, ReplaceFunctions
 from coordination.routers import belongs_in
 
 _EARLY_FUNCTIONS: Final = {
@@ -114,6 +114,9 @@ def find_missing(inventory: Inventory, recorded: Sequence[migrations.Migration])
         missing.update(_missing_of_models(inventory, migration, needed))
         if inventory.connection.vendor == "postgresql":
             missing.update(_missing_of_sql(inventory, migration, needed))
+        for operation in migration.operations:
+            if isinstance(operation, DropFunctions):
+                missing.difference_update(operation.names)
     return sorted(missing)
 
 

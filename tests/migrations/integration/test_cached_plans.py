@@ -17,7 +17,6 @@ TRANSACTION = """
 SELECT concord_begin(%(key)s, 'test', '3pc', 'n', NULL, '', 9000, 9000, '', NULL, '[{"seq": 1,
     "participant": "p", "node": "n", "using": "default", "mode": "xa", "form": "xa", "args": {}}]',
     'test', 'database', 0);
-SELECT concord_claim(%(key)s, '{1}');
 SELECT concord_claim_branches(%(key)s, '{1}');
 SELECT concord_claim_work(%(key)s, '{1}', 'message');
 SELECT concord_await_votes(%(key)s, 0, 0);

@@ -641,13 +641,3 @@ BEGIN
         ORDER BY until_us LIMIT 2000 FOR UPDATE SKIP LOCKED));
     PERFORM concord_event_cap((SELECT id FROM concord_event_row ORDER BY id DESC LIMIT 1));
 END $$;
-
-
--- Delete ("forget") a batch of expired results.
--- Only processes of Concord 0.1.0 call it. concord_counter_clean_up has replaced it.
-CREATE OR REPLACE FUNCTION concord_counter_forget() RETURNS void LANGUAGE sql AS $$
-    DELETE FROM concord_counter_answer a WHERE (a.name, a.call) IN (
-        SELECT b.name, b.call FROM concord_counter_answer b
-        WHERE b.until_us <= concord_now_us() ORDER BY b.until_us LIMIT 1000
-        FOR UPDATE SKIP LOCKED)
-$$;

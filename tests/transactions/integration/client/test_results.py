@@ -267,14 +267,11 @@ def test_async_caller_reads_results():
     assert [asyncio.run(run())] == values_of("make")
 
 
-def test_older_workers_get_no_branch_and_early_requests_run_nothing():
+def test_early_requests_run_nothing():
     with by_workers(participants="test.*"), handed_over() as tx:
         step = tx.enlist(echo, value=tx.enlist(prepared))
 
-    assert ledger.execute("default", "SELECT * FROM concord_claim(%s, '{1,2}')", tx.gid) == []
     assert store().claim(tx.gid, [2]) == []
-    with pytest.raises(ValueError, match="dictionary"):  # as a peer reads an older sweeper's brief
-        dict(Branch.objects.get(seq=2).args)
     work_off()
     assert [step.result(wait=0)] == values_of("make")
 

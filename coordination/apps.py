@@ -45,8 +45,8 @@ class CoordinationConfig(AppConfig):
         from coordination.django_tasks import receivers  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.management import (
-            abandoned_data_warning,
             dump_and_flush_hooks,
+            migrate_warnings,
             schema_repair,
             sequence_repair,
         )
@@ -63,7 +63,7 @@ class CoordinationConfig(AppConfig):
         pre_migrate.connect(schema_repair.repair_before_migrate, sender=self)
         post_migrate.connect(sequence_repair.advance_after_migrate, sender=self)
         post_migrate.connect(groups.create_permissions_and_groups, sender=self)
-        post_migrate.connect(abandoned_data_warning.warn_after_migrate, sender=self)
+        post_migrate.connect(migrate_warnings.warn_after_migrate, sender=self)
         testmode.remember_development_databases()
         _check_failpoints_are_allowed()
         _set_up_celery()

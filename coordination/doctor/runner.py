@@ -31,11 +31,12 @@ def probe_all(*, deadline_ms: int) -> list[Probe]:
 
     The results are in that order. A server that has not responded by the deadline is reported as
     unreachable. One more result follows for each store that other nodes use, or whose queues
-    ignore a setting.
+    ignore a setting, and one for outdated processes.
     """
-    from coordination.doctor import queue_options  # system checks must not load the queue stores
+    # System checks must not load the stores.
+    from coordination.doctor import outdated_processes, queue_options
 
-    optional: dict[str, ProbeFunction] = {}
+    optional: dict[str, ProbeFunction] = {outdated_processes.NAME: outdated_processes.probe}
     for alias in conf.current().stores:
         optional[f"nodes {alias}"] = _bind(neighbours.probe, alias)
         optional[f"queues {alias}"] = _bind(queue_options.probe, alias)

@@ -210,8 +210,6 @@ class HealthFacts:
     """Each process's last heartbeat. None if heartbeats are not configured or cannot be read."""
     shutdowns: Sequence[LastHeartbeat] = ()
     """The last report of each process that has shut down cleanly."""
-    has_earlier_release: bool = False
-    """Whether processes may be running that send no heartbeats."""
     coordinator: CoordinatorFacts | None = None
     """The data from the coordinator's database. None if it is unreadable or not PostgreSQL."""
     lacks_tables: bool = False

@@ -227,7 +227,6 @@ def _to_facts(
         waiting_tasks={each.role: each for each in findings if isinstance(each, WaitingTasks)},
         heartbeats=reports.heartbeats if reports and not reports.is_reconnecting else None,
         shutdowns=reports.shutdowns if reports else (),
-        has_earlier_release=bool(reports and reports.has_earlier_release),
         coordinator=next(iter(coordinator), None),
         lacks_tables=coordinator == [None] and not is_denied,
     )

@@ -264,7 +264,7 @@ def _caches(rows: tuple[CacheMetrics, ...]) -> Iterator[Metric]:
 
 
 def _task_workers(reports: Sequence[ProcessStatus]) -> Iterator[Metric]:
-    if reports and all(report.counts_tasks for report in reports):
+    if reports:
         slots = sum(report.slots for report in reports)
         running = sum(report.busy for report in reports)
         yield from _gauge("task_slots", "Django's tasks that the workers can run at once.", slots)

@@ -37,7 +37,7 @@ _RESERVE: Final = f"""
 UPDATE concord_cursor SET seq = seq + %s, updated_at = clock_timestamp()
 WHERE name = '{FEED_CURSOR}' RETURNING seq, epoch
 """  # noqa: S608
-# Divides by zero if a row is gone, or if an observer of an earlier release has numbered it.
+# Divides by zero if a row is gone or already numbered.
 _NUMBER_ROWS: Final = f"""
 WITH given AS (SELECT * FROM unnest(%s::bigint[], %s::bigint[]) AS x(id, seq)), numbered AS (
     UPDATE concord_event_row e SET seq = given.seq + shift FROM given, {FEED_SHIFT}

@@ -38,11 +38,7 @@ WAKES_ON: Final = (
     ANY_EVENT,
 )
 
-# Divides by zero if an observer of an earlier release has numbered one of the rows.
-_CONSUME_ROWS: Final = """
-WITH consumed AS (DELETE FROM concord_event_row WHERE id = ANY(%s::bigint[]) RETURNING seq)
-SELECT 1 / (count(seq) = 0)::int FROM consumed
-"""
+_CONSUME_ROWS: Final = "DELETE FROM concord_event_row WHERE id = ANY(%s::bigint[])"
 
 
 class Observer:

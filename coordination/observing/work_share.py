@@ -26,7 +26,7 @@ TAKEOVER_S: Final = 5
 LIVE_OBSERVERS: Final = f"""(SELECT array_agg(name ORDER BY name) FROM concord_cursor
     WHERE starts_with(name, 'observer:') AND updated_at >= now() - interval '{TAKEOVER_S} s')
 """  # noqa: S608
-# `seq` is the newest format that the observer reads. Releases without packed history write 0.
+# `seq` is the newest format that the observer reads.
 _RENEW: Final = """
 INSERT INTO concord_cursor (name, seq, epoch) VALUES (%s, %s, %s)
 ON CONFLICT (name) DO UPDATE SET updated_at = clock_timestamp()
@@ -42,14 +42,6 @@ _MEMBERS: Final = """
 SELECT name FROM concord_cursor WHERE starts_with(name, 'observer:') AND epoch = %s ORDER BY name
 """
 _LEAVE: Final = "DELETE FROM concord_cursor WHERE name = %s"
-_EARLIER_RELEASES: Final = """
-SELECT name FROM concord_cursor WHERE starts_with(name, 'observer:') AND seq = 0
-"""
-
-
-def all_read_packed_history(using: str) -> bool:
-    """Return False while an observer runs that would report packed history as lost."""
-    return not database.rows(using, _EARLIER_RELEASES)
 
 
 class WorkShare:

@@ -73,7 +73,7 @@ class ProcessStatus:
     consumes: str = ""
     """For a consumer, its queue as `<store> <queue name>`."""
     task_queues: tuple[str, ...] = ()
-    """For a task worker, its queues as `<backend> <queue name>`. Earlier releases send none."""
+    """For a task worker, its queues as `<backend> <queue name>`."""
     slots: int = 0
     """The number of tasks that the process can run at once."""
     busy: int = 0
@@ -86,26 +86,25 @@ class ProcessStatus:
     """Some of the running tasks, longest first."""
     stalls: tuple[QueueStall, ...] = ()
     postponed: tuple[QueueStall, ...] = ()
-    """Apart from `stalls`, because earlier releases would report these as stalled queues."""
     attempts: tuple[AttemptHistory, ...] = ()
-    """Their time 0 is that of this report. Earlier releases send none."""
+    """Their time 0 is that of this report."""
     busy_consumers: tuple[BusyConsumer, ...] = ()
     skipped_modules: tuple[SkippedModule, ...] = ()
     """Only the sweeper sends these."""
     current_keys: Mapping[str, str] = field(default_factory=dict)
     known_keys: Mapping[str, list[str]] = field(default_factory=dict)
-    """See `key_fingerprints`. Both are empty in the heartbeats of earlier releases."""
+    """See `key_fingerprints`."""
+    is_outdated: bool = False
+    """Whether the sender runs a release before 0.5, which must not run beside this one."""
 
     @property
     def counts_tasks(self) -> bool:
-        """Whether the process reports a load. The task workers of earlier releases do not."""
+        """Whether the process reports a load."""
         return self.kind is ProcessKind.WORKER or self.slots > 0
 
     def text(self) -> str:
         """Serialize the status as JSON."""
-        # Earlier releases fail on a kind that they do not know.
-        kind = ProcessKind.WORKER if self.consumes else self.kind
-        return json.dumps(asdict(self) | {"kind": kind}, separators=(",", ":"))
+        return json.dumps(asdict(self), separators=(",", ":"))
 
     @classmethod
     def read(cls, text: str | bytes) -> ProcessStatus:
@@ -113,6 +112,8 @@ class ProcessStatus:
         data = json.loads(text)
         jobs = tuple(RunningTask(**known_fields(RunningTask, job)) for job in data.get("jobs", ()))
         rest = {
+            "is_outdated": "attempts" not in data,
+            # Concord 0.5 and 0.6 report a consumer as a worker.
             "kind": ProcessKind.CONSUME if data.get("consumes") else ProcessKind(data["kind"]),
             "queues": tuple(data.get("queues", ())),
             "task_queues": tuple(data.get("task_queues", ())),
@@ -158,7 +159,5 @@ class ProcessReports:
     heartbeats: Sequence[LastHeartbeat] = ()
     shutdowns: Sequence[LastHeartbeat] = ()
     """The last report of each process that has shut down cleanly."""
-    has_earlier_release: bool = False
-    """Whether processes may be running whose release sends no heartbeats to this store."""
     is_reconnecting: bool = False
     """Whether the server has only just started, so that a silent process may be alive."""

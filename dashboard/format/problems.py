@@ -85,33 +85,3 @@ def _problem_json(problem: Problem) -> dict[str, Any]:
         "affected": [each._asdict() for each in problem.affected],
         "link": None if link is None else link._asdict(),
     }
-
-
-_ATTENTION_KINDS: Final = {
-    **dict.fromkeys(WORKER_CAUSES, "deserted"),
-    Cause.VERDICT_VIOLATED: "violation",
-    Cause.IN_DOUBT: "in_doubt",
-    Cause.STUCK: "stuck",
-    Cause.HEURISTIC: "heuristic",
-    Cause.DEADLOCK: "deadlock",
-    Cause.DEAD_LETTERS: "dead",
-    Cause.BACKLOG: "backing_up",
-    Cause.CACHE_UNFLUSHED: "unflushed",
-    Cause.CACHE_DEAD_LETTERS: "unflushed",
-}
-
-
-def attention_json(health: Health) -> list[dict[str, Any]]:
-    """Return the problems in the format of the overview feed's `attention` field.
-
-    The field exists for browsers that still run the scripts of an older release.
-    """
-    items: list[dict[str, Any]] = []
-    for problem in with_symptoms(health):
-        kind = _ATTENTION_KINDS.get(problem.cause, "unheard")
-        objects = [(each.kind, each.key) for each in problem.affected]
-        if kind in {"deserted", "unheard"} or not objects:
-            objects = [("worker", problem.subject or "workers")]
-        text: dict[str, Any] = {"text": problem.title, "since_ms": problem.since_ms}
-        items += [{"kind": kind, "object": each, "gid": key, **text} for each, key in objects]
-    return items

@@ -17,7 +17,7 @@ from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusa
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.observe.records import QueueBucket, QueueRecord
 from coordination.translatable import Text
-from coordination.workers.types import ProcessKind, ProcessStatus
+from coordination.workers.types import ProcessStatus
 
 from ..counters import queries as counter_queries
 from ..database import aggregate_each, count_of, query_timeout
@@ -195,12 +195,9 @@ def _cache_figures(as_of_ms: int) -> tuple[Figure, ...]:
 def _worker_figures(reports: list[ProcessStatus]) -> tuple[Figure, ...]:
     if not reports:
         return ()
-    online = Figure(_("Processes online"), len(reports))
-    if any(report.kind is ProcessKind.PERFORM and not report.counts_tasks for report in reports):
-        return (online,)  # the sums would lack a task worker of an earlier release
     workers = [report for report in reports if report.counts_tasks]
     return (
-        online,
+        Figure(_("Processes online"), len(reports)),
         Figure(_("Task slots"), sum(each.slots for each in workers)),
         # These include Celery's tasks, so their labels differ from those of the Tasks panel.
         Figure(_("Slots in use"), sum(each.busy for each in workers)),

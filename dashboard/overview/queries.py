@@ -14,7 +14,6 @@ from coordination.health.types import Health
 
 from ..database import is_table_unreadable, query_timeout
 from ..event_log.changes import until_changed
-from ..format.problems import attention_json
 from ..format.timestamps import epoch_ms, now_ms
 from ..history.incidents import IncidentRow, recent_incidents
 from ..interventions.queries import latest_interventions
@@ -63,7 +62,6 @@ class OverviewData:
         """
         return {
             "at": self.at_ms,
-            "attention": attention_json(self.health),
             "incidents": [_incident_json(row) for row in self.incidents],
             "verdicts": [verdict.to_json() for verdict in self.verdicts],
             "broken": self.broken,

@@ -34,9 +34,6 @@ from .rows import (
 
 _PHASES: Final = ("prepare", "finish", "decide", "call")
 _NO_STORE: Final = _("Heartbeats need PostgreSQL or a Redis store.")
-_EARLIER_RELEASE: Final = _(
-    "Processes of an earlier release may be running. They send no heartbeats to PostgreSQL."
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,7 +121,7 @@ class _Outage:
 
 
 def _read_heartbeats(now_ms: int) -> tuple[list[WorkerRow], Text]:
-    """Return the processes that have sent heartbeats, and the reason if others may be running."""
+    """Return the processes that have sent heartbeats, or the reason why they are unknown."""
     if (heartbeats := get_heartbeat_store()) is None:
         return [], _NO_STORE
     if _Outage.pause.is_active:
@@ -137,4 +134,4 @@ def _read_heartbeats(now_ms: int) -> tuple[list[WorkerRow], Text]:
         _Outage.pause.begin()
         return [], _Outage.why
     rows = [WorkerRow.from_heartbeat(heartbeat, now_ms) for heartbeat in reports.heartbeats]
-    return rows, _EARLIER_RELEASE if reports.has_earlier_release else ""
+    return rows, ""

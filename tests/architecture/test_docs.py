@@ -23,7 +23,7 @@ PAGES = sorted(
 MANUAL = [page for page in PAGES if page.startswith("docs/")]
 
 #: CONTRIBUTING.md names the releases that the compatibility tests cover.
-HISTORY = ("CHANGELOG.md", "CONTRIBUTING.md", "docs/operations/upgrading.md", "docs/decisions/")
+HISTORY = ("CHANGELOG.md", "CONTRIBUTING.md", "docs/operations/upgrading", "docs/decisions/")
 EARLIER_RELEASE = r"""(?ix)
     \b(?:first|earlier|older|old|previous)\s+(?:Concord\s+)?releases?\b
     | \bof\s+an\s+(?:earlier|older)\s+version\b

@@ -120,7 +120,7 @@ class LiveSite:
 
         until(all_were_green, waiting)
 
-    def check_outcome(self, release):
+    def check_outcome(self, release, *, was_stopped=False):
         """Stop the traffic, and check that every order is complete and no alarm was raised."""
         assert release.traffic.stop() == 0, release.traffic.output
         orders = self.effects("order")
@@ -131,7 +131,9 @@ class LiveSite:
         assert self.effects("payment", "bank") == self.effects("shipment", "bank") == orders
         assert self.effects("receipt") == orders
         assert release.totals()[-1] == len(orders)
-        real = "subject <> 'planted' OR ended_at IS NULL"
+        real = "(subject <> 'planted' OR ended_at IS NULL)"
+        if was_stopped:
+            real += " AND cause !~ '_missing$'"
         assert self.sql(f"SELECT cause, subject, params FROM concord_incident WHERE {real}") == []
 
 
@@ -238,9 +240,10 @@ def test_upgrade_from_0_5_and_the_way_back(site):
     new = Deployment(site)
     old.start_roles()
     old.start_traffic()
+    new.start_roles()
+    new.roles.wait_for("waiting for Concord's migrations", count=3)
 
     new.migrate()
-    new.start_roles()
     new.start_traffic()
     site.wait_for_audit()
     old.stop()
@@ -287,58 +290,51 @@ def test_way_back_to_0_5_finishes_the_commits_of_killed_processes(site, tmp_path
 
 
 @pytest.mark.soak
-def test_upgrade_from_0_4_and_the_way_back(site):
-    old = site.install("0.4.0")
+@pytest.mark.parametrize(("version", "migration"), [("0.3.0", "0048"), ("0.4.0", "0062")])
+def test_upgrade_with_a_stop_and_the_way_back(site, version, migration):
+    old = site.install(version)
     new = Deployment(site)
     old.start_roles()
     old.start_traffic()
+    old.stop()
+
+    new.migrate()
     new.start_roles()
-    new.roles.wait_for("waiting for Concord's migrations", count=3)
-
-    new.migrate()
     new.start_traffic()
-    site.wait_for_audit()
-    old.stop()
-    finish(new.manage("shell", "--no-imports", "-c", PAUSE))
-    new.serve()
-    site.wait_for_audit()
-
-    old.start_roles()
-    old.start_traffic()
-    new.stop()
-    site.sql(NEWER_INCIDENT)
-    old.serve()
-    assert site.sql(PAUSED)
-    new.migrate("coordination", "0062")
-    finish(old.manage("concord", "sweep", "--once"))  # A running sweeper takes two minutes.
-    old.serve(50)
-
-    assert site.sql(PAUSED) == []
-    site.check_outcome(old)
-    old.stop()
-
-
-@pytest.mark.soak
-def test_upgrade_from_0_3_and_the_way_back(site):
-    old = site.install("0.3.0")
-    new = Deployment(site)
-    old.start_roles()
-    old.start_traffic()
-
-    new.migrate()
-    new.start_roles("--except", "observe")
-    new.start_traffic()
-    old.stop()
-    observer = new.manage("concord", "observe")
     packed = "SELECT 1 FROM concord_event_batch WHERE object = 'transaction'"
     until(lambda: site.sql(packed), within_s=180)
-
-    old.start_roles("--except", "observe")
-    old.start_traffic()
+    finish(new.manage("shell", "--no-imports", "-c", PAUSE))
     new.stop()
-    assert observer.stop() == 0
-    new.migrate("coordination", "0048")
-    old.manage("concord", "observe")
-    old.serve(50)
+    site.sql(NEWER_INCIDENT)
 
-    site.check_outcome(old)
+    new.migrate("coordination", migration)
+    old.start_roles()
+    old.start_traffic()
+
+    site.check_outcome(old, was_stopped=True)
+    if version == "0.4.0":
+        assert site.sql(PAUSED) == []
+
+
+@pytest.mark.parametrize(
+    ("version", "named"),
+    [
+        pytest.param("0.3.0", "an observer of the node", marks=pytest.mark.soak),
+        ("0.4.0", "observe (pid"),
+        pytest.param("0.5.0", None, marks=pytest.mark.soak),
+    ],
+)
+def test_migrate_and_doctor_name_a_process_from_before_0_5(site, version, named):
+    site.install(version).manage("concord", "observe")
+    until(lambda: site.sql("SELECT 1 FROM concord_cursor WHERE name ^@ 'observer:'"))
+    new = Deployment(site)
+
+    migrate = new.manage("migrate", role="deploy")
+    finish(migrate)
+    doctor = new.manage("concord", "doctor")
+    doctor.process.wait(120)
+
+    assert "database default" in doctor.output
+    for output in (migrate.output, doctor.output):
+        assert ("concord.W281" in output) is bool(named), output
+        assert not named or named in output

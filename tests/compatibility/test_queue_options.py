@@ -1,4 +1,4 @@
-"""Processes of the releases before 0.4.0 use a queue whose options a deploy changes."""
+"""A deploy changes the options of a queue that a release before 0.4.0 has declared."""
 
 import os
 import secrets
@@ -35,7 +35,9 @@ queue({name!r}, max_attempts={attempts}).publish({body!r})
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0"])
-def test_old_and_new_publishers_keep_working(tmp_path, tmp_path_factory, own_redis, version):
+def test_options_in_code_override_those_that_a_release_saved(
+    tmp_path, tmp_path_factory, own_redis, version
+):
     if not is_in_history(version):
         pytest.skip(lacks("the upgrade needs git's history"))
     name = f"q{secrets.token_hex(6)}"
@@ -54,8 +56,7 @@ def test_old_and_new_publishers_keep_working(tmp_path, tmp_path_factory, own_red
     assert project.shell(PUBLISH.format(name=name, attempts=2, body="new")).returncode == 0
     with project.run("--only=consume") as supervisor:
         until((tmp_path / "new-2").exists, within_s=90)
-        publish_with_release("after")
-        until((tmp_path / "after-2").exists)
+        until((tmp_path / "before-2").exists)
         assert supervisor.stop() == 0
 
     (tmp_path / "orders/consumers.py").write_text("")

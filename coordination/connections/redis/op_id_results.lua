@@ -5,20 +5,15 @@
 --     ...
 --     save_result(result, ttl_ms)  -- at most once; replaces any earlier result
 --
--- An optional third argument is a shorter form of the result, which is used only in the hashes.
---
 -- `key` names the call, and must be one of KEYS. It starts with its shard's prefix, "...{tag}:". A
 -- result is stored under `key` itself if it is long or short-lived. These keys share the prefix:
 --
---     results    string  "buckets since": the number of hashes, and when they come into use, in us
+--     results    string  "buckets salt": the number of hashes, and the salt of the digests
 --     results:N  hash    96 bits of a salted digest of `key` -> 5 bytes of expiry in s, the result
 --
 -- The hashes form a linear hash table: it grows and shrinks by one bucket at a time, so that each
 -- keeps Redis's compact listpack encoding at any call rate. Writes delete a bucket's expired
 -- results, and an idle bucket expires with its last result.
---
--- Processes of 0.1.0 look only at `key`. A shard that they may have used, because it
--- has an event stream, therefore waits one TTL before it uses the hashes.
 local function open_result(key)
     local RESULT_BYTES_MAX, TTL_MS_MIN, MERGE_BELOW, SPLIT_ABOVE = 59, 120000, 12, 64
     local prefix = string.match(key, '^.-}:')
@@ -26,8 +21,7 @@ local function open_result(key)
     local found = redis.call('MGET', key, header)
     local clock = redis.call('TIME')
     local now_us, now_ms = clock[1] * 1000000 + clock[2], clock[1] * 1000 + math.floor(clock[2] / 1000)
-    local buckets, since = string.match(found[2] or '', '^(%d+) (%d+)$')
-    local was_used = not since and redis.call('EXISTS', prefix .. 'events') == 1
+    local buckets, salt = string.match(found[2] or '', '^(%d+) (%d+)$')
     buckets = tonumber(buckets) or 1
 
     local function bucket_of(field)
@@ -38,7 +32,7 @@ local function open_result(key)
 
     -- The salt keeps a caller from choosing op ids that all fall into one bucket.
     local function locate()
-        local digest = redis.sha1hex(since .. key)
+        local digest = redis.sha1hex(salt .. key)
         local field = struct.pack('>I4I4I4', tonumber(string.sub(digest, 1, 8), 16),
             tonumber(string.sub(digest, 9, 16), 16), tonumber(string.sub(digest, 17, 24), 16))
         return field, bucket_of(field)
@@ -84,30 +78,29 @@ local function open_result(key)
             return
         end
         clean(header .. ':' .. source, true)
-        redis.call('SET', header, buckets .. ' ' .. since)
+        redis.call('SET', header, buckets .. ' ' .. salt)
     end
 
     local field, bucket, entry
-    if since then
+    if salt then
         field, bucket = locate()
         entry = redis.call('HGET', bucket, field)
     end
 
-    local function save_result(result, ttl_ms, short_result)
-        short_result = short_result or result
+    local function save_result(result, ttl_ms)
         local is_lasting = tonumber(ttl_ms) >= TTL_MS_MIN
-        if is_lasting and not since then
-            since = string.format('%.0f', was_used and now_us + ttl_ms * 1000 or now_us)
-            redis.call('SET', header, '1 ' .. since)
+        if is_lasting and not salt then
+            salt = string.format('%.0f', now_us)
+            redis.call('SET', header, '1 ' .. salt)
             field, bucket = locate()
         end
-        if not is_lasting or #short_result > RESULT_BYTES_MAX or now_us < tonumber(since) then
+        if not is_lasting or #result > RESULT_BYTES_MAX then
             redis.call('SET', key, result, 'PX', ttl_ms)
             if entry then redis.call('HDEL', bucket, field) end
             return
         end
         local until_s = math.ceil((now_ms + ttl_ms) / 1000)
-        local is_new = put(bucket, until_s, field, struct.pack('>I5', until_s) .. short_result)
+        local is_new = put(bucket, until_s, field, struct.pack('>I5', until_s) .. result)
         if found[1] then redis.call('DEL', key) end
         -- Reading the whole bucket on one write in four is enough, and cheaper than on every write.
         if is_new or string.byte(field, 12) % 4 == 0 then resize(clean(bucket, false)) end

@@ -161,7 +161,7 @@ EVENT_KINDS = {
     CounterOperation.SET: "counter.set",
     CounterOperation.RESET: "counter.reset",
     CounterOperation.COMPARE_AND_SET: "counter.compare_and_set",
-    # An observer of 0.4 would report an unknown kind as a skipped version. See `is_deletion`.
+    # A deletion is stored as a marked reset. See `is_deletion`.
     CounterOperation.DELETE: "counter.reset",
 }
 DELETED = "counter.deleted"

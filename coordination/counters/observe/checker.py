@@ -90,8 +90,7 @@ class CounterAuditState:
 
     def as_json(self) -> dict[str, Any]:
         """Return the state as JSON values, without `key` and `version`."""
-        # An auditor of 0.4 rejects a new key. It takes this value for true, and keeps it while it
-        # checks later writes.
+        # The stored format has no key for a deletion, and running auditors reject a new one.
         known = {"deleted_at": self.writes} if self.is_deleted else self.known
         return {
             "era": self.era,

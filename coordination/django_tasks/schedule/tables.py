@@ -10,7 +10,7 @@ from coordination.columns import ExactTextField
 from coordination.kernel.timestamps import from_us
 
 NEVER_US: Final = 32_503_680_000_000_000
-"""A paused schedule's next run, in the year 3000. It stops the sweepers of Concord 0.4 too."""
+"""A paused schedule's next run, in the year 3000."""
 
 
 class ScheduleRow(models.Model):

@@ -95,16 +95,13 @@ def _own_facts(role: Role, queue: str, facts: HealthFacts) -> HealthFacts:
         return [last for last in of_role if not queue or _serves(last.report, queue)]
 
     heartbeats = None if facts.heartbeats is None else own(facts.heartbeats)
-    shutdowns = own(facts.shutdowns)
-    if facts.has_earlier_release and not heartbeats and not shutdowns:
-        heartbeats = None
-    return replace(facts, heartbeats=heartbeats, shutdowns=shutdowns)
+    return replace(facts, heartbeats=heartbeats, shutdowns=own(facts.shutdowns))
 
 
 def _serves(process: ProcessStatus, queue: str) -> bool:
     if process.consumes:
         return process.consumes == queue
-    return queue in process.task_queues or not process.task_queues
+    return queue in process.task_queues
 
 
 def _heartbeats(role: Role, facts: HealthFacts) -> list[LastHeartbeat]:

@@ -7,7 +7,6 @@ from typing import Final
 from coordination.connections.django_db import database
 from coordination.observing.storage import record_moves
 from coordination.observing.storage.record_format import RecordFormat
-from coordination.observing.work_share import all_read_packed_history
 
 PACKED_SHARE: Final = 0.5
 """Only history in this first part of its retention is packed.
@@ -36,8 +35,6 @@ class RecordPacker:
         return 0 if self._before is None else record_moves.PAGE_ROWS
 
     def _pack(self, before: object) -> tuple[int, object]:
-        if not all_read_packed_history(self._using):
-            return 0, None
         statement = record_moves.pack(self._layout, before=before, within_s=self._within_s)
         packed, next_before = database.run(self._using, statement)[0].rows[0]
         return packed, next_before

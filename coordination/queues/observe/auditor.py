@@ -12,7 +12,7 @@ verdict is too old.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from functools import cached_property, partial
 from typing import Any, Final
@@ -430,10 +430,9 @@ def _check_depth(
     """
     if (depth := reader.depth(name)) is None:
         return None
-    known = replace(queue_state.depth)  # The scan may fail, and the loss must then be found again.
-    if (shortfall := known.compare(depth)) and not reader.has_untracked_consumer(name):
+    known = queue_state.depth
+    if shortfall := known.compare(depth):
         audit.add_loss(queue_state.key, LossKind.DELETED, shortfall)
-    queue_state.depth = known
     return depth.ready, depth.received, known.short_since_us and depth.at_us
 
 

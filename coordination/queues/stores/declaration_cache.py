@@ -109,7 +109,7 @@ def share_options_in_code(store: QueueStore, declared: Declaration, *, is_starti
     """Save a consumer's options for the processes that have not loaded its code.
 
     Only a starting consumer replaces another's options, so two versions do not take turns. A
-    running one restores them after a flush, or after `redeclare()` by an earlier release.
+    running one restores them after a flush.
     """
     in_code = options_in_code.get((store.alias, declared.name))
     if in_code is None:

@@ -427,6 +427,3 @@ class DepthReader(Protocol):
 
     def depth(self, queue: str) -> QueueDepth | None:
         """Read a queue's depth, or return None if the broker's replies contradict each other."""
-
-    def has_untracked_consumer(self, queue: str) -> bool:
-        """Return whether an earlier release has consumed from the queue. This scans the store."""

@@ -18,7 +18,6 @@ from coordination.observing.storage.named_events import index_batch
 from coordination.observing.storage.reading import ROW_JSON, parse_rows
 from coordination.observing.storage.record_packer import PACKED_SHARE
 from coordination.observing.storage.writing import insert_batch
-from coordination.observing.work_share import all_read_packed_history
 from coordination.transactions.observe.writer import OPERATOR_EVENT
 
 CURSOR: Final = "transaction-packed"
@@ -73,7 +72,7 @@ def pack_events(using: str) -> int:
     )
     candidates = map(_PackingCandidate._make, page.rows)
     ready = list(takewhile(lambda row: not row.awaits_audit, candidates))
-    if len(ready) < BATCH_EVENTS_MIN or not all_read_packed_history(using):
+    if len(ready) < BATCH_EVENTS_MIN:
         return 0
     ((after,),) = position.rows
     ids = [row.id for row in ready if row.is_packable]

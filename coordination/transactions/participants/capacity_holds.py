@@ -4,8 +4,7 @@ Participants use holds when their store cannot prepare a transaction: `reserve` 
 `confirm` applies it and `cancel` releases it. Each step may be repeated or arrive late.
 
 An effect on PostgreSQL is staged as an XA branch. If the server cannot prepare, it is stored as a
-TCC branch of a second participant, whose name ends in `HELD_SUFFIX`. Under the first name, a worker
-of 0.3.0 would run the XA body as the reserve step, and so commit the change before the decision.
+TCC branch of a second participant, whose name ends in `HELD_SUFFIX`.
 """
 
 from collections.abc import Callable, Mapping, Sequence

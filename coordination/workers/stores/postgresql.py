@@ -4,45 +4,22 @@
 
 from typing import Final
 
-from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import DEADLINE_MS, PostgreSQLPool
-from coordination.observing.cursors import FEED_CURSOR
 from coordination.workers.stores.protocol import READ_TIMEOUT_MS, RETENTION_S, HeartbeatStore
 from coordination.workers.types import (
-    SILENT_MS,
     LastHeartbeat,
-    ProcessKind,
     ProcessReports,
     ProcessStatus,
 )
 
 RECONNECT_S: Final = 15
 """How long the processes get to send a heartbeat after the server has started."""
-REPLACEMENT_S: Final = 30
-"""How long after an earlier release's observer has stopped its upgrade counts as in progress."""
 
 _SAVE: Final = """
 SELECT concord_heartbeat_save(%s, %s, %s, %s), set_config('synchronous_commit', 'off', true)"""
 _PRUNE: Final = """
 DELETE FROM concord_heartbeat WHERE hour < now() - interval '2 hours'
 RETURNING set_config('synchronous_commit', 'off', true)"""
-# An observer of this node has recorded its progress, but sent no heartbeat at that time. The first
-# branch only saves reading the cursors, which have many dead versions behind an old snapshot.
-_HAS_EARLIER_OBSERVER: Final = f"""
-SELECT CASE WHEN silent_at > now() THEN false ELSE EXISTS (
-    SELECT FROM concord_cursor WHERE name = '{FEED_CURSOR}'
-        AND updated_at > greatest(silent_at, now() - interval '{REPLACEMENT_S} s')
-        AND (SELECT bool_or(epoch = %(node)s) IS NOT FALSE
-            FROM concord_cursor WHERE starts_with(name, 'observer:'))) END
-FROM (SELECT max(sent_at) + interval '{SILENT_MS} ms' AS silent_at
-    FROM processes WHERE starts_with(name, '{ProcessKind.OBSERVE}@')) AS observers"""
-# The migration writes this cursor if an earlier release has used the database. The hour limits the
-# effect of new processes that started before the migration, and of a pooler's sessions.
-_HAS_EARLIER_SESSIONS: Final = f"""
-SELECT EXISTS (SELECT FROM pg_stat_activity
-    WHERE datname = current_database() AND backend_start < updated_at
-        AND (starts_with(query, '{STATEMENT_MARK}') OR query LIKE 'LISTEN %%concord%%'))
-FROM concord_cursor WHERE name = 'heartbeats_added' AND updated_at > now() - interval '1 hour'"""
 _READ: Final = f"""
 WITH processes AS (
     SELECT DISTINCT ON (name) * FROM concord_heartbeat_read(%(node)s)
@@ -51,8 +28,7 @@ WITH processes AS (
 SELECT json_build_object(
     'processes', ARRAY(SELECT json_build_array(name, report, is_shutdown,
         (extract(epoch FROM now() - sent_at) * 1000)::bigint) FROM processes ORDER BY name),
-    'server_up_s', extract(epoch FROM now() - pg_postmaster_start_time()),
-    'has_earlier_release', (({_HAS_EARLIER_OBSERVER}) OR ({_HAS_EARLIER_SESSIONS})) IS TRUE)"""
+    'server_up_s', extract(epoch FROM now() - pg_postmaster_start_time()))"""
 
 
 class PostgreSQLHeartbeatStore(HeartbeatStore):
@@ -94,6 +70,5 @@ class PostgreSQLHeartbeatStore(HeartbeatStore):
         return ProcessReports(
             heartbeats=heartbeats,
             shutdowns=shutdowns,
-            has_earlier_release=row["has_earlier_release"],
             is_reconnecting=has_just_started and any(last.is_silent for last in heartbeats),
         )

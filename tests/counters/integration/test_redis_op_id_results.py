@@ -15,7 +15,7 @@ HEADER = f"{PREFIX}results"
 DAY_MS = 86_400_000
 SCRIPT = """
 local first_result, save_result = open_result(KEYS[1])
-if ARGV[1] then save_result(ARGV[1], ARGV[2], ARGV[3]) end
+if ARGV[1] then save_result(ARGV[1], ARGV[2]) end
 return first_result
 """
 
@@ -130,19 +130,3 @@ def test_result_of_the_first_release_is_returned_and_can_be_replaced(table: Resu
 
     assert table.call("a", "new", DAY_MS) == b"old"
     assert table.call("a") == b"new"
-
-
-def test_shard_in_use_stays_readable_for_old_processes_for_one_ttl(table: ResultTable) -> None:
-    table.client.xadd(f"{PREFIX}events", {"e": "from an old process"})
-
-    table.call("a", "the old format", DAY_MS, "short")
-
-    assert table.client.get(key_of("a")) == b"the old format"
-    since_s = int(table.client.get(HEADER).split()[1]) / 1e6
-    assert since_s - table.client.time()[0] == pytest.approx(86_400, abs=600)
-
-    table.client.set(HEADER, "1 1")  # a day later
-    table.call("b", "the old format", DAY_MS, "short")
-
-    assert not table.client.exists(key_of("b"))
-    assert (table.call("a"), table.call("b")) == (b"the old format", b"short")

@@ -13,7 +13,7 @@ from coordination.health.abandoned import contents, review, search, statements
 from coordination.health.api import read_health
 from coordination.health.losses import read_moves
 from coordination.health.types import Cause
-from coordination.management import abandoned_data_warning
+from coordination.management import migrate_warnings
 from coordination.management.marked_stores import marked_stores
 from coordination.observing.losses import marks
 from coordination.observing.losses.monitor import ContinuityMonitor
@@ -83,7 +83,7 @@ def fill(using=None):
 
 
 def migrate(capsys):
-    abandoned_data_warning.warn_after_migrate(using="default", plan=[])
+    migrate_warnings.warn_after_migrate(using="default", plan=[])
     return capsys.readouterr().err
 
 
@@ -286,7 +286,7 @@ def test_store_that_cannot_be_read_in_time_is_not_taken_for_empty(deploy, redis,
 
 def test_migrate_outlasts_a_failure_and_skips_test_databases(configure, capsys, monkeypatch):
     configure()
-    monkeypatch.setattr(abandoned_data_warning, "DEADLINE_S", 0)
+    monkeypatch.setattr(migrate_warnings, "DEADLINE_S", 0)
     assert "could not check" in migrate(capsys)
     monkeypatch.setattr(review, "is_enabled", IS_ENABLED)
 

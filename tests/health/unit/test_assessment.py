@@ -447,7 +447,6 @@ def test_a_redis_that_loads_its_data_gets_longer_to_restart():
     [
         (("default mail", "default reports"), []),
         (("default mail",), ["down task_worker_missing default reports"]),
-        pytest.param((), [], id="an earlier release names no queues"),
     ],
 )
 def test_each_task_queue_needs_a_worker(served, expected):

@@ -1,16 +1,12 @@
 """Without Redis, heartbeats go to the coordinator's database, and health reads them there."""
 
-from importlib import import_module
-
 import psycopg
 import pytest
 from django.db import connection
 
 from coordination import conf
-from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Cause
-from coordination.observing.tables import Cursor
 from coordination.supervisor.roles import Role
 from coordination.workers.stores import postgresql
 from coordination.workers.types import ProcessKind
@@ -91,31 +87,6 @@ def test_silence_proves_nothing_just_after_the_server_has_started(monkeypatch):
 
     assert causes() == []
     assert Cause.SWEEPER_MISSING in read_health().unknown
-
-
-@pytest.mark.slow
-def test_beside_an_earlier_observer_only_a_process_with_heartbeats_can_be_missing():
-    assert causes() == []
-    client = signed_in(viewer())
-    assert "No problem is known" in client.get("/").text
-    assert "an earlier release may be running" in client.get("/workers/").text
-    beat("sweep", ago_s=11)
-    assert causes() == [Cause.SWEEPER_MISSING]
-
-
-def test_the_observer_of_another_node_is_no_earlier_release():
-    Cursor.objects.create(name="observer:1", epoch="other")
-
-    assert causes() == [Cause.SWEEPER_MISSING]
-
-
-def test_a_session_from_before_the_migration_may_be_an_earlier_sweeper():
-    beat("observe")
-    with psycopg.connect(**connection.get_connection_params(), autocommit=True) as earlier:
-        earlier.execute(f"{STATEMENT_MARK}SELECT 1")
-        sql(import_module("coordination.migrations.0055_heartbeats").RECORD_UPGRADE)
-
-        assert read_health(fresh=True).roles[Role.SWEEP] is None
 
 
 @pytest.mark.slow

@@ -1,5 +1,5 @@
--- Delete a counter, by replacing its value with the tombstone "initial +version". Processes of 0.4
--- read that as a counter that was reset, and any write drops the plus sign.
+-- Delete a counter, by replacing its value with the tombstone "initial +version".
+-- Any write drops the plus sign.
 --
 --     KEYS[1] to KEYS[4] and ARGV[1] to ARGV[10] as in set.lua
 --     KEYS[5] holds       hash        as in hold_totals.lua

@@ -43,7 +43,7 @@ class CounterNode:
     An amount is replaced by None once it has been added to the counter.
     """
     deletion: NodeDeletion | None = None
-    """The last deletion. It ends with the next version, and when a process of 0.4 writes."""
+    """The last deletion. It ends with the next version."""
 
     @classmethod
     def parse(cls, data: bytes, *, initial: int) -> Self:

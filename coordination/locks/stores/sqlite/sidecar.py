@@ -2,14 +2,13 @@
 
 If the database path is a symlink, the sidecar is beside the symlink's target. Concord's first
 version put it beside the symlink itself. Such an old sidecar is merged into the current one and
-replaced with a symlink to it. Running processes of the first version then switch to the current
-sidecar, because they check the file's inode before each call.
+replaced with a symlink to it.
 """
 
 import os
 import secrets
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -49,9 +48,6 @@ def _adopt_legacy_file(store: StoreSettings, shared: sqlite3.Connection, until: 
     if legacy is None:
         return
     target = registry.sidecar_path(store).resolve()
-    # Fails if the file exists, or in a read-only directory, where no old process can have one.
-    with suppress(OSError):
-        legacy.symlink_to(os.path.relpath(target, legacy.parent.resolve()))
     if not legacy.exists() or (source := legacy.resolve()) == target:
         return
     shared.execute(f"PRAGMA busy_timeout = {max(0, int((until - clock.monotonic()) * 1000))}")
@@ -72,7 +68,7 @@ def _merge(source: Path, target: Path, shared: sqlite3.Connection, until: float)
     """
     timeout = max(0.0, until - clock.monotonic())
     with closing(sqlite3.connect(source, timeout=timeout, isolation_level=None)) as old:
-        old.execute("BEGIN IMMEDIATE")  # old processes wait from here on
+        old.execute("BEGIN IMMEDIATE")
         if old.execute("PRAGMA user_version").fetchone() == (RETIRED,):
             shared.execute("ROLLBACK")
             return
@@ -84,8 +80,6 @@ def _merge(source: Path, target: Path, shared: sqlite3.Connection, until: float)
                 "file is already there and Concord did not create it. Move the file away."
             )
         shared.execute("COMMIT")
-        # A call that already waits for this file must fail, and not grant a lock in it.
-        old.execute("DROP TABLE IF EXISTS claim")
         old.execute(f"PRAGMA user_version = {RETIRED}")
         link = source.with_name(f"{source.name}-{secrets.token_hex(4)}")
         link.symlink_to(os.path.relpath(target, source.parent))

@@ -43,9 +43,6 @@ class RabbitMQDepthReader:
             untracked_until_us=after.untracked_until_us,
         )
 
-    def has_untracked_consumer(self, queue: str) -> bool:
-        return self._state.has_uncounted_delivery(queue)
-
     def _ready_and_consumers(self, queue: str) -> tuple[int, int] | None:
         name = topology.queue_name(queue)
 

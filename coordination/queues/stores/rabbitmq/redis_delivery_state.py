@@ -205,16 +205,6 @@ class RedisDeliveryState:
         text = self._store.call("GET", self._key(queue, "is"))
         return decode_declaration(self._alias, queue, text).dead_letter if text else None
 
-    def has_uncounted_delivery(self, queue: str) -> bool:
-        """Return whether an earlier release wrote one of the queue's delivery records."""
-        return any(
-            (attempts or done) and not is_counted
-            for page in self._scan(queue)
-            for attempts, done, is_counted in self._store.pipeline(
-                [("HMGET", key, "n", "done", "c") for key in page]
-            )
-        )
-
     def _scan(self, queue: str) -> Iterator[list[bytes]]:
         pattern = re.sub(r"[?\[\]]", r"\\\g<0>", record_key(self._alias, queue, "")) + "*"
         for page in self._store.keys(pattern):

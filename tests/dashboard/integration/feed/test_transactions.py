@@ -126,8 +126,7 @@ def test_the_overview_topic_sends_statistics(web: Web, session: str) -> None:
     observe(in_doubt(), applying())
     with tab(web, session) as client:
         overview = TopicState(client, "overview")
-        # The first health assessment may lack the result of a slow probe.
-        overview.until(lambda state: any(i["kind"] == "deserted" for i in state.agg["attention"]))
+        overview.until(lambda state: state.agg)
         board = overview.agg
 
     assert board["doubt"]["count"] == 1

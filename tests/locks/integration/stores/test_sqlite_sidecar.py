@@ -19,7 +19,7 @@ __all__ = ["sqlite_locks"]
 def database(sqlite_locks, tmp_path, settings, monkeypatch):
     """One file and a symlink to it in each of two releases; each path is a store.
 
-    The store "old" uses the sidecar path of 0.1.0, as its processes do.
+    The store "old" uses the sidecar path of 0.1.0.
     """
     file = tmp_path / "shared.sqlite3"
     file.touch()
@@ -52,14 +52,7 @@ def test_all_paths_to_one_database_share_its_locks(database):
     grant.release()
 
 
-def test_old_process_that_starts_later_shares_the_locks(database):
-    grant = try_lock("first")
-
-    assert try_lock("old") is None
-    grant.release()
-
-
-def test_locks_and_tokens_of_a_running_old_process_are_merged(database):
+def test_locks_and_tokens_of_an_old_file_are_merged(database):
     shared = try_lock("direct", "other")
     lock_store("old").raise_tokens(2**60)
     old = try_lock("old")
@@ -74,17 +67,6 @@ def test_locks_and_tokens_of_a_running_old_process_are_merged(database):
     assert try_lock("old") is None
     new.release()
     shared.release()
-
-
-def test_call_that_already_opened_the_old_file_cannot_use_it_after_the_merge(database, tmp_path):
-    try_lock("old").release()
-    with closing(sqlite3.connect(tmp_path / "first" / "db.sqlite3-locks")) as waiting:
-        waiting.execute("SELECT * FROM claim").fetchall()
-
-        try_lock("first").release()
-
-        with pytest.raises(sqlite3.OperationalError, match="no such table"):
-            waiting.execute("SELECT * FROM claim")
 
 
 def test_foreign_file_at_the_old_path_is_left_alone(database, tmp_path):

@@ -16,7 +16,6 @@ from coordination.queues.observe import continuity
 from coordination.queues.observe.auditor import QueueAuditor
 from coordination.queues.stores.backends import depth_readers, queue_store
 from coordination.queues.stores.rabbitmq import topology
-from coordination.queues.stores.rabbitmq.redis_delivery_state import record_key
 from coordination.queues.stores.redis.keys import keys_of
 from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
@@ -240,13 +239,3 @@ def test_rabbitmq_browsing_only_postpones_the_check(broker, rabbitmq_url) -> Non
     broker.audit_at(0)
 
     assert losses(broker.name) == [20]
-
-
-def test_rabbitmq_consumer_of_an_earlier_release_is_no_loss(broker) -> None:
-    redis = registry.redis_store(conf.current().default)
-    for id_ in broker.consume(5):
-        assert redis.call("HDEL", record_key("rabbitmq", broker.name, id_), "c")
-    assert redis.call("DEL", f"concord:{{rabbitmq:rabbitmq:{broker.name}}}:outflow")
-    broker.audit_at(15)
-
-    assert losses(broker.name) == []

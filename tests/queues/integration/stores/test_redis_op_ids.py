@@ -52,13 +52,3 @@ def test_op_id_of_the_first_release_is_honoured(own: OwnRedis) -> None:
     with pytest.raises(InvalidArgument, match="op_id"):
         q.publish("y", op_id="order-7")
     assert q.stats().ready == 0
-
-
-def test_first_release_can_read_new_op_ids_on_a_shard_that_it_has_used(own: OwnRedis) -> None:
-    q = queue("a")
-    q.publish("earlier")
-    own.client().delete(f"{PREFIX}results")  # 0.1.0 did not create this key
-
-    q.publish("x", op_id="order-7")
-
-    assert own.client().get(result_key("order-7")) == RELEASED_RESULT

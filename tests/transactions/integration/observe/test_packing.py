@@ -84,16 +84,9 @@ def test_pages_and_search_find_a_packed_transaction():
     assert [result.name for result in find_objects("first", 5).results] == [gid]
 
 
-@pytest.mark.parametrize(
-    "obstacle",
-    [
-        "UPDATE concord_transaction SET audited_at = NULL",
-        "INSERT INTO concord_cursor (name, seq, epoch) VALUES ('observer:earlier', 0, 'bank')",
-    ],
-)
-def test_packing_waits_for_the_audit_and_for_observers_of_earlier_releases(obstacle):
+def test_packing_waits_for_the_audit():
     audited()
-    run_sql(obstacle)
+    run_sql("UPDATE concord_transaction SET audited_at = NULL")
     pack_and_prune()
 
     assert rows_in("event_batch", "packed_record") == [0, 0]

@@ -21,7 +21,7 @@
 --   last       when the last of all delayed copies is due
 --   done       the op id that completed the message
 --   dead       present once the message must be dead-lettered
---   c          present unless an earlier release, which counts no deliveries, wrote the record
+--   c          always 1; without it, an auditor of 0.5 or 0.6 reports no loss in this queue
 --#key_types 1 zset
 local op, max_attempts, ttl, lease = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local clock = redis.call('TIME')

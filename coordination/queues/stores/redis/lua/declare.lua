@@ -7,11 +7,6 @@
 local current = redis.call('HGET', KEYS[1], 'd')
 if current and ARGV[5] ~= '1' then return current end
 if current ~= ARGV[4] then
-    -- A new shard stores op ids compactly from the start. After this event, `op_id_results.lua`
-    -- would take it for one that the first release has used.
-    if redis.call('EXISTS', KEYS[12]) == 0 then
-        redis.call('SET', string.match(KEYS[12], '^.-}:') .. 'results', '1 ' .. NOW, 'NX')
-    end
     redis.call('HSET', KEYS[1], 'd', ARGV[4])
     redis.call('SADD', KEYS[13], NAME)
     emit(KEYS[1], KEYS[12], 'queue.declared', NAME, ARGV[4])

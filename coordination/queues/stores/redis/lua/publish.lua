@@ -18,9 +18,9 @@ if not state[1] then return 'undeclared' end
 if saved then return saved end
 if state[2] == '1' then return 'paused' end
 
--- A lasting result keeps only 64 bits of the digest: see `op_id_digests.check_result`.
+-- A result keeps only 64 bits of the digest: see `op_id_digests.check_result`.
 local function save(result)
-    save_result(result .. ARGV[7], ARGV[4], result .. string.sub(ARGV[7], 1, 17))
+    save_result(result .. string.sub(ARGV[7], 1, 17), ARGV[4])
 end
 
 local function would_overflow(number)

@@ -23,7 +23,7 @@ class Companion:
     argument: str
     append_function: str | None = None
     """Replaces `concord_queue_append` and `function` in the usual publish. It takes the arguments
-    of both, and must itself recognize a retry for `RESULT_TTL_MS`.
+    of the first, and `argument` as `p_row`. It must itself recognize a retry for `RESULT_TTL_MS`.
     """
     result: str | None = None
     """What the function returned after a publish or a reserve."""

@@ -14,18 +14,26 @@ SELECT relname, pg_stat_get_xact_tuples_returned(oid) FROM pg_class
 WHERE relname ~ '^concord_' AND relkind IN ('r', 'i')
 """
 TRANSACTION = """
-SELECT concord_begin(%(key)s, 'test', '3pc', 'n', NULL, '', 9000, 9000, '', NULL, '[{"seq": 1,
-    "participant": "p", "node": "n", "using": "default", "mode": "xa", "form": "xa", "args": {}}]',
-    'test', 'database', 0);
+SELECT concord_begin(
+    p_gid => %(key)s, p_name => 'test', p_protocol => '3pc', p_node => 'n', p_key => NULL,
+    p_digest => '', p_deadline_ms => 9000, p_patience_ms => 9000, p_mailbox => '',
+    p_then => NULL,
+    p_branches => '[{"seq": 1, "participant": "p", "node": "n", "using": "default",
+        "mode": "xa", "form": "xa", "args": {}}]',
+    p_by => 'test', p_register => 'database', p_period => 0);
 SELECT concord_claim_branches(%(key)s, '{1}');
 SELECT concord_claim_work(%(key)s, '{1}', 'message');
 SELECT concord_await_votes(%(key)s, 0, 0);
 SELECT concord_snapshots(ARRAY[%(key)s]);
-SELECT concord_note(%(key)s, 'branch.failed', 1, '{}', 'error', 0, 'test');
+SELECT concord_note(
+    p_gid => %(key)s, p_kind => 'branch.failed', p_seq => 1, p_data => '{}',
+    p_error => 'error', p_retry_ms => 0, p_by => 'test');
 SELECT concord_vote(%(key)s, '[{"seq": 1, "vote": "yes", "reason": "", "after_commit": false}]',
     false, 9000, 'test');
 SELECT concord_precommit(%(key)s, '{1}', 'test');
-SELECT concord_decide(%(key)s, 'committed', '', false, 9000, 'test', false);
+SELECT concord_decide(
+    p_gid => %(key)s, p_outcome => 'committed', p_reason => '', p_force => false,
+    p_patience_ms => 9000, p_by => 'test', p_held => false);
 SELECT concord_finish(%(key)s, '[{"seq": 1, "actual": "committed"}]', 'test');
 """
 

@@ -8,8 +8,12 @@ import pytest
 from django.db import connection
 
 PUBLISH = """
-SELECT concord_queue_publish('queues test', %(name)s, %(op)s, 1, '', %(bound)s, 1, false, %(ids)s,
-    '', %(bodies)s, %(priority)s, %(delay_us)s, '', %(lasts_us)s, %(group)s, '', 50)"""
+SELECT concord_queue_publish(
+    p_node => 'queues test', p_queue => %(name)s, p_op => %(op)s, p_kept_ms => 1,
+    p_content => '', p_bound => %(bound)s, p_window_ms => 1, p_wakes => false,
+    p_ids => %(ids)s, p_headers => '', p_bodies => %(bodies)s, p_priorities => %(priority)s,
+    p_delays => %(delay_us)s, p_dues => '', p_lasts => %(lasts_us)s, p_groups => %(group)s,
+    p_dedups => '', p_wait_ms => 50)"""
 
 
 @pytest.fixture

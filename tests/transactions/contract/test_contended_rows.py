@@ -64,24 +64,25 @@ def begin(gids: Sequence[str]) -> None:
         }
         for seq in range(1, BRANCHES + 1)
     ]
-    head = (
-        "rows",
-        "2pc",
-        "rows",
-        None,
-        "d",
-        60_000,
-        60_000,
-        "",
-        None,
-        json.dumps(branches),
-        rows.BY,
-        ROW_REGISTER,
-        None,
-    )
+    params = {
+        "name": "rows",
+        "protocol": "2pc",
+        "node": "rows",
+        "key": None,
+        "digest": "d",
+        "deadline_ms": 60_000,
+        "resend_after_ms": 60_000,
+        "mailbox": "",
+        "then": None,
+        "branches": json.dumps(branches),
+        "by": rows.BY,
+        "register": ROW_REGISTER,
+        "period": None,
+    }
     for start in range(0, len(gids), 500):
         database.run(
-            "default", *(Statement(BEGIN, (gid, *head)) for gid in gids[start : start + 500])
+            "default",
+            *(Statement(BEGIN, params | {"gid": gid}) for gid in gids[start : start + 500]),
         )
 
 
@@ -100,10 +101,15 @@ def votes(gids: Sequence[str], chance: random.Random) -> list[tuple[str, Stateme
 
 def aborts(gids: Sequence[str], chance: random.Random) -> list[tuple[str, Statement]]:
     some = chance.sample(gids, len(gids) // 4)
-    return [
-        (gid, Statement(DECIDE, (gid, "aborted", "gave up", False, 60_000, rows.BY, False)))
-        for gid in some
-    ]
+    params = {
+        "outcome": "aborted",
+        "reason": "gave up",
+        "force": False,
+        "resend_after_ms": 60_000,
+        "by": rows.BY,
+        "from_register": False,
+    }
+    return [(gid, Statement(DECIDE, params | {"gid": gid})) for gid in some]
 
 
 @pytest.mark.slow

@@ -75,8 +75,8 @@ def test_decision_is_durable(protocol):
     gid = begin(protocol)
     with assert_durable(), connection.cursor() as cursor:
         cursor.execute(
-            "SELECT concord_decide(%s, 'aborted', 'timed out', p_force => false, "
-            "p_patience_ms => 2000, p_by => %s, p_held => false)",
+            "SELECT concord_decide(p_gid => %s, p_outcome => 'aborted', p_reason => 'timed out', "
+            "p_force => false, p_patience_ms => 2000, p_by => %s, p_held => false)",
             (gid, rows.BY),
         )
     assert rows.row(gid).outcome == Outcome.ABORTED

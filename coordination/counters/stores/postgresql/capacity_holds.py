@@ -25,11 +25,13 @@ from coordination.counters.stores.postgresql.store import (
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
 
 CREATE_HOLD = """
-SELECT * FROM concord_counter_create_hold(%(name)s, %(shards)s, %(limits)s, %(wait_ms)s, %(branch)s,
-    %(amount)s)"""
+SELECT * FROM concord_counter_create_hold(
+    p_name => %(name)s, p_shards => %(shards)s, p_limits => %(limits)s,
+    p_wait_ms => %(wait_ms)s, p_branch => %(branch)s, p_amount => %(amount)s)"""
 APPLY_HOLD = """
-SELECT concord_counter_apply_hold(%(node)s, %(name)s, %(initial)s, %(wait_ms)s, %(branch)s,
-    %(kind)s, %(note)s)"""
+SELECT concord_counter_apply_hold(
+    p_node => %(node)s, p_name => %(name)s, p_initial => %(initial)s, p_wait_ms => %(wait_ms)s,
+    p_branch => %(branch)s, p_kind => %(kind)s, p_note => %(note)s)"""
 DELETE_HOLD = "DELETE FROM concord_counter_hold WHERE name = %s AND branch = %s RETURNING amount"
 LIST_HOLDS = "SELECT name, branch, amount FROM concord_counter_hold ORDER BY at_us"
 

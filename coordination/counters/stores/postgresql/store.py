@@ -73,21 +73,30 @@ FROM concord_recent_counter_events(ARRAY(
 ORDER BY at DESC, version DESC LIMIT %s
 """
 ADD = """
-SELECT * FROM concord_counter_add(%(node)s, %(name)s, %(limits)s, %(wait_ms)s, %(kind)s, %(number)s,
-    %(op_id)s, %(signature)s, %(result_ttl_ms)s, %(note)s)
+SELECT * FROM concord_counter_add(
+    p_node => %(node)s, p_name => %(name)s, p_limits => %(limits)s, p_wait_ms => %(wait_ms)s,
+    p_kind => %(kind)s, p_number => %(number)s, p_call => %(op_id)s, p_said => %(signature)s,
+    p_kept_ms => %(result_ttl_ms)s, p_note => %(note)s)
 """
 CHANGE = """
-SELECT * FROM concord_counter_change(%(node)s, %(name)s, %(shards)s, %(limits)s, %(wait_ms)s,
-    %(shard)s, %(operation)s, %(kind)s, %(number)s, %(expected)s, %(op_id)s, %(signature)s,
-    %(result_ttl_ms)s, %(note)s)
+SELECT * FROM concord_counter_change(
+    p_node => %(node)s, p_name => %(name)s, p_shards => %(shards)s, p_limits => %(limits)s,
+    p_wait_ms => %(wait_ms)s, p_shard => %(shard)s, p_verb => %(operation)s,
+    p_kind => %(kind)s, p_number => %(number)s, p_expected => %(expected)s,
+    p_call => %(op_id)s, p_said => %(signature)s, p_kept_ms => %(result_ttl_ms)s,
+    p_note => %(note)s)
 """
 CHANGE_MANY = """
-SELECT * FROM concord_counter_change_many(%(node)s, %(name)s, %(shards)s, %(limits)s, %(wait_ms)s,
-    %(changes)s)
+SELECT * FROM concord_counter_change_many(
+    p_node => %(node)s, p_name => %(name)s, p_shards => %(shards)s, p_limits => %(limits)s,
+    p_wait_ms => %(wait_ms)s, p_changes => %(changes)s)
 """
 DELETE = """
-SELECT * FROM concord_counter_delete(%(node)s, %(name)s, %(shards)s, %(limits)s, %(wait_ms)s,
-    %(kind)s, %(expected)s, %(op_id)s, %(signature)s, %(result_ttl_ms)s, %(held_ttl_ms)s, %(note)s)
+SELECT * FROM concord_counter_delete(
+    p_node => %(node)s, p_name => %(name)s, p_shards => %(shards)s, p_limits => %(limits)s,
+    p_wait_ms => %(wait_ms)s, p_kind => %(kind)s, p_expected => %(expected)s,
+    p_call => %(op_id)s, p_said => %(signature)s, p_kept_ms => %(result_ttl_ms)s,
+    p_held_kept_ms => %(held_ttl_ms)s, p_note => %(note)s)
 """
 CLEAN_UP = "SELECT concord_counter_clean_up()"
 CLEAN_UP_WITH_TOMBSTONES = f"{CLEAN_UP}, concord_counter_remove_unobserved(%s, %s, %s)"

@@ -22,9 +22,8 @@ from coordination.connections.postgresql.pool import (
     DEADLINE_MS,
     OPEN_MAX,
     PostgreSQLPool,
-    Row,
-    Value,
 )
+from coordination.connections.statements import Params, Row
 from coordination.exceptions import CoordinationError, OutcomeUnknown
 from coordination.kernel.settings.values import StoreSettings
 from coordination.kernel.text_sanitizer import storable_json
@@ -65,13 +64,26 @@ NO_LISTEN_POLL_MS = 500
 # A project may run `migrate` under a lock, so the function that pins may not exist yet.
 ACQUIRE = """
 SELECT to_regproc('concord_lock_pin') IS NOT NULL, *
-FROM concord_lock_acquire(%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s,%s)"""
-RELEASE = "SELECT concord_lock_release(%s,%s,%s,%s,%s,%s)"
+FROM concord_lock_acquire(
+    p_kind => %(kind)s, p_name => %(name)s, p_call => %(call)s, p_mode => %(mode)s,
+    p_capacity => %(limit)s, p_ttl_ms => %(ttl_ms)s, p_stay_ms => %(waiter_ttl_ms)s,
+    p_patience_ms => %(deadline_ms)s, p_owner => %(owner)s, p_context => %(context)s,
+    p_metadata => %(metadata)s, p_channel => %(channel)s, p_node => %(node)s)"""
+RELEASE = """
+SELECT concord_lock_release(
+    p_kind => %(kind)s, p_name => %(name)s, p_call => %(call)s, p_kept_ms => %(result_ttl_ms)s,
+    p_said => %(details)s, p_node => %(node)s)"""
 RENEW = "SELECT * FROM concord_lock_renew(%s,%s)"
 HEARTBEAT = "SELECT * FROM concord_lock_heartbeat(%s,%s)"
 SERVE = "SELECT concord_lock_expire(%s,%s)"
-FORCE = "SELECT unnest(concord_lock_force(%s,%s,%s,%s,%s,%s,%s))"
-REVOKE = "SELECT concord_lock_revoke(%s,%s,%s,%s,%s,%s)"
+FORCE = """
+SELECT unnest(concord_lock_force(
+    p_kind => %(kind)s, p_name => %(name)s, p_call => %(call)s, p_actor => %(actor)s,
+    p_reason => %(reason)s, p_kept_ms => %(result_ttl_ms)s, p_node => %(node)s))"""
+REVOKE = """
+SELECT concord_lock_revoke(
+    p_kind => %(kind)s, p_name => %(name)s, p_grace_ms => %(grace_ms)s, p_actor => %(actor)s,
+    p_reason => %(reason)s, p_node => %(node)s)"""
 RAISE = "SELECT concord_lock_raise(%s)"
 HIGHEST = """
 SELECT greatest((SELECT max(token) FROM concord_lock), (SELECT max(token) FROM concord_lock_floor))
@@ -115,15 +127,23 @@ class PostgresLocks:
     def acquire(
         self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
     ) -> AcquireResult:
+        params = {
+            "kind": request.resource.kind,
+            "name": request.resource.name,
+            "call": request.id,
+            "mode": request.mode,
+            "limit": request.limit,
+            "ttl_ms": request.ttl_ms,
+            "waiter_ttl_ms": waiter_ttl_ms,
+            "deadline_ms": deadline_ms or self.deadline_ms,
+            "owner": request.owner,
+            "context": request.context,
+            "metadata": storable_json(request.metadata),
+            "channel": self._listener.channel,
+            "node": self._node,
+        }
         try:
-            (row,) = self._run(
-                ACQUIRE,
-                *(*_kind_and_name(request.resource), request.id, request.mode, request.limit),
-                *(request.ttl_ms, waiter_ttl_ms, deadline_ms or self.deadline_ms, request.owner),
-                *(request.context, storable_json(request.metadata)),
-                *(self._listener.channel, self._node),
-                deadline_ms=deadline_ms,
-            )
+            (row,) = self._run(ACQUIRE, params, deadline_ms=deadline_ms)
         except StatementError as error:
             if error.sqlstate == REQUEST_FINISHED:
                 return RequestFinished()
@@ -167,10 +187,10 @@ class PostgresLocks:
             {"kind": resource.kind, "name": resource.name, "calls": ids}
             for resource, ids in waiters.items()
         ]
-        rows = self._run(HEARTBEAT, json.dumps(calls), waiter_ttl_ms, urgent=True)
+        rows = self._run(HEARTBEAT, (json.dumps(calls), waiter_ttl_ms), urgent=True)
         expired = [lock_id for lock_id, until, now, _ in rows if until is not None and until <= now]
         if expired:
-            self._run(SERVE, f"{{{','.join(map(str, expired))}}}", self._node)
+            self._run(SERVE, (f"{{{','.join(map(str, expired))}}}", self._node))
             self._report_pin()
         return [
             WaitersReply(set(json.loads(ids)) if ids else (), self._retry_ms(until, now))
@@ -184,11 +204,15 @@ class PostgresLocks:
         details: Mapping[str, Any] | None = None,
         deadline_ms: int | None = None,
     ) -> ReleaseResult:
-        ((status,),) = self._run(
-            *(RELEASE, *_kind_and_name(request.resource), request.id, request.result_ttl_ms),
-            *(json.dumps(details or {}), self._node),
-            deadline_ms=deadline_ms,
-        )
+        params = {
+            "kind": request.resource.kind,
+            "name": request.resource.name,
+            "call": request.id,
+            "result_ttl_ms": request.result_ttl_ms,
+            "details": json.dumps(details or {}),
+            "node": self._node,
+        }
+        ((status,),) = self._run(RELEASE, params, deadline_ms=deadline_ms)
         return ReleaseResult(str(status))
 
     def renew(
@@ -205,7 +229,7 @@ class PostgresLocks:
             for number, each in enumerate(requests)
         ]
         rows = self._run(
-            RENEW, json.dumps(renewals), self._node, deadline_ms=deadline_ms, urgent=True
+            RENEW, (json.dumps(renewals), self._node), deadline_ms=deadline_ms, urgent=True
         )
         held = {row[0]: _parse_lease(row[1:]) for row in rows}
         return [held.get(number) for number in range(len(requests))]
@@ -213,29 +237,35 @@ class PostgresLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        statement = (
-            FORCE,
-            *_kind_and_name(resource),
-            call,
-            actor,
-            reason,
-            result_ttl_ms,
-            self._node,
-        )
+        params = {
+            "kind": resource.kind,
+            "name": resource.name,
+            "call": call,
+            "actor": actor,
+            "reason": reason,
+            "result_ttl_ms": result_ttl_ms,
+            "node": self._node,
+        }
         rows = retry_if_unknown(
-            lambda deadline_ms: self._run(*statement, deadline_ms=deadline_ms),
+            lambda deadline_ms: self._run(FORCE, params, deadline_ms=deadline_ms),
             deadline_ms=self.deadline_ms,
         )
         return [token for (token,) in rows]
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        ((count,),) = self._run(
-            REVOKE, *_kind_and_name(resource), grace_ms, actor, reason, self._node
-        )
+        params = {
+            "kind": resource.kind,
+            "name": resource.name,
+            "grace_ms": grace_ms,
+            "actor": actor,
+            "reason": reason,
+            "node": self._node,
+        }
+        ((count,),) = self._run(REVOKE, params)
         return int(count)
 
     def info(self, resource: Resource) -> LockInfo:
-        return self._info(resource, self._run(INFO, *_kind_and_name(resource)))
+        return self._info(resource, self._run(INFO, (resource.kind, resource.name)))
 
     def contended(self) -> list[LockInfo]:
         rows = self._run(CONTENDED)
@@ -249,7 +279,7 @@ class PostgresLocks:
         return int(token or 0)
 
     def raise_tokens(self, above: int) -> None:
-        self._run(RAISE, above)
+        self._run(RAISE, (above,))
 
     def accept_handover(
         self, _request: LockRequest, _message: bytes, _last_poll: LastPoll
@@ -265,7 +295,7 @@ class PostgresLocks:
             yield wakeup
 
     def _run(
-        self, sql: str, *params: Value, deadline_ms: int | None = None, urgent: bool = False
+        self, sql: str, params: Params = (), *, deadline_ms: int | None = None, urgent: bool = False
     ) -> list[Row]:
         return self._pool.rows(
             sql, params, deadline_ms=deadline_ms or self.deadline_ms, urgent=urgent
@@ -280,10 +310,6 @@ class PostgresLocks:
             holders=tuple(each for each in claimants if each.state is not ClaimState.WAITING),
             waiters=tuple(each for each in claimants if each.state is ClaimState.WAITING),
         )
-
-
-def _kind_and_name(resource: Resource) -> tuple[str, str]:
-    return resource.kind, resource.name
 
 
 def _parse_lease(row: Row) -> Granted:

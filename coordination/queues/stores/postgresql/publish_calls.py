@@ -19,8 +19,10 @@ FIRST_USE: Final = "SELECT set_config('concord.first_use', %s, true)"
 Under SERIALIZABLE, that lookup would conflict with concurrent publishers. See
 `concord_queue_told` in `functions/results.sql`.
 """
-APPEND_ARGUMENTS: Final = """%(node)s, %(queue)s, %(op)s, %(result_ttl_ms)s, %(wakes)s, %(id)s,
-    %(headers)s, %(body)s, %(priority)s, %(event)s"""
+APPEND_ARGUMENTS: Final = """
+    p_node => %(node)s, p_queue => %(queue)s, p_op => %(op)s, p_kept_ms => %(result_ttl_ms)s,
+    p_wakes => %(wakes)s, p_id => %(id)s, p_headers => %(headers)s, p_body => %(body)s,
+    p_priority => %(priority)s, p_data => %(event)s"""
 APPEND: Final = f"concord_queue_append({APPEND_ARGUMENTS})"
 BATCH_COLUMNS: Final = (
     "ids",
@@ -34,9 +36,13 @@ BATCH_COLUMNS: Final = (
     "dedups",
 )
 """The names of the results of `sql_codec.encode_batch`."""
-PUBLISH: Final = """concord_queue_publish(%(node)s, %(queue)s, %(op)s, %(result_ttl_ms)s,
-    %(suffix)s, %(max_length)s, %(dedup_window_ms)s, %(wakes)s, %(ids)s, %(headers)s, %(bodies)s,
-    %(priorities)s, %(delays)s, %(dues)s, %(lifetimes)s, %(groups)s, %(dedups)s, %(wait_ms)s)"""
+PUBLISH: Final = """concord_queue_publish(
+    p_node => %(node)s, p_queue => %(queue)s, p_op => %(op)s, p_kept_ms => %(result_ttl_ms)s,
+    p_content => %(suffix)s, p_bound => %(max_length)s, p_window_ms => %(dedup_window_ms)s,
+    p_wakes => %(wakes)s, p_ids => %(ids)s, p_headers => %(headers)s, p_bodies => %(bodies)s,
+    p_priorities => %(priorities)s, p_delays => %(delays)s, p_dues => %(dues)s,
+    p_lasts => %(lifetimes)s, p_groups => %(groups)s, p_dedups => %(dedups)s,
+    p_wait_ms => %(wait_ms)s)"""
 
 
 def is_plain(batch: Sequence[OutgoingMessage]) -> bool:
@@ -74,7 +80,7 @@ def append(
         "event": json.dumps(event),
     }
     if companion and companion.append_function:
-        sql = f"SELECT {companion.append_function}({APPEND_ARGUMENTS}, %(argument)s)"
+        sql = f"SELECT {companion.append_function}({APPEND_ARGUMENTS}, p_row => %(argument)s)"
         return [Statement(sql, params | {"result_ttl_ms": 0, "argument": companion.argument})]
     return [_select(APPEND, params, companion)]
 

@@ -72,8 +72,27 @@ MESSAGES_PER_CLEANUP_SHARE = 10
 CALLS_PER_CLEANUP_MAX = 500
 """A batch that stands for more calls than this is followed by several cleanups."""
 
-RESERVE = """concord_queue_reserve(%(node)s, %(queue)s, %(op)s, %(result_ttl_ms)s, %(count)s,
-    %(visibility_us)s, %(max_attempts)s, %(dead_letter)s, %(channel)s, %(waiter_ttl_us)s)"""
+RESERVE = """concord_queue_reserve(
+    p_node => %(node)s, p_queue => %(queue)s, p_op => %(op)s, p_kept_ms => %(result_ttl_ms)s,
+    p_count => %(count)s, p_visibility_us => %(visibility_us)s,
+    p_max_attempts => %(max_attempts)s, p_dead => %(dead_letter)s, p_channel => %(channel)s,
+    p_stay_us => %(waiter_ttl_us)s)"""
+SETTLE = """
+SELECT concord_queue_settle(
+    p_node => %(node)s, p_queue => %(queue)s, p_op => %(op)s, p_kept_ms => %(result_ttl_ms)s,
+    p_dead => %(dead_letter)s, p_receipts => %(receipts)s, p_seqs => %(seqs)s,
+    p_ids => %(ids)s, p_verbs => %(actions)s, p_delays => %(delays)s, p_errors => %(errors)s)"""
+BULK_STEP = """
+SELECT concord_queue_bulk_step(
+    p_node => %(node)s, p_queue => %(queue)s, p_op => %(op)s, p_kept_ms => %(result_ttl_ms)s,
+    p_limit => %(limit)s, p_last => %(cursor)s, p_died_in => %(dead_letters_of)s,
+    p_said => %(metadata)s, p_to => %(to)s, p_bound => %(max_length)s,
+    p_wait_ms => %(wait_ms)s, p_only => %(only)s)"""
+PICK = """
+SELECT concord_queue_pick(
+    p_node => %(node)s, p_queue => %(queue)s, p_op => %(op)s, p_kept_ms => %(result_ttl_ms)s,
+    p_message => %(message)s, p_died_in => %(dead_letters_of)s, p_said => %(metadata)s,
+    p_to => %(to)s, p_bound => %(max_length)s)"""
 TRIAL_WRITE = """
 INSERT INTO concord_queue_answer (queue_id, op, said, until_us)
 SELECT id, %(op)s::text || ' trial', '', concord_now_us() + %(ttl_us)s::bigint
@@ -246,16 +265,28 @@ class PostgreSQLQueues(SqlQueues):
         companion: Companion | None = None,
     ) -> list[bool]:
         receipt_batch = sql_codec.ReceiptBatch([each.receipt for each in batch])
-        actions = receipt_batch.encode_actions(batch)
-        args = (result_ttl_ms, queue.dead_letter or "", *receipt_batch.columns, *actions)
-        params: list[Value] = [self._node, queue.name, op, *args]
-        sql = _function_sql("concord_queue_settle", len(params))
+        receipts, seqs, ids = receipt_batch.columns
+        actions, delays, errors = receipt_batch.encode_actions(batch)
+        params = {
+            "node": self._node,
+            "queue": queue.name,
+            "op": op,
+            "result_ttl_ms": result_ttl_ms,
+            "dead_letter": queue.dead_letter or "",
+            "receipts": receipts,
+            "seqs": seqs,
+            "ids": ids,
+            "actions": actions,
+            "delays": delays,
+            "errors": errors,
+        }
+        sql = SETTLE
         if companion:
-            params.append(companion.argument)
-            sql += f" FROM {companion.function}(%s)"
+            params["argument"] = companion.argument
+            sql += f" FROM {companion.function}(%(argument)s)"
         digits = self._with_redeclare(lambda: self._run_operation(sql, params, deadline_ms), queue)
         # Unless all are acked, each message leaves as many rows to merge as a call does.
-        self._sometimes_clean_up(calls=len(batch) if any(actions) else 1)
+        self._sometimes_clean_up(calls=len(batch) if actions else 1)
         return receipt_batch.decode_results(digits)
 
     def extend(
@@ -294,34 +325,39 @@ class PostgreSQLQueues(SqlQueues):
         cursor: str | None,
         only: Sequence[MessageKey] = (),
     ) -> str:
-        wait_ms = self._wait_ms(transfer.deadline_ms, joined=False)
-        ids = json.dumps(dict(only)) if only else None
-        result = self._transfer("concord_queue_bulk_step", transfer, (limit, cursor), wait_ms, ids)
+        selection: dict[str, Value] = {
+            "limit": limit,
+            "cursor": cursor,
+            "wait_ms": self._wait_ms(transfer.deadline_ms, joined=False),
+            "only": json.dumps(dict(only)) if only else None,
+        }
+        result = self._transfer(BULK_STEP, transfer, selection)
         self._sometimes_clean_up()
         return result
 
     def _pick(self, transfer: MessageTransfer, message: str) -> str:
-        result = self._transfer("concord_queue_pick", transfer, (message,))
+        result = self._transfer(PICK, transfer, {"message": message})
         # A message is deleted only once, and its publisher has done that share of the cleanup.
         was_deleted = transfer.to is None and result == "1"
         if not was_deleted:
             self._sometimes_clean_up()
         return result
 
-    def _transfer(
-        self, function: str, transfer: MessageTransfer, selection: Sequence[Value], *extra: Value
-    ) -> str:
+    def _transfer(self, sql: str, transfer: MessageTransfer, selection: Mapping[str, Value]) -> str:
         source, to, op, dead_letters_of, metadata, deadline_ms = transfer
-        args = (
-            *(source.name, op, RESULT_TTL_MS, *selection, dead_letters_of or ""),
-            text_sanitizer.storable_json(json.dumps(metadata)),
-            *(("", None) if to is None else (to.name, to.max_length)),
-            *extra,
-        )
+        params = {
+            "node": self._node,
+            "queue": source.name,
+            "op": op,
+            "result_ttl_ms": RESULT_TTL_MS,
+            "dead_letters_of": dead_letters_of or "",
+            "metadata": text_sanitizer.storable_json(json.dumps(metadata)),
+            "to": "" if to is None else to.name,
+            "max_length": None if to is None else to.max_length,
+            **selection,
+        }
         queues = (source,) if to is None else (source, to)
-        return self._with_redeclare(
-            lambda: self._call(function, *args, deadline_ms=deadline_ms), *queues
-        )
+        return self._with_redeclare(lambda: self._run_operation(sql, params, deadline_ms), *queues)
 
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]

@@ -62,17 +62,31 @@ USUAL_ATTEMPTS = 2
 FINISH_DEADLINE_MS = 3_000
 """The limit of `start_finish`. It is short, so that a caller has time left for its other steps."""
 
-BEGIN = "SELECT * FROM concord_begin(%s,%s,%s,%s,%s,%s,%s,%s,%s,%s::jsonb,%s::jsonb,%s,%s,%s)"
+BEGIN = """
+SELECT * FROM concord_begin(
+    p_gid => %(gid)s, p_name => %(name)s, p_protocol => %(protocol)s, p_node => %(node)s,
+    p_key => %(key)s, p_digest => %(digest)s, p_deadline_ms => %(deadline_ms)s,
+    p_patience_ms => %(resend_after_ms)s, p_mailbox => %(mailbox)s, p_then => %(then)s::jsonb,
+    p_branches => %(branches)s::jsonb, p_by => %(by)s, p_register => %(register)s,
+    p_period => %(period)s)"""
 VOTE = "SELECT * FROM concord_vote(%s,%s::jsonb,%s,%s,%s)"
-DECIDE = "SELECT * FROM concord_decide(%s,%s,%s,%s,%s,%s,%s)"
+DECIDE = """
+SELECT * FROM concord_decide(
+    p_gid => %(gid)s, p_outcome => %(outcome)s, p_reason => %(reason)s, p_force => %(force)s,
+    p_patience_ms => %(resend_after_ms)s, p_by => %(by)s, p_held => %(from_register)s)"""
 PRECOMMIT = "SELECT * FROM concord_precommit(%s,%s::int[],%s)"
 FINISH = "SELECT * FROM concord_finish(%s,%s::jsonb,%s)"
-NOTE = "SELECT concord_note(%s,%s,%s,%s::jsonb,%s,%s,%s)"
+NOTE = """
+SELECT concord_note(
+    p_gid => %(gid)s, p_kind => %(kind)s, p_seq => %(seq)s, p_data => %(data)s::jsonb,
+    p_error => %(error)s, p_retry_ms => %(retry_ms)s, p_by => %(by)s)"""
 # The event keeps the row's count of attempts, which includes the requests that found it busy.
 NOTE_POSTPONED = """
-SELECT concord_note(b.transaction_id, 'branch.delayed', b.seq,
-    %s::jsonb || jsonb_build_object('claims', b.attempts), %s, %s, %s)
-FROM concord_branch b WHERE b.transaction_id = %s AND b.seq = %s"""
+SELECT concord_note(
+    p_gid => b.transaction_id, p_kind => 'branch.delayed', p_seq => b.seq,
+    p_data => %(data)s::jsonb || jsonb_build_object('claims', b.attempts),
+    p_error => %(error)s, p_retry_ms => %(retry_ms)s, p_by => %(by)s)
+FROM concord_branch b WHERE b.transaction_id = %(gid)s AND b.seq = %(seq)s"""
 SWEEP_BY = """
 UPDATE concord_transaction
 SET next_at = least(next_at, clock_timestamp() + %s * interval '1 millisecond')
@@ -224,10 +238,23 @@ class CoordinatorStore:
         then = None
         if new.then_signature is not None:
             then = json.dumps(encryption.encrypt_json(new.then_signature, then_context(new.gid)))
-        identity = (new.gid, new.name, new.protocol, new.node, new.key, new.digest)
-        times = (new.deadline_ms, new.resend_after_ms)
-        rest = (new.mailbox, then, json.dumps(branches), new.by, new.register, new.period)
-        return Statement(BEGIN, (*identity, *times, *rest))
+        params = {
+            "gid": new.gid,
+            "name": new.name,
+            "protocol": new.protocol,
+            "node": new.node,
+            "key": new.key,
+            "digest": new.digest,
+            "deadline_ms": new.deadline_ms,
+            "resend_after_ms": new.resend_after_ms,
+            "mailbox": new.mailbox,
+            "then": then,
+            "branches": json.dumps(branches),
+            "by": new.by,
+            "register": new.register,
+            "period": new.period,
+        }
+        return Statement(BEGIN, params)
 
     def vote(
         self, gid: str, ballots: Sequence[BranchBallot], *, by: str
@@ -310,8 +337,15 @@ class CoordinatorStore:
         `force` is for operators. It allows an abort even while the transaction waits for a branch
         that may already have committed (its only branch, or a saga's pivot).
         """
-        stored_reason, actor = _storable(reason), _storable(by)[:ACTOR_LENGTH_MAX]
-        params = (gid, outcome, stored_reason, force, self.resend_after_ms, actor, from_register)
+        params = {
+            "gid": gid,
+            "outcome": outcome,
+            "reason": _storable(reason),
+            "force": force,
+            "resend_after_ms": self.resend_after_ms,
+            "by": _storable(by)[:ACTOR_LENGTH_MAX],
+            "from_register": from_register,
+        }
         return status_of(self._commit(Statement(DECIDE, params)))
 
     def precommitted(self, gid: str, seqs: Sequence[int], *, by: str) -> TransactionStatus | None:
@@ -374,11 +408,17 @@ class CoordinatorStore:
             key: _storable(value) if isinstance(value, str) else value
             for key, value in data.items()
         }
-        error = None if error is None else _storable(error)
-        exists = self._query(
-            NOTE, gid, kind, seq, json.dumps(cleaned), error, retry_ms, _storable(by)
-        )[0][0]
-        return bool(exists)
+        params = {
+            "gid": gid,
+            "kind": kind,
+            "seq": seq,
+            "data": json.dumps(cleaned),
+            "error": None if error is None else _storable(error),
+            "retry_ms": retry_ms,
+            "by": _storable(by),
+        }
+        (rows,) = self._query_all(Statement(NOTE, params))
+        return bool(rows[0][0])
 
     def claim(self, gid: str, seqs: Sequence[int]) -> list[BranchWork]:
         """Count a new attempt for each branch in `seqs`, and return the data needed to run them.
@@ -424,7 +464,14 @@ class CoordinatorStore:
             "error": error,
             "retry_in_ms": delay_ms,
         }
-        note = (json.dumps(data), error, delay_ms, _storable(by), work.gid, work.seq)
+        note = {
+            "gid": work.gid,
+            "seq": work.seq,
+            "data": json.dumps(data),
+            "error": error,
+            "retry_ms": delay_ms,
+            "by": _storable(by),
+        }
         self._query_all(Statement(NOTE_POSTPONED, note), Statement(SWEEP_BY, (delay_ms, work.gid)))
 
     def results(self, gid: str) -> dict[int, RecordedResult]:

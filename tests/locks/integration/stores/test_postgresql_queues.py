@@ -16,8 +16,13 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 ACQUIRE = """
 SELECT answer FROM concord_lock_acquire(
-    'lock', 'a', %s, 'exclusive', 1, 60000, 60000, 60000, '', '', '{}', 'channel', 'locks test')"""
-RELEASE = "SELECT concord_lock_release('lock', 'a', %s, 1000, '{}', 'locks test')"
+    p_kind => 'lock', p_name => 'a', p_call => %s, p_mode => 'exclusive', p_capacity => 1,
+    p_ttl_ms => 60000, p_stay_ms => 60000, p_patience_ms => 60000, p_owner => '',
+    p_context => '', p_metadata => '{}', p_channel => 'channel', p_node => 'locks test')"""
+RELEASE = """
+SELECT concord_lock_release(
+    p_kind => 'lock', p_name => 'a', p_call => %s, p_kept_ms => 1000, p_said => '{}',
+    p_node => 'locks test')"""
 
 
 def test_join_and_handover_read_few_rows_of_a_long_queue() -> None:

@@ -27,7 +27,11 @@ pytestmark = [
 MERGE = "SELECT concord_queue_merge(id) FROM concord_queue"
 SKIP_SEQS = "SELECT nextval('concord_queue_seq') FROM generate_series(1, 100)"
 SPANS = "SELECT unnest(spans) FROM concord_queue, concord_queue_spans(id) WHERE name = 'a'"
-RESERVE = "SELECT concord_queue_reserve('s n', 'a', 'op', 1000, 1, 1000000, 0, '', '', 0)"
+RESERVE = """
+SELECT concord_queue_reserve(
+    p_node => 's n', p_queue => 'a', p_op => 'op', p_kept_ms => 1000, p_count => 1,
+    p_visibility_us => 1000000, p_max_attempts => 0, p_dead => '', p_channel => '',
+    p_stay_us => 0)"""
 ADD_ROWS = """
 INSERT INTO concord_queue_depth SELECT id, 0, 0, 0, 0
 FROM concord_queue, generate_series(1, %s) WHERE name = 'a'"""

@@ -196,7 +196,10 @@ def test_reserve_does_not_read_the_whole_expired_backlog(q: Queue) -> None:
     for _ in range(8):
         q.publish_many([Message("over", expires=0.001)] * 1_000)
     pass_time(0.01)
-    reserve = "SELECT concord_queue_reserve('s n', 'a', 'op', 1000, 1, 1000000, 0, '', '', 0)"
+    reserve = """SELECT concord_queue_reserve(
+        p_node => 's n', p_queue => 'a', p_op => 'op', p_kept_ms => 1000, p_count => 1,
+        p_visibility_us => 1000000, p_max_attempts => 0, p_dead => '', p_channel => '',
+        p_stay_us => 0)"""
 
     assert rows_read(MESSAGES, lambda: run(q, reserve)) < 3_500
 
@@ -287,7 +290,11 @@ def test_sqlite_finds_a_message_at_the_same_cost_at_any_depth(q: Queue) -> None:
 @only_postgresql
 def test_deleting_by_id_reads_no_backlog_with_a_plan_for_an_empty_table(q: Queue) -> None:
     def pick(id_: str) -> None:
-        run(q, f"SELECT concord_queue_pick('s n', 'a', 'x{id_}', 1, '{id_}', '', '{{}}', '', NULL)")
+        sql = f"""SELECT concord_queue_pick(
+            p_node => 's n', p_queue => 'a', p_op => 'x{id_}', p_kept_ms => 1,
+            p_message => '{id_}', p_died_in => '', p_said => '{{}}', p_to => '',
+            p_bound => NULL)"""
+        run(q, sql)
 
     run(q, f"VACUUM (FULL, ANALYZE) {MESSAGES}")
     pick(q.publish("first"))

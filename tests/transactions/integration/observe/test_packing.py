@@ -124,7 +124,10 @@ def test_packed_record_reveals_a_lost_transaction():
 
 def test_later_event_continues_a_packed_history():
     gid = packed()[0]
-    run_sql("SELECT concord_note(%s, 'transaction.noted', 0, '{}', NULL, NULL, '')", gid)
+    sql = """SELECT concord_note(
+        p_gid => %s, p_kind => 'transaction.noted', p_seq => 0, p_data => '{}',
+        p_error => NULL, p_retry_ms => NULL, p_by => '')"""
+    run_sql(sql, gid)
     judge()
 
     record = TransactionRecord.objects.get(gid=gid)

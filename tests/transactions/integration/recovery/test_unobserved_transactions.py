@@ -54,7 +54,9 @@ def test_transaction_waits_for_an_observer_that_ran_recently() -> None:
 
 def test_heuristic_outcome_and_operator_action_stay() -> None:
     Transaction.objects.filter(gid=move()).update(heuristic="mixed")
-    sql = "SELECT concord_emit('transaction.resolved', %s, 99, 'bank', 'ada', '{}')"
+    sql = """SELECT concord_emit(
+        p_kind => 'transaction.resolved', p_gid => %s, p_version => 99, p_node => 'bank',
+        p_by => 'ada', p_data => '{}')"""
     ledger.execute("default", sql, move())
     age(days=15)
     before = (remembered(), everywhere())

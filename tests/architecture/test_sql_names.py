@@ -1,4 +1,7 @@
-"""A search for the name of an SQL function or a queue's lane finds every use."""
+"""A search for the name of an SQL function or a queue's lane finds every use.
+
+A long call of an SQL function also names its arguments.
+"""
 
 import re
 
@@ -29,6 +32,32 @@ NUMBERED_LANE = re.compile(
     | lane\ (?:[<>]=?|=|<>|WHEN)\ \d
     """
 )
+POSITIONAL_MAX = 5
+CALL = re.compile(r"\b(concord_\w+)\(")
+
+
+def arguments_at(code, start):
+    """Return the arguments from `start` to the closing parenthesis, without their nested parts."""
+    depth = 0
+    outermost = ""
+    for token in re.finditer(r"'[^']*'|.", code[start:]):
+        if token[0] in {"(", "["}:
+            depth += 1
+        elif token[0] in {")", "]"}:
+            depth -= 1
+        elif depth == 0 and not token[0].startswith("'"):
+            outermost += token[0]
+        if depth < 0:
+            break
+    return outermost.split(",")
+
+
+def long_positional_calls(code):
+    for call in CALL.finditer(code):
+        arguments = arguments_at(code, call.end())
+        is_named = all("=>" in argument for argument in arguments)
+        if call[1] in FUNCTIONS and len(arguments) > POSITIONAL_MAX and not is_named:
+            yield call[1]
 
 
 def builds_function_name(code):
@@ -36,15 +65,24 @@ def builds_function_name(code):
     return any(name.startswith(prefix) for prefix in prefixes for name in FUNCTIONS)
 
 
-def test_no_caller_builds_the_name_of_a_function():
+@pytest.fixture(scope="module")
+def modules():
     root = PACKAGE.parent
-    modules = {
+    return {
         path.relative_to(root).as_posix(): path.read_text()
         for package in ("coordination", "dashboard")
         for path in (root / package).rglob("*.py")
         if path.parent.name != "migrations"
     }
 
+
+def test_long_call_names_its_arguments(modules):
+    calls = [(name, call) for name, code in modules.items() for call in long_positional_calls(code)]
+
+    assert calls == [], "Write each argument as `p_name => %(name)s`."
+
+
+def test_no_caller_builds_the_name_of_a_function(modules):
     builders = {name for name, code in (modules | FUNCTIONS).items() if builds_function_name(code)}
 
     assert builders == set(BUILDS_OTHER_NAMES), "Write each function's name in full."

@@ -24,6 +24,11 @@ class Statement:
     sql: str
     params: Params = ()
 
+    @property
+    def values(self) -> Sequence[Any]:
+        """The values of the parameters, in the order of their first placeholders."""
+        return bind(self.sql, self.params)[1]
+
 
 class AdaptContext:
     """Converts values as Django does, except that datetimes are aware even without USE_TZ."""

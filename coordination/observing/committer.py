@@ -39,14 +39,15 @@ WHERE name = '{FEED_CURSOR}' RETURNING seq, epoch
 """  # noqa: S608
 # Divides by zero if a row is gone or already numbered.
 _NUMBER_ROWS: Final = f"""
-WITH given AS (SELECT * FROM unnest(%s::bigint[], %s::bigint[]) AS x(id, seq)), numbered AS (
+WITH given AS (SELECT * FROM unnest(%(ids)s::bigint[], %(seqs)s::bigint[]) AS x(id, seq)),
+numbered AS (
     UPDATE concord_event_row e SET seq = given.seq + shift FROM given, {FEED_SHIFT}
     WHERE e.id = given.id AND e.seq IS NULL RETURNING 1
 ) SELECT 1 / (count(*) = (SELECT count(*) FROM given))::int FROM numbered
 """  # noqa: S608
 _SHIFT_RECORDS: Final = """
 UPDATE {table} SET feed_seq = feed_seq + shift FROM {feed_shift}
-WHERE shift <> 0 AND {column} = ANY(%s::text[]) AND feed_seq > %s
+WHERE shift <> 0 AND {column} = ANY(%(keys)s::text[]) AND feed_seq > %(guessed_after)s
 """
 
 
@@ -162,12 +163,17 @@ def _store(events: Sequence[StoreEvent], guessed_end: int) -> list[Statement]:
     if events[0].object in BATCHED:
         return insert_events(events, guessed_end)
     ids, seqs = [event.id for event in events], [event.seq for event in events]
-    return [Statement(_NUMBER_ROWS, (ids, seqs, guessed_end))]
+    return [Statement(_NUMBER_ROWS, {"ids": ids, "seqs": seqs, "guessed_end": guessed_end})]
 
 
 def _shift_records(written: RecordKeys, guessed_after: int, guessed_end: int) -> Statement:
     sql = _SHIFT_RECORDS.format(table=written.table, column=written.column, feed_shift=FEED_SHIFT)
-    return Statement(sql, (guessed_end, list(written.keys), guessed_after))
+    params = {
+        "keys": list(written.keys),
+        "guessed_after": guessed_after,
+        "guessed_end": guessed_end,
+    }
+    return Statement(sql, params)
 
 
 def _shift_changes(changes: Sequence[FeedChange], guessed_after: int, shift: int) -> None:

@@ -17,10 +17,11 @@ from coordination.connections.django_db.database import Statement, StatementErro
 FEED_CURSOR: Final = "feed"
 """The name of the cursor that holds the last feed position assigned."""
 FEED_SHIFT: Final = f"""(SELECT coalesce(
-    (SELECT seq FROM concord_cursor WHERE name = '{FEED_CURSOR}') - %s::bigint, 0) AS shift) f"""  # noqa: S608
+    (SELECT seq FROM concord_cursor WHERE name = '{FEED_CURSOR}') - %(guessed_end)s::bigint,
+    0) AS shift) f"""  # noqa: S608
 """A FROM item whose column `shift` turns a batch's guessed feed positions into the real ones.
 
-Use it after the batch has reserved its positions. The parameter is the guessed position of the
+Use it after the batch has reserved its positions. `guessed_end` is the guessed position of the
 batch's last event, or null for positions that are already real.
 """
 

@@ -24,8 +24,9 @@ OBJECT: Final = "cache"
 _ATTEMPTS: Final = 5
 _APPEND: Final = """
 INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
-SELECT %s, 'cache', %s, coalesce(max(version), 0) + 1, clock_timestamp(), %s, %s, %s::jsonb
-FROM concord_event_row WHERE object = 'cache' AND name = %s
+SELECT %(kind)s, 'cache', %(alias)s::text, coalesce(max(version), 0) + 1, clock_timestamp(),
+    %(node)s, %(actor)s, %(data)s::jsonb
+FROM concord_event_row WHERE object = 'cache' AND name = %(alias)s
 """
 _VERSIONS: Final = """
 SELECT name, max(version) FROM concord_event_row
@@ -38,7 +39,13 @@ def log_action(kind: str, alias: str, *, actor: str, data: Mapping[str, Any]) ->
     """Log an operator action on the cache with this alias. Errors of `database.run` propagate."""
     settings = conf.current()
     data = {key: storable(each) if isinstance(each, str) else each for key, each in data.items()}
-    values = (kind, alias, settings.node, note_text(actor, what="actor"), json.dumps(data), alias)
+    values = {
+        "kind": kind,
+        "alias": alias,
+        "node": settings.node,
+        "actor": note_text(actor, what="actor"),
+        "data": json.dumps(data),
+    }
     for attempts_left in reversed(range(_ATTEMPTS)):
         try:
             database.run(settings.transactions.using, Statement(_APPEND, values))

@@ -20,7 +20,8 @@ IDLE_PASS_S: Final = 10.0
 
 _SAVE: Final = f"""
 WITH given (name, state, reason, checked, since, period_s, evidence) AS (
-    VALUES (%s, %s, %s, %s::bigint, %s::timestamptz, %s::float8, %s::jsonb)
+    VALUES (%(name)s, %(state)s, %(reason)s, %(checked)s::bigint, %(since)s::timestamptz,
+        %(period_s)s::float8, %(evidence)s::jsonb)
 ), totals AS (
     SELECT count(*) FILTER (WHERE acknowledged_at IS NULL) AS violations,
         count(acknowledged_at) AS acknowledged
@@ -89,5 +90,13 @@ def save_verdict(
     elif incomplete and state is VerdictState.HOLDS:
         state = VerdictState.CHECKING
         reason = f"some records have not been compared with store {incomplete} yet"
-    saved = json.dumps({**evidence, **as_evidence(comparisons), "overdue": overdue})
-    return Statement(_SAVE, (name, state.value, reason, checked, since, PERIOD_S, saved))
+    params = {
+        "name": name,
+        "state": state.value,
+        "reason": reason,
+        "checked": checked,
+        "since": since,
+        "period_s": PERIOD_S,
+        "evidence": json.dumps({**evidence, **as_evidence(comparisons), "overdue": overdue}),
+    }
+    return Statement(_SAVE, params)

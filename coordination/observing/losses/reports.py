@@ -25,8 +25,9 @@ VERDICTS: Final = {
 
 _RECORD: Final = """
 INSERT INTO concord_loss (store, kind, key, since, until, lost, unproven, names)
-VALUES (%s, %s, %s, %s::timestamptz, coalesce(%s::timestamptz, clock_timestamp()),
-    %s::jsonb, %s::jsonb, %s::jsonb)
+VALUES (%(store)s, %(kind)s, %(key)s, %(since)s::timestamptz,
+    coalesce(%(until)s::timestamptz, clock_timestamp()),
+    %(lost)s::jsonb, %(unproven)s::jsonb, %(names)s::jsonb)
 ON CONFLICT (store, kind, key) DO NOTHING
 """
 
@@ -72,8 +73,17 @@ def record_loss(loss: Loss) -> Statement:
     lost = json.dumps({what: count for what, count in sorted(loss.lost.items()) if count})
     unproven, names = json.dumps(sorted(loss.unproven)), sorted(loss.names)
     key = sha256(json.dumps(loss.key or [since, lost, unproven, names]).encode()).hexdigest()[:32]
-    details = lost, unproven, json.dumps(names[:NAMES_MAX])
-    return Statement(_RECORD, (loss.store, LossKind(loss.kind).value, key, since, until, *details))
+    params = {
+        "store": loss.store,
+        "kind": LossKind(loss.kind).value,
+        "key": key,
+        "since": since,
+        "until": until,
+        "lost": lost,
+        "unproven": unproven,
+        "names": json.dumps(names[:NAMES_MAX]),
+    }
+    return Statement(_RECORD, params)
 
 
 def lost_stores_sql(verdict: str) -> str:

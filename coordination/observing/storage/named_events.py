@@ -32,9 +32,10 @@ FROM concord_event_row WHERE object = %s AND name = ANY(%s::text[])"""
 _LOCK: Final = f"SELECT last_seq, {BATCH_JSON}::text FROM {_BATCHES} ORDER BY last_seq FOR UPDATE"  # noqa: S608
 _DELETE: Final = "DELETE FROM concord_event_batch WHERE object = %s AND last_seq = %s"
 _REPLACE: Final = """
-UPDATE concord_event_batch SET first_seq = %s, newest_us = %s, size = %s, offsets = %s::int[],
-    ages = %s::bigint[], body = %s::json, removed = '{}'
-WHERE object = %s AND last_seq = %s"""
+UPDATE concord_event_batch
+SET first_seq = %(first_seq)s, newest_us = %(newest_us)s, size = %(size)s,
+    offsets = %(offsets)s::int[], ages = %(ages)s::bigint[], body = %(body)s::json, removed = '{}'
+WHERE object = %(object)s AND last_seq = %(last_seq)s"""
 
 
 def read_histories(
@@ -89,5 +90,14 @@ def replace_batch(object_type: str, last_seq: int, events: Sequence[StoreEvent])
     if not events:
         return Statement(_DELETE, (object_type, last_seq))
     batch = encode_batch(events)
-    content = (events[0].seq, batch.newest_us, len(events), batch.offsets, batch.ages, batch.body)
-    return Statement(_REPLACE, (*content, object_type, last_seq))
+    params = {
+        "object": object_type,
+        "last_seq": last_seq,
+        "first_seq": events[0].seq,
+        "newest_us": batch.newest_us,
+        "size": len(events),
+        "offsets": batch.offsets,
+        "ages": batch.ages,
+        "body": batch.body,
+    }
+    return Statement(_REPLACE, params)

@@ -21,14 +21,15 @@ INDEXED_BY_NAME: Final = "counter"
 _INSERT_BATCH: Final = f"""
 INSERT INTO concord_event_batch
     (object, first_seq, last_seq, newest_us, size, names, offsets, ages, body)
-SELECT %s, %s::bigint + shift, %s::bigint + shift, %s::bigint, %s::int, %s::text[], %s::int[],
-    %s::bigint[], %s::json
+SELECT %(object)s, %(first_seq)s::bigint + shift, %(last_seq)s::bigint + shift,
+    %(newest_us)s::bigint, %(size)s::int, %(names)s::text[], %(offsets)s::int[],
+    %(ages)s::bigint[], %(body)s::json
 FROM {FEED_SHIFT}
 """  # noqa: S608
 _INSERT_ROWS: Final = f"""
 INSERT INTO concord_event_row (id, seq, kind, object, name, version, at, node, actor, data)
 SELECT id, seq + shift, kind, object, name, version, at, node, actor, data
-FROM jsonb_populate_recordset(NULL::concord_event_row, %s::jsonb), {FEED_SHIFT}
+FROM jsonb_populate_recordset(NULL::concord_event_row, %(rows)s::jsonb), {FEED_SHIFT}
 ON CONFLICT (object, name, version) DO NOTHING
 """  # noqa: S608
 _UNSTORABLE: Final = ("\\u0000", "\\ud", "NaN", "Infinity")
@@ -46,7 +47,7 @@ def insert_events(events: Sequence[StoreEvent], guessed_end: int | None = None) 
     transaction. The SQL uses it to turn the guesses into the real positions (see `FEED_SHIFT`).
     """
     statements = _statements(events, guessed_end)
-    texts = [each for statement in statements for each in statement.params if type(each) is str]
+    texts = [each for statement in statements for each in statement.values if type(each) is str]
     if any(pattern in text for text in texts for pattern in _UNSTORABLE):
         make_storable(events)
         return _statements(events, guessed_end)
@@ -70,7 +71,8 @@ def insert_rows(events: Sequence[StoreEvent], guessed_end: int | None = None) ->
         }
         for event in events
     ]
-    return [Statement(_INSERT_ROWS, (json.dumps(rows), guessed_end))] if rows else []
+    params = {"rows": json.dumps(rows), "guessed_end": guessed_end}
+    return [Statement(_INSERT_ROWS, params)] if rows else []
 
 
 def make_storable(events: Sequence[StoreEvent]) -> None:
@@ -94,8 +96,19 @@ def insert_batch(events: Sequence[StoreEvent], guessed_end: int | None = None) -
     """Return the statement that stores events of one type, in feed order, as one batch."""
     batch, object_type = encode_batch(events), events[0].object
     names = list({event.name for event in events}) if object_type == INDEXED_BY_NAME else None
-    header = (object_type, events[0].seq, events[-1].seq, batch.newest_us, len(events), names)
-    return Statement(_INSERT_BATCH, (*header, batch.offsets, batch.ages, batch.body, guessed_end))
+    params = {
+        "object": object_type,
+        "first_seq": events[0].seq,
+        "last_seq": events[-1].seq,
+        "newest_us": batch.newest_us,
+        "size": len(events),
+        "offsets": batch.offsets,
+        "ages": batch.ages,
+        "body": batch.body,
+        "names": names,
+        "guessed_end": guessed_end,
+    }
+    return Statement(_INSERT_BATCH, params)
 
 
 def _storable(value: Any) -> Any:

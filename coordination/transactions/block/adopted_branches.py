@@ -30,11 +30,12 @@ from coordination.transactions.participants.registry import lookup
 
 # If the branch was aborted before this lock, its tombstone rejects the witness.
 _LOCK_BRANCH = f"""
-SELECT set_config('lock_timeout', %s, true),
-    set_config('idle_in_transaction_session_timeout', %s, true), {lost_sessions.MARK_TRANSACTION},
-    set_config('concord.branch', %s, true), pg_advisory_xact_lock(hashtextextended(%s, 0)),
-    pg_advisory_xact_lock(hashtextextended(%s, {BLOCK_MARK}))"""
-_MARK_MESSAGES = f", pg_advisory_xact_lock(hashtextextended(%s, {MESSAGES_MARK}))"
+SELECT set_config('lock_timeout', %(limit)s, true),
+    set_config('idle_in_transaction_session_timeout', %(idle)s, true),
+    {lost_sessions.MARK_TRANSACTION}, set_config('concord.branch', %(attempt)s, true),
+    pg_advisory_xact_lock(hashtextextended(%(gid)s, 0)),
+    pg_advisory_xact_lock(hashtextextended(%(gid)s, {BLOCK_MARK}))"""
+_MARK_MESSAGES = f", pg_advisory_xact_lock(hashtextextended(%(gid)s, {MESSAGES_MARK}))"
 
 
 class AdoptedAttempt(XaAttempt):
@@ -62,9 +63,15 @@ class AdoptedAttempt(XaAttempt):
         commit_guards.require_held(self._member.guards)
         self._member.may_be_durable = True
         pins = [Statement(pin)] if (pin := self._member.pin_sql()) else []
-        params = (*self._timeouts(), self._attempt_id, self.branch_gid, self.branch_gid)
+        limit, idle = self._timeouts()
+        params = {
+            "gid": self.branch_gid,
+            "attempt": self._attempt_id,
+            "limit": limit,
+            "idle": idle,
+        }
         if self._member.has_messages:
-            return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, (*params, self.branch_gid)), *pins]
+            return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, params), *pins]
         return [Statement(_LOCK_BRANCH, params), *pins]
 
     def _handle_failure(self, error: Exception) -> None:

@@ -42,12 +42,13 @@ FINISH_LOCK_MS = 10_000
 """How long a confirm or cancel waits for a row lock before it fails and is retried."""
 
 LOCK_BRANCH = f"""
-SELECT pg_try_advisory_xact_lock(hashtextextended(%s, 0)),
+SELECT pg_try_advisory_xact_lock(hashtextextended(%(gid)s, 0)),
     current_setting('transaction_isolation') = 'serializable', {session_state.COLUMNS},
-    set_config('concord.step', %s, true), set_config('lock_timeout', %s, true),
-    set_config('statement_timeout', %s, true),
-    set_config('idle_in_transaction_session_timeout', coalesce(
-        %s, nullif(current_setting('idle_in_transaction_session_timeout'), '0'), %s), true),
+    set_config('concord.step', %(gid)s, true), set_config('lock_timeout', %(lock_timeout)s, true),
+    set_config('statement_timeout', %(statement_timeout)s, true),
+    set_config('idle_in_transaction_session_timeout', coalesce(%(idle_timeout)s,
+        nullif(current_setting('idle_in_transaction_session_timeout'), '0'),
+        %(default_idle_timeout)s), true),
     {xa_attempt.DISABLE_TRANSACTION_TIMEOUT}, {MARK_TRANSACTION}
 FROM {session_state.DURABLE_FROM_START}"""  # noqa: S608
 LOCK_SQLITE = "DELETE FROM concord_barrier WHERE false"
@@ -254,9 +255,13 @@ def lock_branch(
     if connections[using].vendor != "postgresql":
         is_new = reserves and BarrierRows(using, gid).insert(TRY, TRY)
         return BarrierRows(using, gid, is_new=is_new)
-    lock, statement = (f"{min(limit, TIMEOUT_MS_MAX)}ms" for limit in (lock_ms, statement_ms))
-    idle = None if idle_ms is None else f"{min(idle_ms, TIMEOUT_MS_MAX)}ms"
-    params = (gid, gid, lock, statement, idle, f"{xa_attempt.DECIDED_IDLE_MS}ms")
+    params = {
+        "gid": gid,
+        "lock_timeout": f"{min(lock_ms, TIMEOUT_MS_MAX)}ms",
+        "statement_timeout": f"{min(statement_ms, TIMEOUT_MS_MAX)}ms",
+        "idle_timeout": None if idle_ms is None else f"{min(idle_ms, TIMEOUT_MS_MAX)}ms",
+        "default_idle_timeout": f"{xa_attempt.DECIDED_IDLE_MS}ms",
+    }
     row: tuple[Any, ...] | None
     if reserves:  # BEGIN, the lock and the row share one round trip
         batch = (Statement(LOCK_BRANCH, params), Statement(INSERT_IF_LOCKED, (gid, gid)))
@@ -268,7 +273,9 @@ def lock_branch(
         row = locked.rows[0]
         is_new = bool(inserted.rows)
     else:
-        row = fetch_one(using, LOCK_BRANCH, *params)
+        with connections[using].cursor() as cursor:
+            cursor.execute(LOCK_BRANCH, params)
+            row = cursor.fetchone()
         is_new = False
     if row is None or not row[0]:
         # No timeout ends an attempt whose client vanished in the middle of that round trip.

@@ -38,16 +38,18 @@ _LEVELS = "'{off,local,remote_write,on,remote_apply}'::text[]"
 # lazily and remembers that it did. The branch itself commits with the stronger synchronous_commit.
 _RESTORE = f"""
 SELECT
-    CASE WHEN current_setting('session_authorization') <> %s
-        THEN set_config('session_authorization', %s, false) END,
-    CASE WHEN current_setting('role') <> %s THEN set_config('role', %s, false) END,
-    CASE WHEN chosen <> %s THEN set_config('synchronous_commit',
-        coalesce(nullif(current_setting('concord.found_commit', true), ''), %s), false) END,
-    CASE WHEN chosen <> %s THEN set_config('synchronous_commit', ({_LEVELS})[greatest(
-        array_position({_LEVELS}, chosen), array_position({_LEVELS}, %s::text))], true) END,
-    CASE WHEN current_setting('search_path') <> %s
-        THEN set_config('search_path', %s, to_regclass('concord_witness') IS NOT NULL) END
-FROM current_setting('synchronous_commit') AS chosen"""  # noqa: S608
+    CASE WHEN current_setting('session_authorization') <> saved.login
+        THEN set_config('session_authorization', saved.login, false) END,
+    CASE WHEN current_setting('role') <> saved.role THEN set_config('role', saved.role, false) END,
+    CASE WHEN chosen <> saved.level THEN set_config('synchronous_commit',
+        coalesce(nullif(current_setting('concord.found_commit', true), ''), saved.level), false)
+        END,
+    CASE WHEN chosen <> saved.level THEN set_config('synchronous_commit', ({_LEVELS})[greatest(
+        array_position({_LEVELS}, chosen), array_position({_LEVELS}, saved.level))], true) END,
+    CASE WHEN current_setting('search_path') <> saved.path
+        THEN set_config('search_path', saved.path, to_regclass('concord_witness') IS NOT NULL) END
+FROM current_setting('synchronous_commit') AS chosen,
+    (SELECT %s::text, %s::text, %s::text, %s::text) AS saved (login, role, level, path)"""  # noqa: S608
 
 
 def restore(saved: Sequence[str]) -> tuple[Statement, ...]:
@@ -57,6 +59,4 @@ def restore(saved: Sequence[str]) -> tuple[Statement, ...]:
     `COLUMNS`). The first statement checks deferred constraints, so that deferred triggers still run
     with the participant's settings.
     """
-    authorization, role, commit, search_path = saved
-    params = [authorization] * 2 + [role] * 2 + [commit] * 4 + [search_path] * 2
-    return _CHECK_DEFERRED, Statement(_RESTORE, params)
+    return _CHECK_DEFERRED, Statement(_RESTORE, saved)

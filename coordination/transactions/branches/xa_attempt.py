@@ -90,12 +90,13 @@ SELECT concord_enter(%s, %s, %s), {session_state.COLUMNS},
 # them, the witness's primary key stops this one.
 CHECK_WITNESS = "SELECT concord_enter(%s, '', %s)"
 ENTER_WITHOUT_READING = f"""
-SELECT CASE WHEN NOT pg_try_advisory_xact_lock(hashtextextended(%s, 0)) THEN 'B' END,
+SELECT CASE WHEN NOT pg_try_advisory_xact_lock(hashtextextended(%(gid)s, 0)) THEN 'B' END,
     {session_state.COLUMNS},
-    set_config('concord.branch', %s, true), set_config('concord.committed', %s, false),
-    set_config('lock_timeout', %s, true), set_config('statement_timeout', %s, true),
-    set_config('idle_in_transaction_session_timeout', %s, true), {DISABLE_TRANSACTION_TIMEOUT},
-    {MARK_TRANSACTION}"""
+    set_config('concord.branch', %(attempt)s, true),
+    set_config('concord.committed', %(attempt)s, false),
+    set_config('lock_timeout', %(limit)s, true), set_config('statement_timeout', %(limit)s, true),
+    set_config('idle_in_transaction_session_timeout', %(idle)s, true),
+    {DISABLE_TRANSACTION_TIMEOUT}, {MARK_TRANSACTION}"""
 SEAL = "SELECT concord_seal(%s, %s, %s::jsonb, %s)"
 COMMITTED_ITSELF = "SELECT current_setting('concord.committed', true) = %s"
 
@@ -437,7 +438,12 @@ class XaAttempt:
         row = enter_request.replies()[-1].rows[0]
         if self._checks_witness_first and row[0] is None:
             limit, idle = self._timeouts()
-            params = (self.branch_gid, self._attempt_id, self._attempt_id, limit, limit, idle)
+            params = {
+                "gid": self.branch_gid,
+                "attempt": self._attempt_id,
+                "limit": limit,
+                "idle": idle,
+            }
             row = database.rows(self.work.using, ENTER_WITHOUT_READING, params)[0]
         self._session_state = row[1 : 1 + session_state.COUNT]
         prior_state: str | None = row[0]

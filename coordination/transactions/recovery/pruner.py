@@ -83,11 +83,11 @@ class RetainReason(StrEnum):
     """The database of one of the transaction's branches is unreachable."""
 
 
-# Takes the retention period in ms. All times come from the coordinator's database.
+# All times come from the coordinator's database.
 RETAIN_REASON = """
 CASE WHEN t.ended_at IS NULL THEN 'unfinished'
-    WHEN greatest(t.ended_at, t.deadline_at) >= clock_timestamp() - %s * interval '1 millisecond'
-        THEN 'young'
+    WHEN greatest(t.ended_at, t.deadline_at)
+        >= clock_timestamp() - %(retention_ms)s * interval '1 millisecond' THEN 'young'
     WHEN t.audited_at IS NULL THEN 'unaudited'
     WHEN EXISTS (SELECT FROM concord_violation v WHERE v.verdict = 'atomicity' AND v.gid = t.gid
             AND v.acknowledged_at IS NULL)
@@ -100,7 +100,7 @@ CASE WHEN t.ended_at IS NULL THEN 'unfinished'
 CANDIDATES = f"""
 SELECT t.gid, t.created_at, {RETAIN_REASON},
     t.key IS NOT NULL AND b.elsewhere
-        AND t.ended_at >= clock_timestamp() - %s * interval '1 millisecond',
+        AND t.ended_at >= clock_timestamp() - %(peer_retention_ms)s * interval '1 millisecond',
     b.seqs, b.usings, concord_electorate(t), t.period
 FROM concord_transaction t CROSS JOIN LATERAL (
     SELECT coalesce(bool_or(node <> t.node), false) AS elsewhere,
@@ -108,16 +108,17 @@ FROM concord_transaction t CROSS JOIN LATERAL (
         array_agg("using"::text ORDER BY seq) FILTER (WHERE node = t.node) AS usings
     FROM concord_branch WHERE transaction_id = t.gid
 ) b
-WHERE t.created_at < statement_timestamp() - %s * interval '1 millisecond' AND t.node = %s
-    AND (t.created_at, t.gid) > (%s::timestamptz, %s)
-ORDER BY t.created_at, t.gid LIMIT %s
+WHERE t.created_at < statement_timestamp() - %(retention_ms)s * interval '1 millisecond'
+    AND t.node = %(node)s AND (t.created_at, t.gid) > (%(after_time)s::timestamptz, %(after_gid)s)
+ORDER BY t.created_at, t.gid LIMIT %(limit)s
 """  # noqa: S608
 # A transaction with an idempotency key loses its violations too, because they would hide those of a
 # later transaction with the same key.
 DELETE = f"""
 WITH old AS (
     SELECT t.gid, t.key FROM concord_transaction t
-    WHERE t.gid = ANY(%s::text[]) AND {RETAIN_REASON} = '' ORDER BY t.gid FOR UPDATE SKIP LOCKED
+    WHERE t.gid = ANY(%(gids)s::text[]) AND {RETAIN_REASON} = ''
+    ORDER BY t.gid FOR UPDATE SKIP LOCKED
 ), branches AS (
     DELETE FROM concord_branch b USING old WHERE b.transaction_id = old.gid
 ), events AS (
@@ -187,15 +188,14 @@ def candidates(*, after: PruneCandidate | None = None, limit: int = PAGE) -> lis
     """Return this node's transactions that are older than the retention period, oldest first."""
     settings = conf.current()
     retention_ms = settings.transactions.retention_ms
-    cursor = ("-infinity", "") if after is None else (after.began_at, after.gid)
-    values = (
-        retention_ms,
-        PEER_RETENTION_FACTOR * retention_ms,
-        retention_ms,
-        settings.node,
-        *cursor,
-        limit,
-    )
+    values = {
+        "retention_ms": retention_ms,
+        "peer_retention_ms": PEER_RETENTION_FACTOR * retention_ms,
+        "node": settings.node,
+        "after_time": "-infinity" if after is None else after.began_at,
+        "after_gid": "" if after is None else after.gid,
+        "limit": limit,
+    }
     rows = database.rows(settings.transactions.using, CANDIDATES, values)
     scan = _scan_prepared({using for row in rows if not row[2] for using in row[5] or ()})
     return [_candidate(row, scan) for row in rows]
@@ -244,7 +244,8 @@ def _prune(prunable: Sequence[PruneCandidate]) -> int:
     settings = conf.current().transactions
     # If a power failure undoes this delete, the rows are simply pruned again.
     with read_committed(settings.using):
-        rows = database.rows(settings.using, DELETE, (gids, settings.retention_ms))
+        params = {"gids": gids, "retention_ms": settings.retention_ms}
+        rows = database.rows(settings.using, DELETE, params)
         deleted = {gid for (gid,) in rows}
         hit("forget.batches.before")
         database.run(settings.using, record_moves.remove_named(PACKED_RECORDS, deleted))

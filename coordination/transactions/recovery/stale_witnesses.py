@@ -47,7 +47,7 @@ SELECT n FROM unnest(%s::text[]) AS n WHERE EXISTS (
 # reused while an old witness exists.
 STILL_RETAINED = f"""
 SELECT t.gid FROM concord_transaction t
-WHERE t.gid = ANY(%s::text[]) AND (t.key IS NULL OR {RETAIN_REASON} <> '')
+WHERE t.gid = ANY(%(gids)s::text[]) AND (t.key IS NULL OR {RETAIN_REASON} <> '')
 """  # noqa: S608
 _TIMED_GID = re.compile(r"(?P<prefix>cc:.+-)(?P<seconds>[0-9a-f]{8})-[0-9a-f]{16}:")
 
@@ -194,10 +194,14 @@ def _classify(branches: Collection[str]) -> tuple[list[str], list[str]]:
         return [], []
     settings = conf.current()
     nodes = sorted({node_of(gid) for gid in gids.values()})
+    params = {
+        "gids": sorted(set(gids.values())),
+        "retention_ms": settings.transactions.retention_ms,
+    }
     local_nodes, retained_rows = database.run(
         settings.transactions.using,
         Statement(NODES_HERE, (nodes,)),
-        Statement(STILL_RETAINED, (sorted(set(gids.values())), settings.transactions.retention_ms)),
+        Statement(STILL_RETAINED, params),
     )
     ours = {settings.node, *(row[0] for row in local_nodes.rows)}
     retained = {row[0] for row in retained_rows.rows}

@@ -17,15 +17,15 @@ RETENTION_FACTOR = 2
 SKIP_AUDIT = """
 WITH old AS (
     SELECT t.gid FROM concord_transaction t
-    WHERE t.audited_at IS NULL AND t.node = %s AND t.heuristic = ''
-        AND t.ended_at < statement_timestamp() - %s * interval '1 millisecond'
-        AND t.deadline_at < statement_timestamp() - %s * interval '1 millisecond'
-        AND NOT EXISTS (SELECT FROM concord_cursor c WHERE c.name = %s
-            AND c.updated_at > statement_timestamp() - %s * interval '1 millisecond')
+    WHERE t.audited_at IS NULL AND t.node = %(node)s AND t.heuristic = ''
+        AND t.ended_at < statement_timestamp() - %(wait_ms)s * interval '1 millisecond'
+        AND t.deadline_at < statement_timestamp() - %(wait_ms)s * interval '1 millisecond'
+        AND NOT EXISTS (SELECT FROM concord_cursor c WHERE c.name = %(cursor)s
+            AND c.updated_at > statement_timestamp() - %(retention_ms)s * interval '1 millisecond')
         AND NOT EXISTS (SELECT FROM concord_event_row e
             WHERE e.object = 'transaction' AND e.name = t.gid AND e.seq IS NULL
                 AND e.kind = 'transaction.resolved')
-    ORDER BY t.ended_at LIMIT %s FOR UPDATE SKIP LOCKED
+    ORDER BY t.ended_at LIMIT %(limit)s FOR UPDATE SKIP LOCKED
 ), events AS (
     DELETE FROM concord_event_row e USING old
     WHERE e.object = 'transaction' AND e.name = old.gid AND e.seq IS NULL
@@ -45,7 +45,12 @@ def skip_audits() -> int:
     """
     settings = conf.current()
     retention_ms = settings.transactions.retention_ms
-    wait_ms = RETENTION_FACTOR * retention_ms
-    values = (settings.node, wait_ms, wait_ms, FEED_CURSOR, retention_ms, PAGE)
+    values = {
+        "node": settings.node,
+        "wait_ms": RETENTION_FACTOR * retention_ms,
+        "cursor": FEED_CURSOR,
+        "retention_ms": retention_ms,
+        "limit": PAGE,
+    }
     rows = database.rows(settings.transactions.using, SKIP_AUDIT, values)
     return int(rows[0][0]) if rows else 0

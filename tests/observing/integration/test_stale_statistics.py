@@ -1,13 +1,11 @@
 """The work for a batch grows linearly, even if PostgreSQL believes that the tables are empty."""
 
-from itertools import count
-from re import sub
-
 import pytest
 from django.db import connection, transaction
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
+from coordination.connections.statements import bind
 from coordination.counters.core.events import counter_key
 from coordination.counters.observe.writer import CounterProjection
 from coordination.kernel.events import StoreEvent
@@ -103,10 +101,10 @@ def most_rows(node):
 
 def explain(cursor, statement):
     """Run a statement as a prepared one, and return its plan."""
-    numbers = count(1)
-    cursor.execute("PREPARE measured AS " + sub("%s", lambda _: f"${next(numbers)}", statement.sql))
-    values = f"({', '.join(['%s'] * len(statement.params))})" if statement.params else ""
-    cursor.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) EXECUTE measured{values}", statement.params)
+    sql, values = bind(statement.sql, statement.params)
+    cursor.execute(f"PREPARE measured AS {sql.decode()}")
+    arguments = f"({', '.join(['%s'] * len(values))})" if values else ""
+    cursor.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) EXECUTE measured{arguments}", values)
     plan = cursor.fetchone()[0][0]["Plan"]
     cursor.execute("DEALLOCATE measured")
     return plan

@@ -61,18 +61,18 @@ class SqliteCounterHolds:
             before, version = stored
             after = visible_reading(stored, rules).value + held[0][0]
             raw.execute(WRITE, (rules.name, after, version + 1))
-            origin = (version + 1, _now_us(), self._counters.node, branch)
-            raw.execute(
-                INSERT_EVENT,
-                (
-                    EVENT_KINDS[CounterOperation.ADD],
-                    rules.name,
-                    *origin,
-                    before,
-                    after,
-                    json.dumps(event_note(rules)),
-                ),
-            )
+            event = {
+                "kind": EVENT_KINDS[CounterOperation.ADD],
+                "name": rules.name,
+                "version": version + 1,
+                "at_us": _now_us(),
+                "node": self._counters.node,
+                "call": branch,
+                "before": before,
+                "after": after,
+                "note": json.dumps(event_note(rules)),
+            }
+            raw.execute(INSERT_EVENT, event)
         return HoldState.APPLIED
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:

@@ -65,11 +65,11 @@ INSERT OR REPLACE INTO concord_counter_tombstone (name, value, version, at_us) V
 """
 INSERT_EVENT = """
 INSERT INTO concord_counter_event (kind, name, version, at_us, node, call, before, after, note)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)
+VALUES (:kind, :name, :version, :at_us, :node, :call, :before, :after, :note)
 """
 SAVE_RESULT = """
-INSERT OR REPLACE INTO concord_counter_answer
-    (name, call, ending, value, version, said, until_us) VALUES (?, ?, ?, ?, ?, ?, ?)
+INSERT OR REPLACE INTO concord_counter_answer (name, call, ending, value, version, said, until_us)
+VALUES (:name, :call, :status, :value, :version, :signature, :until_us)
 """
 # The events of a removed counter may remain, with the same versions as those of its successor.
 HISTORY = """
@@ -172,21 +172,30 @@ class SqliteCounter:
             raw.execute(WRITE, (name, result.value, result.version))
             if change.operation is CounterOperation.DELETE:
                 raw.execute(WRITE_TOMBSTONE, (name, result.value, result.version, now_us))
-            event = (
-                EVENT_KINDS[change.operation],
-                name,
-                result.version,
-                now_us,
-                self._store.node,
-                change.id,
-            )
-            note = json.dumps(event_note(self._rules, change))
-            raw.execute(INSERT_EVENT, (*event, current.value, result.value, note))
+            event = {
+                "kind": EVENT_KINDS[change.operation],
+                "name": name,
+                "version": result.version,
+                "at_us": now_us,
+                "node": self._store.node,
+                "call": change.id,
+                "before": current.value,
+                "after": result.value,
+                "note": json.dumps(event_note(self._rules, change)),
+            }
+            raw.execute(INSERT_EVENT, event)
         # A call without an op id is never retried, because its outcome is known when it returns.
         if change.op_id and result.status is not ChangeStatus.HELD:
-            until_us = now_us + conf.current().op_id_ttl_ms * 1_000
-            status, *rest = result
-            raw.execute(SAVE_RESULT, (name, change.id, status.value, *rest, until_us))
+            answer = {
+                "name": name,
+                "call": change.id,
+                "status": result.status.value,
+                "value": result.value,
+                "version": result.version,
+                "signature": result.signature,
+                "until_us": now_us + conf.current().op_id_ttl_ms * 1_000,
+            }
+            raw.execute(SAVE_RESULT, answer)
         return result
 
     def _decide(

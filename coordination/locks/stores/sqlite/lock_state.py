@@ -133,7 +133,8 @@ INSERT INTO answer VALUES (?, ?, ?, ?, ?) ON CONFLICT (kind, name, call) DO UPDA
 NEXT_TOKEN = "UPDATE clock SET token = max(?, token + 1) RETURNING token"  # noqa: S105
 LAST_POSITION = "SELECT coalesce(max(position), 0) FROM event"
 INSERT_EVENT = """
-INSERT INTO event (kind, object, name, at_us, node, actor, data) VALUES (?, ?, ?, ?, ?, ?, ?)
+INSERT INTO event (kind, object, name, at_us, node, actor, data)
+VALUES (:kind, :object, :name, :at_us, :node, :actor, :data)
 """
 
 
@@ -315,8 +316,16 @@ class SqliteLockState:
     def emit(self, kind: str, claim: SqliteClaim | None = None, **data: object) -> None:
         """Append an event to the `event` table."""
         payload = data if claim is None else {"id": claim.call, "owner": claim.owner, **data}
-        actor = str(payload.get("actor") or "")
-        row = (kind, *self._key, self.now_us, self.node, actor, json.dumps(payload))
+        object_type, name = self._key
+        row = {
+            "kind": kind,
+            "object": object_type,
+            "name": name,
+            "at_us": self.now_us,
+            "node": self.node,
+            "actor": str(payload.get("actor") or ""),
+            "data": json.dumps(payload),
+        }
         self.db.execute(INSERT_EVENT, row)
 
 

@@ -1,11 +1,9 @@
 """Frequent queries must use indexes, so that their cost does not grow with the table."""
 
-from collections.abc import Sequence
-from typing import Any
-
 import pytest
 from django.db import connection, transaction
 
+from coordination.connections.statements import Params
 from coordination.metrics import queries
 from coordination.observing.guarantee_checks.queries import flag_violated_records
 from coordination.observing.storage.reading import EVENTS_BETWEEN
@@ -27,7 +25,14 @@ FIRST_PAGE = (WEEK_MS, "infinity", "infinity", "", 200)
     [
         pytest.param(
             pruner.CANDIDATES,
-            (WEEK_MS, WEEK_MS, WEEK_MS, "bank", "-infinity", "", 200),
+            {
+                "retention_ms": WEEK_MS,
+                "peer_retention_ms": WEEK_MS,
+                "node": "bank",
+                "after_time": "-infinity",
+                "after_gid": "",
+                "limit": 200,
+            },
             "created_at",
             id="what may be forgotten",
         ),
@@ -37,7 +42,7 @@ FIRST_PAGE = (WEEK_MS, "infinity", "infinity", "", 200)
         pytest.param(EVENTS_BETWEEN, (1, 2, ["lock"]), "last_seq", id="event batches"),
     ],
 )
-def test_frequent_query_uses_its_index(statement: str, values: Sequence[Any], column: str) -> None:
+def test_frequent_query_uses_its_index(statement: str, values: Params, column: str) -> None:
     plan = _plan(statement, values)
     searched = [line for line in plan if "Index Cond" in line]
     assert any(f"({column} " in line for line in searched), "\n".join(plan)
@@ -74,7 +79,7 @@ def test_the_first_messages_are_found_without_sorting_all(state: MessageState) -
     assert not any("Sort" in line for line in plan), "\n".join(plan)
 
 
-def _plan(statement: str, values: Sequence[Any]) -> list[str]:
+def _plan(statement: str, values: Params) -> list[str]:
     with transaction.atomic(), connection.cursor() as cursor:
         # The tables are almost empty, so without this the planner could choose any plan.
         cursor.execute("SET LOCAL enable_seqscan = off")

@@ -146,7 +146,7 @@ class BackgroundThread:
     The owner records its work and then calls `start()`, or does both while it holds `mutex`.
 
     Attributes:
-        current: the running thread, or None.
+        current: the running thread, or None. Read it with `mutex` held.
         mutex: a reentrant lock, with which the owner may also guard its own state. A fork and
             gevent's patching replace it, so do not store it.
         changed: a condition on `mutex`, which a pause notifies. Always enter the mutex, never the
@@ -190,8 +190,17 @@ class BackgroundThread:
 
     @property
     def is_running(self) -> bool:
-        """Whether the thread has started and has not ended yet."""
-        return self.current is not None
+        """Whether the thread has started and has not ended yet.
+
+        If the thread is deciding whether to end, this waits for `mutex`, as `start()` does. After
+        True, the thread therefore still finds the work that the caller had recorded.
+        """
+        if self.current is not None:
+            return True
+        if not self._may_continue or sys.is_finalizing():  # a stopped thread may hold the mutex
+            return False
+        with self.mutex:
+            return self.current is not None
 
     def start(self) -> None:
         """Start the thread, unless it is running. After a failure, the next call tries again.
@@ -238,6 +247,8 @@ class BackgroundThread:
         self.changed = threading.Condition(self.mutex)
         self.current: threading.Thread | None = None
         self._last_idle: threading.Thread | None = None
+        self._may_continue = False
+        """Whether `current` may be None only because the thread is looking for more work."""
 
     def _pause(self) -> None:
         with self.mutex:
@@ -296,11 +307,14 @@ class BackgroundThread:
         with self.mutex:
             if self.current is thread:
                 self._last_idle = thread  # for `join()`, because it may yet find more work
+                self._may_continue = True
                 # `start()` reads `current` without the mutex. In this order, either it finds no
                 # thread, or this thread finds its caller's work.
                 self.current = None
                 if self._is_needed():
                     self.current = thread
+                else:
+                    self._may_continue = False
 
 
 def pausing() -> bool:

@@ -255,3 +255,53 @@ def test_join_waits_for_a_thread_that_is_looking_for_more_work():
     has_joined.set()
 
     assert live == []
+
+
+@pytest.mark.parametrize("finds_work", [True, False])
+def test_is_running_waits_for_a_thread_that_is_looking_for_more_work(finds_work):
+    is_looking = threading.Event()
+    may_decide = threading.Event()
+    finish = threading.Event()
+
+    class SlowToLook(JobRunner):
+        def has_work(self):
+            if finds_work and not is_looking.is_set():
+                self.jobs.append(finish.wait)
+            is_looking.set()
+            may_decide.wait(DEADLINE_S)
+            return super().has_work()
+
+    class ObservedMutex:
+        def __enter__(self):
+            may_decide.set()
+            mutex.acquire()
+
+        def __exit__(self, *_):
+            mutex.release()
+
+    runner = SlowToLook()
+    mutex = runner.thread.mutex
+    runner.submit(nothing)
+    assert is_looking.wait(DEADLINE_S)
+    runner.thread.mutex = ObservedMutex()
+
+    is_running = runner.thread.is_running
+    may_decide.set()
+    finish.set()
+
+    assert is_running == finds_work
+    runner.assert_finishes()
+
+
+def test_is_running_takes_no_mutex_while_the_thread_works_or_after_its_end(monkeypatch):
+    def is_running():
+        with monkeypatch.context() as patch:
+            patch.setattr(runner.thread, "mutex", None)
+            return runner.thread.is_running
+
+    runner = JobRunner()
+    seen = [is_running()]
+    runner.submit(lambda: seen.append(is_running()))
+    runner.assert_finishes()
+
+    assert [*seen, is_running()] == [False, True, False]

@@ -56,13 +56,8 @@ def _reporting(four_ledgers, monkeypatch, settings):
     monkeypatch.setattr(reporter, "RETRY_S", 0.05)
     execute("bank_a", CHILD)
     yield
-    until(is_idle)
+    until(lambda: not THREAD.is_running)
     execute("bank_a", "DROP TABLE child; DROP FUNCTION check_child")
-
-
-def is_idle():
-    with THREAD.mutex:  # without it, the thread seems to have ended between two writes
-        return not THREAD.is_running
 
 
 def checkout(step=lambda: None):
@@ -96,7 +91,7 @@ def counted():
     def figures(rows):
         return [(row.name, row.done, row.refused, row.failed, latest_error(row)) for row in rows]
 
-    until(is_idle)
+    until(lambda: not THREAD.is_running)
     recorded()
     drain(an_observer(None).step)
     rows = queries.summaries(900).rows
@@ -219,7 +214,7 @@ def test_a_fast_commit_and_a_projects_test_report_nothing(monkeypatch):
     monkeypatch.setattr(reporter, "is_enabled", IS_ENABLED)
     checkout(swallow)
 
-    assert is_idle()
+    assert not THREAD.is_running
     assert not queries.has_endings()
 
 
@@ -236,7 +231,7 @@ def test_nothing_needs_the_table():
     with without_the_table():
         checkout()
         checkout(swallow)
-        until(is_idle)
+        until(lambda: not THREAD.is_running)
         recorded()
         drain(an_observer(None).step)
         assert queries.summaries(900).rows == []
@@ -255,7 +250,7 @@ def test_counts_wait_in_a_bounded_buffer_that_a_child_does_not_inherit(monkeypat
                 os._exit(len(reporter.report.__self__._pending))
         assert os.waitpid(child, 0)[1] == 0
         pass_time(0.2)
-        assert not is_idle()
+        assert THREAD.is_running
 
     assert {summary.name: summary.failed for summary in counted()} == {"a": 1, "b": 1, "": 3}
 

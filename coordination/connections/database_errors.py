@@ -81,6 +81,9 @@ _POSTGRESQL_MESSAGES: Final = (
 _WRAPAROUND_FUNCTIONS: Final = ("GetNewTransactionId", "GetNewMultiXactId")
 """These identify a refusal to assign transaction ids, also if the server translates messages."""
 
+NO_ANSWER: Final = "no answer in time"
+"""The reason that Concord's own PostgreSQL connections give when their deadline passes."""
+
 # An error while connecting has no SQLSTATE. The last one is PgBouncer's.
 NO_CONNECTION_LEFT: Final = (
     "too many clients",
@@ -160,6 +163,11 @@ def is_transient(error: BaseException | None) -> bool:
 def is_refusal(error: BaseException) -> bool:
     """Return whether a server has refused a connection because it has none left."""
     return any(text in str(error) for text in NO_CONNECTION_LEFT)
+
+
+def is_unanswered(error: BaseException) -> bool:
+    """Return whether Concord's own SQL was sent, and had no reply by the client's deadline."""
+    return isinstance(error, OutcomeUnknown) and error.reason == NO_ANSWER
 
 
 def has_safe_summary(error: BaseException | None) -> bool:

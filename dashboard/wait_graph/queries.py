@@ -11,8 +11,9 @@ from coordination.health.core.blockers import BlockerHarm, SessionBlocker
 from coordination.health.rules.hanging_problems import (
     blocker_params,
     describe_blocker,
-    ending_command,
+    holder_of,
 )
+from coordination.health.rules.holder_fixes import ending_command
 from coordination.locks.core import wait_graph
 from coordination.locks.core.types import LockMode
 from coordination.locks.core.wait_graph import ContendedResource, Contender, WaitCycle, WaitEdge
@@ -161,7 +162,7 @@ def _session(alias: str, blocker: SessionBlocker) -> dict[str, Any]:
         "since": blocker.since_ms,
         "is_problem": blocker.harm is BlockerHarm.CERTAIN,
         "description": describe_blocker(params),
-        "command": ending_command(params),
+        "command": ending_command(*holder_of(params)),
     }
 
 

@@ -18,7 +18,7 @@ from psycopg.adapt import Transformer
 from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatus
 
 from coordination.connections import sqlstates
-from coordination.connections.database_errors import ends_session
+from coordination.connections.database_errors import NO_ANSWER, ends_session
 from coordination.connections.django_db import isolation, lost_sessions
 from coordination.connections.django_db.connecting import Host, one_line
 from coordination.connections.django_db.durability import MAKE_DURABLE
@@ -246,7 +246,7 @@ class PostgreSQLConnection:
                 poll.register(pgconn.socket, select.POLLIN | select.POLLOUT)
             if not poll_until(poll, until, self._aliases):
                 self.close()
-                raise PostgreSQLConnectionLost("no answer in time")
+                raise PostgreSQLConnectionLost(NO_ANSWER)
             pgconn.consume_input()
 
 

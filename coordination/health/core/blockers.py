@@ -40,6 +40,8 @@ class HoldingSession:
     transaction: str
     """Changes with each transaction, so that contention for a row is not blamed on one session."""
     is_prepared: bool = False
+    in_transaction: bool = True
+    """Outside a transaction, a session can hold only advisory locks."""
     user: str | None = None
     application: str | None = None
     age_ms: int | None = None

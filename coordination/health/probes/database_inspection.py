@@ -14,6 +14,7 @@ from django.db.models.functions import Now
 
 from coordination import conf
 from coordination.connections import visits
+from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
@@ -166,8 +167,8 @@ class PostgreSQLInspection(Inspection):
         self.missing_block_tables: tuple[str, ...] = ()
         self._has_inbox = has_inbox
         self._blockers: Sequence[SessionBlocker] = ()
-        self.current_blockers: Sequence[SessionBlocker] = ()
-        """The sessions that have kept others waiting for more than a moment."""
+        self._are_blockers_stale = False
+        """Whether the last sample failed. `_blockers` stays, so that their times carry on."""
         self._round_trips = RoundTripWatch(alias, visits.address_of(connections.settings[alias]))
         self._vacuum = VacuumWatch(alias)
         self._defaults: list[str] = []
@@ -182,14 +183,27 @@ class PostgreSQLInspection(Inspection):
         """The database's alias."""
         return self._alias
 
+    @property
+    def current_blockers(self) -> Sequence[SessionBlocker]:
+        """The sessions that have kept others waiting for more than a moment, if they are known."""
+        blockers = () if self._are_blockers_stale else self._blockers
+        return [blocker for blocker in blockers if blocker.blocked_ms >= thresholds.PILED_WAIT_MS]
+
     def _find(self) -> Iterator[RawProblem]:
         started_at = clock.monotonic()
-        row = self._pool.value(_CATALOGS, deadline_ms=DEADLINE_MS)
-        statement_ms = round((clock.monotonic() - started_at) * 1000)
-        now_ms = clock.time_ms()
-        if self._is_used or self._has_inbox or self._is_needed():
-            if row["has_waiters"] or self._blockers:
-                yield from self._find_blocked_sessions(now_ms)
+        try:
+            row = self._pool.value(_CATALOGS, deadline_ms=DEADLINE_MS)
+            statement_ms = round((clock.monotonic() - started_at) * 1000)
+            now_ms = clock.time_ms()
+            is_watched = self._is_used or self._has_inbox or self._is_needed()
+            may_be_blocked = is_watched and (row["has_waiters"] or self._blockers)
+            self._blockers = self._sample_blockers(now_ms) if may_be_blocked else ()
+        except DATABASE_ERRORS:
+            self._are_blockers_stale = True
+            raise
+        self._are_blockers_stale = False
+        if is_watched:
+            yield from blocked_sessions(self._alias, self._blockers)
             if not conf.is_silenced(SLOW_CHECK_ID):
                 round_trip_ms = confirm_round_trip_ms(self._pool, statement_ms)
                 yield from self._round_trips.update(round_trip_ms, now_ms)
@@ -218,13 +232,9 @@ class PostgreSQLInspection(Inspection):
             holder = self._read_oldest_holder() if dead.total >= thresholds.DEAD_ROWS else None
             yield from self._vacuum.update(holder, dead, now_ms)
 
-    def _find_blocked_sessions(self, now_ms: int) -> Iterator[RawProblem]:
+    def _sample_blockers(self, now_ms: int) -> Sequence[SessionBlocker]:
         waiters, holders = read_lock_waits(self._pool)
-        self._blockers = follow_blockers(self._blockers, waiters, holders, now_ms)
-        self.current_blockers = [
-            blocker for blocker in self._blockers if blocker.blocked_ms >= thresholds.PILED_WAIT_MS
-        ]
-        return blocked_sessions(self._alias, self._blockers)
+        return follow_blockers(self._blockers, waiters, holders, now_ms)
 
     def _needed(self, grants: Sequence[Sequence[str]]) -> list[Sequence[str]]:
         """Return those of the missing grants that Concord needs in this database."""

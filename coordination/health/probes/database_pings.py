@@ -11,7 +11,7 @@ from django.db import connections
 
 from coordination import registry
 from coordination.connections import sqlstates
-from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
+from coordination.connections.database_errors import ErrorKind, classify, is_unanswered, sqlstate_of
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.health import queries
@@ -131,7 +131,7 @@ class CoordinatorReader:
         try:
             facts = queries.read_coordinator(self._pool, self._settings, deadline_ms=DEADLINE_MS)
         except OutcomeUnknown as error:
-            if has_just_answered and "no answer" in str(error):
+            if has_just_answered and is_unanswered(error):
                 raise StoreUnavailable(OVERLOADED.pattern) from error
             raise
         except StoreUnavailable as error:

@@ -44,13 +44,14 @@ prepared AS MATERIALIZED (
         starts_with(query, '{STATEMENT_MARK}') AS is_marked,
         locktype = 'advisory' AND query !~* 'advisory_xact' AS may_be_standby
     FROM oldest w, pg_blocking_pids(pid) AS pids
-), holders(name, transaction, is_prepared, "user", application, age_ms, idle_ms) AS (
+),
+holders(name, transaction, is_prepared, in_transaction, "user", application, age_ms, idle_ms) AS (
     SELECT s.pid::text, coalesce(virtualxid, concat(s.pid, ' ', state_change)), false,
-        usename, application_name,
+        virtualxid IS NOT NULL, usename, application_name,
         {sql_ms("clock_timestamp() - coalesce(xact_start, state_change)")},
         CASE WHEN state = 'active' THEN 0 ELSE {sql_ms("clock_timestamp() - state_change")} END
     FROM sessions s LEFT JOIN locks l ON l.pid = s.pid AND virtualxid = virtualtransaction
-    UNION ALL SELECT gid, gid, true, owner, NULL, age_ms, age_ms FROM prepared
+    UNION ALL SELECT gid, gid, true, true, owner, NULL, age_ms, age_ms FROM prepared
 )
 SELECT json_build_object(
     'waiters', ARRAY(SELECT to_json(waiters) FROM waiters),

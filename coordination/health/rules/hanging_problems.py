@@ -12,7 +12,8 @@ from coordination.health.causes import ABORT_CAUSES, SLOW_CHECK_ID, Cause, Healt
 from coordination.health.core.blockers import BlockerHarm, SessionBlocker
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
-from coordination.health.rules.text_parts import concord_command, name_list, with_detail
+from coordination.health.rules.holder_fixes import ending_fix
+from coordination.health.rules.text_parts import name_list, with_detail
 from coordination.transactions.core import prepared_names
 from coordination.translatable import Text, join_sentences
 
@@ -44,20 +45,19 @@ def blocker_params(blocker: SessionBlocker) -> dict[str, Any]:
         "application": holder.application,
         "count": len(blocker.waiters),
         "tables": blocker.tables[: thresholds.AFFECTED_MAX],
+        "in_transaction": holder.in_transaction,
         "age_ms": holder.age_ms,
         "idle_ms": holder.idle_ms,
         "blocked_ms": blocker.blocked_ms,
     }
 
 
-def ending_command(params: Params) -> str:
-    """Return the SQL that ends a blocker, or the command for a branch that Concord must finish."""
-    if (prepared := params.get("prepared")) is None:
-        return f"SELECT pg_terminate_backend({params.get('pid', 'PID')});"
-    if gid := prepared_names.gid_of(prepared):
-        return concord_command("resolve", gid, "--explain")
-    quoted = prepared.replace("'", "''")
-    return f"ROLLBACK PREPARED '{quoted}';"
+def holder_of(params: Params) -> tuple[str, str]:
+    """Return a blocker's kind and name, as `holder_fixes` takes them."""
+    if "prepared" in params:
+        return "prepared", params["prepared"]
+    kind = "session" if params.get("in_transaction", True) else "advisory"
+    return kind, str(params.get("pid", "PID"))
 
 
 def describe_blocker(params: Params) -> Text:
@@ -78,7 +78,9 @@ def describe_blocker(params: Params) -> Text:
 
 
 def _ages(params: Params) -> Iterator[Text]:
-    if (age_ms := params.get("age_ms")) is not None:
+    if not params.get("in_transaction", True):
+        yield _("It holds an advisory lock outside a transaction.")
+    elif (age_ms := params.get("age_ms")) is not None:
         yield format_lazy(_("The transaction began {count:,} s ago."), count=age_ms // 1000)
     elif (blocked_ms := params.get("blocked_ms")) is not None:
         at_least = _("The transaction began at least {count:,} s ago.")
@@ -90,15 +92,10 @@ def _ages(params: Params) -> Iterator[Text]:
 
 def _describe_blocked(alias: str, params: Params) -> ProblemDescription:
     title = format_lazy(_("Sessions are blocked in the database {name}"), name=alias)
-    fix = _("Finish that session's transaction, or roll it back with: {sql}")
-    if "prepared" in params:
-        fix = _(
-            "Let its transaction manager finish it. If it is abandoned, run in its database: {sql}"
-        )
     return ProblemDescription(
         with_detail(title, name_list(params.get("tables", ()))),
         describe_blocker(params),
-        format_lazy(fix, sql=ending_command(params)),
+        ending_fix(*holder_of(params)),
         link=PageLink(_("View waits"), "waits"),
     )
 

@@ -10,7 +10,7 @@ from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.findings import ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
-from coordination.health.rules.text_parts import concord_command
+from coordination.health.rules.holder_fixes import ending_command, ending_fix
 from coordination.transactions.core import prepared_names
 from coordination.translatable import Text, join_sentences
 
@@ -67,39 +67,27 @@ class VacuumWatch:
 
 
 _HOLDERS: Final = {
-    "session": (
-        _("Session {name} ({owner}) has an open transaction in the database {database}."),
-        _("Finish that session's transaction, or roll it back with: {sql}"),
-        "SELECT pg_terminate_backend({});",
+    "session": _("Session {name} ({owner}) has an open transaction in the database {database}."),
+    "prepared": _(
+        "The prepared transaction {name} ({owner}) is pending in the database {database}."
     ),
-    "prepared": (
-        _("The prepared transaction {name} ({owner}) is pending in the database {database}."),
-        _("Let its transaction manager finish it. If it is abandoned, run in its database: {sql}"),
-        "ROLLBACK PREPARED '{}';",
-    ),
-    "slot": (
-        _("The replication slot {name} keeps an old snapshot."),
-        _("Start its standby, or end the long query there. If the standby is gone, run: {sql}"),
-        "SELECT pg_drop_replication_slot('{}');",
-    ),
-    "standby": (
-        _("The standby of session {name} ({owner}) keeps an old snapshot."),
-        _("End the long query on the standby, or turn off its hot_standby_feedback."),
-        "",
-    ),
+    "slot": _("The replication slot {name} keeps an old snapshot."),
+    "standby": _("The standby of session {name} ({owner}) keeps an old snapshot."),
 }
 
 
 def _describe_holder(alias: str, params: Params) -> ProblemDescription:
     """Describe the holder of the oldest snapshot in the database `alias`."""
-    holder, fix, sql = _HOLDERS[params.get("kind", "session")]
+    kind = params.get("kind", "session")
+    holder = _HOLDERS[kind]
     name = params.get("name", "PID")
     owner = ", ".join(filter(None, (params.get("user"), params.get("application"))))
     harm = _("About {count:,} dead rows cannot be removed, so tables grow and calls get slower.")
+    fix = ending_fix(kind, name)
     command = ""
-    if gid := prepared_names.gid_of(name):
+    if prepared_names.gid_of(name):
         fix = _("It is a branch of a Concord transaction. Resolve it in the project that began it.")
-        command = concord_command("resolve", gid, "--explain")
+        command = ending_command(kind, name)
     return ProblemDescription(
         format_lazy(_("Vacuum is held back in the database {name}"), name=alias),
         join_sentences(
@@ -107,7 +95,7 @@ def _describe_holder(alias: str, params: Params) -> ProblemDescription:
             _age(params),
             format_lazy(harm, count=params.get("count", 0)),
         ),
-        format_lazy(fix, sql=sql.format(name.replace("'", "''"))),
+        fix,
         command,
     )
 

@@ -11,8 +11,10 @@ from coordination import distributed_atomic
 from coordination.connections.postgresql.pool import drop_all
 from coordination.health import server_checks, thresholds
 from coordination.health.api import blocking_sessions, read_health, reset_health
+from coordination.health.rules.hanging_problems import describe_blocker
 from coordination.health.types import Cause
 from coordination.transactions.block import declarations
+from tests.support.connections.database_outage import database_outage
 from tests.support.databases import WITH_LEDGERS
 from tests.support.hanging import hanging, session
 from tests.support.health import all_processes_running
@@ -69,6 +71,8 @@ def test_the_problem_has_the_statement_that_ends_the_blocker(stack, held, waitin
 
     assert problem.key == (Cause.SESSIONS_BLOCKED, "bank_a")
     assert problem.params["age_ms"] >= 50
+    assert ("transaction began" in str(describe_blocker(problem.params))) == (ADVISORY not in held)
+    assert ("advisory lock" in str(problem.fix)) == (ADVISORY in held)
     assert problem.params["tables"] == ([] if ADVISORY in held else ["ledger"])
     until(lambda: waiting_count() == 0)
 
@@ -95,6 +99,22 @@ def test_an_unnamed_database_counts_once_blocks_need_it(stack, monkeypatch):
     start_waiting(stack, [UPDATE] * 3)
 
     assert [problem.key for problem in problems()] == [(Cause.SESSIONS_BLOCKED, "bank_a")]
+
+
+def test_no_blocker_is_listed_while_the_database_is_unreachable(stack):
+    def listed():
+        problems()
+        return blocking_sessions()["default"]
+
+    stack.enter_context(session("default")).execute(ADVISORY)
+    stack.enter_context(hanging("default", ADVISORY))
+    (before,) = until(listed)
+
+    with database_outage("stopped"):
+        until(lambda: not listed())
+
+    (after,) = until(listed)
+    assert after.since_ms == before.since_ms
 
 
 def test_a_slow_database_is_reported_with_its_round_trip(stack, monkeypatch, settings):

@@ -27,6 +27,7 @@ from coordination.queues.stores.publishing import Publication
 from coordination.queues.stores.tables import QueueAnswer
 from coordination.testing.commits import relay_outboxes
 from coordination.testing.isolation import isolated_databases, isolated_servers
+from coordination.testing.late_deliveries import reserve_next
 
 if TYPE_CHECKING:
     from coordination.django_tasks.framework import TaskResult
@@ -101,7 +102,7 @@ class Sandbox:
         deliveries: list[Delivery] = []
         while True:
             relay_outboxes()
-            batch = queue.reserve()
+            batch = reserve_next(queue)
             if not batch:
                 return deliveries
             if len(deliveries) == limit:

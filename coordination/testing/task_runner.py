@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from django.db import connections
 
@@ -31,9 +31,8 @@ from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.queues.stores.publishing import Publication
 from coordination.testing import commits, delays
+from coordination.testing.late_deliveries import reserve_next
 from coordination.testing.task_attempts import supervised
-
-BROKER_WAIT_S: Final = 0.2
 
 
 class TaskRunner:
@@ -92,7 +91,7 @@ class TaskRunner:
     def _run_one_of_each_queue(self) -> bool:
         has_run = False
         for queue in list(self._queues.values()):
-            for delivery in _reserve(queue):
+            for delivery in reserve_next(queue, awaits_delayed=True):
                 self._run_attempt(delivery)
                 has_run = True
         return has_run
@@ -194,17 +193,6 @@ def _serves(backend: QueueBackend, store: str, name: str) -> bool:
 def _queues_with_results(backend: QueueBackend) -> list[str]:
     rows = TaskRow.objects.using(backend.database).filter(call__backend=backend.alias)
     return sorted({call["queue"] for call in rows.values_list("call", flat=True)})
-
-
-def _reserve(queue: Queue) -> list[Delivery]:
-    """Reserve the next message. On RabbitMQ, wait for one that is on its way."""
-    batch = queue.reserve()
-    while not batch and not delays.can_skip(queue):
-        stats = queue.stats()
-        if stats.consuming_paused or not (stats.ready or stats.delayed):
-            break
-        batch = queue.reserve(wait=BROKER_WAIT_S)
-    return batch
 
 
 def _settle(delivery: Delivery, settlement: Settlement) -> None:

@@ -28,6 +28,7 @@ from tests.support.queues.stores import (
     redis_queues,
     sqlite_queues,
 )
+from tests.support.testing.late_broker import redeliver_late
 from tests.support.testing.sandbox_tasks import ascripted, runs, scripted, scripts
 from tests.support.transactions.block.writes import add, list_databases
 from tests.support.transactions.ledger import amount
@@ -54,13 +55,10 @@ class RolledBack(TestCase):
 
 
 @pytest.fixture
-def concord(request, settings, ledgers, monkeypatch):
+def concord(request, settings, ledgers):
     store, _, test_class = request.param.partition("-")
     using = request.getfixturevalue(f"{store}_queues")
     settings.TASKS = {"default": backend(USING=using)}
-    if store == "rabbitmq":  # a busy broker returns a postponed task late
-        state = "coordination.queues.stores.rabbitmq.redis_delivery_state"
-        monkeypatch.setattr(f"{state}._GRACE_MS", 20_000)
     runs.clear()
     with ExitStack() as stack:
         if test_class:  # this suite's own `db` fixture opens no transaction
@@ -120,6 +118,16 @@ def test_each_task_runs_to_its_end(concord):
     assert created() == 1
     assert task_backends["default"].queue("default").stats().dead == 2
     assert concord.run_tasks() == []
+
+
+@pytest.mark.slow
+@on(["rabbitmq-TestCase"])
+@pytest.mark.parametrize("first_run", [fail, postpone])
+def test_task_that_the_broker_returns_late_is_awaited(concord, monkeypatch, first_run):
+    redeliver_late(monkeypatch)
+    enqueue("late", first_run)
+
+    assert [result.status for result in concord.run_tasks()] == ["SUCCESSFUL"]
 
 
 @on([TEST_CASE, "sqlite"])

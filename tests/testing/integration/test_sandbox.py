@@ -26,8 +26,11 @@ from coordination.testing import ConcordTestMixin
 from coordination.testing.queue_sandbox import sandbox
 from tests.support.connections.own_redis import as_only_store, own_redis
 from tests.support.databases import ALIASES
+from tests.support.queues.stores import rabbitmq_queues
+from tests.support.testing.late_broker import redeliver_late
+from tests.support.waiting import DEADLINE_S
 
-__all__ = ["own_redis"]
+__all__ = ["own_redis", "rabbitmq_queues"]
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -193,3 +196,30 @@ def test_drain_postpones_and_rejects(concord, mail):
 
     assert len(concord.drain(mail, handle)) == 2
     assert (mail.stats().delayed, mail.stats().dead) == (1, 1)
+
+
+@pytest.mark.slow
+def test_drain_awaits_a_late_retry_but_no_other_message(rabbitmq_queues, concord, monkeypatch):
+    def handle(message):
+        raise Postpone(600) if message.body == "postponed" else KeyError
+
+    redeliver_late(monkeypatch)
+    mail = queue("mail", using=rabbitmq_queues, max_attempts=2)
+    mail.publish_many(["held", "postponed", "bad"])
+    (held,) = mail.reserve(wait=DEADLINE_S)
+
+    deliveries = concord.drain(mail, handle, raise_errors=False)
+
+    assert [each.body for each in deliveries] == ["postponed", "bad", "bad"]
+    held.ack()
+
+
+@pytest.mark.slow
+def test_drain_reports_a_message_that_does_not_return(rabbitmq_queues, concord, monkeypatch):
+    redeliver_late(monkeypatch, seconds=600)
+    monkeypatch.setattr("coordination.testing.late_deliveries.TIMEOUT_S", 0)
+    mail = queue("mail", using=rabbitmq_queues)
+    mail.publish("bad")
+
+    with pytest.raises(AssertionError, match="has not delivered"):
+        concord.drain(mail, fail, raise_errors=False)

@@ -158,6 +158,9 @@ class DeliveryState(PermitStore, Protocol):
     def count_leased(self, queue: str) -> int:
         """Return the number of messages that any process has leased. This scans the store."""
 
+    def count_returning(self, queue: str) -> int:
+        """Return the number of messages whose redelivery is due. This scans the store."""
+
     def announce_removal(self, queue: str, *, deadline_ms: int, browses: bool = False) -> None:
         """Tell the auditor that messages are removed within `deadline_ms` without an attempt.
 

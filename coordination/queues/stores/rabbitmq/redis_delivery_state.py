@@ -68,6 +68,7 @@ class RedisDeliveryState:
             "is_done",
             "mark_done",
             "count_delayed",
+            "count_returning",
             "outflow",
         )
         self._scripts = {name: store.script(LUA.source(name)) for name in names}
@@ -180,6 +181,9 @@ class RedisDeliveryState:
 
     def count_leased(self, queue: str) -> int:
         return sum(sum(self._scripts["in_flight"](page, ())) for page in self._scan(queue))
+
+    def count_returning(self, queue: str) -> int:
+        return sum(self._scripts["count_returning"](page, ()) for page in self._scan(queue))
 
     def announce_removal(self, queue: str, *, deadline_ms: int, browses: bool = False) -> None:
         field = "browsed" if browses else "untracked"

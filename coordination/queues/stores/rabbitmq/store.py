@@ -391,6 +391,10 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
     def seems_empty(self, queue: Declaration) -> bool:
         return not (self.stats(queue).held or self._state.count_leased(queue.name))
 
+    def awaits_redelivery(self, queue: Declaration) -> bool:
+        """Return whether a message is due to return. On its way, it is in no count of `stats()`."""
+        return self._state.count_returning(queue.name) > 0
+
     def names(self) -> list[str]:
         return self._state.names()
 

@@ -57,8 +57,8 @@ test-rest: test-servers ## Run the tests that make test-all adds to make test
 	$(call BOTH_RUNS,--tier rest $(TESTS))
 
 # With all of test-rest, CI takes more than 70 minutes on two 2 GHz cores.
-test-ci-rest: test-servers ## Run test-rest, including the deadline tests, without the dashboard
-	$(call BOTH_RUNS,--tier rest --ignore tests/dashboard)
+test-ci-rest: test-servers ## Run test-rest, but of the dashboard only a browser test of each live page
+	$(call BOTH_RUNS,--tier ci-rest)
 
 # The usual tests take one core on each end. Chosen tests take the whole machine.
 matrix: test-servers ## Test the wheel on the oldest and newest versions (END=newest TESTS=tests/locks)

@@ -54,6 +54,18 @@ def test_alone(): ...
 @pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.core)])
 def test_marked(case): ...
 """
+PAGES = """
+import pytest
+
+def test_looks(): ...
+
+@pytest.mark.live_page("locks")
+def test_live(): ...
+
+@pytest.mark.core
+@pytest.mark.live_page("queues")
+def test_live_in_core(): ...
+"""
 SKIPPED = """
 import pytest
 from tests.support.environment import missing
@@ -169,6 +181,15 @@ def test_each_test_is_in_exactly_one_tier(packages):
     both = packages.collect("--tier", "core") + packages.collect("--tier", "rest")
 
     assert sorted(both) == sorted(packages.collect())
+
+
+def test_ci_adds_only_the_live_pages_of_the_dashboard(tmp_path):
+    suite = Suite(tmp_path)
+    suite.write("tests/dashboard/browser/test_it.py", PAGES)
+    suite.write("tests/locks/integration/test_it.py", TIERS)
+
+    assert suite.collect("--tier", "ci-rest") == ["test_live", "test_slow", "test_alone"]
+    assert suite.collect("--tier", "core", "tests/dashboard") == ["test_live_in_core"]
 
 
 def test_core_marker_can_limit_the_cases(tmp_path):

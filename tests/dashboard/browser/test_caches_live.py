@@ -3,6 +3,7 @@
 import itertools
 import secrets
 
+import pytest
 from playwright.sync_api import expect
 
 from coordination.membership.api import Membership
@@ -23,6 +24,7 @@ STATES = """async ([rows, now, limits]) => {
 }"""
 
 
+@pytest.mark.live_page("caches", "cache")
 def test_cache_pages_update_when_their_records_change(
     web: Web, open_tab: OpenTab, transactional_db: None
 ) -> None:
@@ -61,6 +63,7 @@ def test_cache_whose_redis_is_silent_shows_no_read_rate(
         expect(reads).to_have_text("0/s")
 
 
+@pytest.mark.live_page("ring")
 def test_the_ring_page_updates_when_members_change(
     web: Web, open_tab: OpenTab, transactional_db: None
 ) -> None:

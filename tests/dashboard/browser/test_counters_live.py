@@ -2,6 +2,7 @@
 
 import secrets
 
+import pytest
 from playwright.sync_api import expect
 
 from coordination import counter
@@ -93,6 +94,7 @@ def test_a_long_list_is_paginated(web: Web, open_tab: OpenTab, transactional_db:
         expect(page.locator("#snapshot")).to_contain_text("not live")
 
 
+@pytest.mark.live_page("counter")
 def test_the_counter_page_updates_live_and_can_adjust_the_value(
     web: Web, open_tab: OpenTab, transactional_db: None
 ) -> None:

@@ -1,5 +1,6 @@
 """The Wait-for page follows the sessions that keep the project's statements waiting."""
 
+import pytest
 from playwright.sync_api import expect
 
 from coordination.health import thresholds
@@ -14,6 +15,7 @@ pytestmark = MARKS
 UPDATE = "UPDATE ledger SET amount = 0"
 
 
+@pytest.mark.live_page("waits")
 def test_a_blocking_session_appears_and_goes(ledgers, web, open_tab, monkeypatch):
     monkeypatch.setattr(thresholds, "BLOCKED_MS", 1_000)
     monkeypatch.setattr(PostgreSQLInspection, "every_s", 0)

@@ -9,8 +9,10 @@ from playwright.sync_api import expect
 
 from coordination.observing.records import Verdict
 from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
+from tests.support.dashboard.browser.worker_scenes import crew
 from tests.support.dashboard.transactions import Story, heuristic, in_doubt, many, observe
 from tests.support.dashboard.users import PASSWORD, Web, operator, viewer
+from tests.support.dashboard.workers import tell
 from tests.support.waiting import until
 
 pytestmark = MARKS
@@ -27,6 +29,7 @@ REASON = "the gateway is gone, ticket 3390"
 
 
 @pytest.mark.core
+@pytest.mark.live_page("transactions")
 def test_a_person_signs_in_and_sees_rows_change_without_reload(web: Web, open_tab: OpenTab) -> None:
     viewer()
     story = Story(ago_s=0.2)
@@ -78,6 +81,7 @@ def test_an_ended_session_redirects_to_login_and_back(web: Web, open_tab: OpenTa
         page.wait_for_url("**/login/?next=/locks/%3Fq%3Dorder")
 
 
+@pytest.mark.live_page("transaction")
 def test_the_transaction_page_updates_live(web: Web, open_tab: OpenTab) -> None:
     story = in_doubt(ago_s=20)
     observe(story)
@@ -99,6 +103,17 @@ def test_the_transaction_page_updates_live(web: Web, open_tab: OpenTab) -> None:
         expect(page.locator("#sentence .lead")).to_contain_text("2 of 2 applied")
         expect(page.locator("#log li:not(.gap)")).to_have_count(7)
         expect(page.locator("#payload .code").first).to_contain_text('"cents": 1250')
+
+
+@pytest.mark.live_page("workers")
+def test_the_workers_page_updates_live(web: Web, open_tab: OpenTab) -> None:
+    with crew(), open_tab(web, viewer()) as page:
+        live(page, "/workers/")
+        row = page.locator("#workers tr", has_text="mailer")
+        tell("mailer", "mails", ago_s=-600, busy=1)
+        expect(row).to_contain_text("1 of 2")
+        tell("mailer", "mails", ago_s=600)
+        expect(row.locator("td.ps")).to_have_text("Silent")
 
 
 def test_the_selected_event_is_in_the_url(web: Web, open_tab: OpenTab) -> None:

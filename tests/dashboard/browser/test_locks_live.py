@@ -157,6 +157,7 @@ def test_a_lease_counts_down_and_expires_without_an_event(web: Web, open_tab: Op
         expect(page.locator('#facets a[data-key="ran_out"] .n')).to_have_text("1")
 
 
+@pytest.mark.live_page("lock")
 def test_the_lock_page_updates_live(web: Web, open_tab: OpenTab) -> None:
     teller = Teller()
     made = record("order:7", holders=[held("web-3", 70)])

@@ -113,6 +113,7 @@ def test_pages_while_the_guarantee_is_violated(web: Web, open_tab: OpenTab, mome
         take(page, "acknowledge")
 
 
+@pytest.mark.live_page("overview")
 def test_an_outdated_verdict_becomes_unproven_without_a_reload(web: Web, open_tab: OpenTab) -> None:
     observe(*many(30))
     with open_tab(web, operator()) as page:

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from urllib.parse import unquote
 
+import pytest
 from django.db import connections
 from playwright.sync_api import expect
 
@@ -97,6 +98,7 @@ def test_the_state_becomes_unknown_when_the_sample_is_outdated(
         expect(page.locator("#sentence")).to_contain_text("has not been sampled for")
 
 
+@pytest.mark.live_page("queue")
 def test_the_queue_page_updates_live(web: Web, open_tab: OpenTab, transactional_db: None) -> None:
     observe()
     row = record("emails", ready=3)

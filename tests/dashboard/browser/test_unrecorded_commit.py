@@ -85,6 +85,7 @@ def abort(gid):
 
 
 @pytest.mark.core
+@pytest.mark.live_page("commit")
 def test_page_follows_the_commit_until_it_has_a_timeline(web, open_tab):
     gid = elsewhere(leave_prepared)
     with open_tab(web, operator()) as page:

@@ -4,7 +4,8 @@ Without `--soak`, a test marked `soak` is left out, n cases run of a test marked
 test marked `one_store` runs on one store. The choice depends only on the ids of the cases. It is
 made among the selected cases, so a case that is named by its id runs.
 
-`--tier` divides these tests into `core`, which `make test` runs, and the `rest`.
+`--tier` divides these tests into `core`, which `make test` runs, and the `rest`. `ci-rest` is the
+part of the rest that CI runs: of the dashboard's tests, it has only those marked `live_page`.
 """
 
 import hashlib
@@ -28,7 +29,9 @@ def pytest_addoption(parser):
         "--soak", action="store_true", help="also run tests marked `soak`, and every sampled case"
     )
     parser.addoption(
-        "--tier", choices=["core", "rest"], help="run only the tests of `make test`, or the others"
+        "--tier",
+        choices=["core", "rest", "ci-rest"],
+        help="run only the tests of `make test`, `make test-rest` or `make test-ci-rest`",
     )
 
 
@@ -39,7 +42,9 @@ def pytest_collection_modifyitems(config, items):
         sampled = _sampled(cases)
         core = _core(sampled)
         everything = set(cases if config.option.soak else sampled)
-        tiers = {None: everything, "core": core, "rest": everything - core}
+        rest = everything - core
+        ci_rest = set(filter(_runs_in_ci, rest))
+        tiers = {None: everything, "core": core, "rest": rest, "ci-rest": ci_rest}
         selected |= tiers[config.option.tier]
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
     items[:] = [item for item in items if item in selected]
@@ -76,6 +81,10 @@ def _limit(cases, marker_name):
         marker = case.get_closest_marker(marker_name)
         by_size[marker.args[0] if marker and marker.args else None].append(case)
     return {case for size, group in by_size.items() for case in group[:size]}
+
+
+def _runs_in_ci(case):
+    return not case.nodeid.startswith("tests/dashboard/") or _is_marked(case, "live_page")
 
 
 def _is_quick(case):

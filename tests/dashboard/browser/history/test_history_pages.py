@@ -4,6 +4,7 @@ import math
 import re
 import time
 
+import pytest
 from django.utils import timezone
 from playwright.sync_api import expect
 
@@ -155,6 +156,19 @@ def test_the_charts_follow_the_range_the_pointer_and_the_theme(web, open_tab):
         take(page, "history")
 
 
+@pytest.mark.live_page("history")
+def test_the_history_page_updates_live(web, open_tab):
+    with open_tab(web, viewer()) as page:
+        live(page, "/history/?range=5m")
+        expect(page.locator(".hist")).to_contain_text("No history yet")
+        record_history("counters", changes=70)
+        expect(page.locator(".hist-canvas")).to_have_accessible_name("Changes: between 7 and 7.")
+        # The first point may have come with the subscription's snapshot.
+        record_history("counters", ago_s=120, changes=90)
+        expect(page.locator(".hist-canvas")).to_have_accessible_name("Changes: between 7 and 9.")
+
+
+@pytest.mark.live_page("incident")
 def test_an_open_incident_ends_and_its_charts_grow_without_a_reload(web, open_tab):
     record_incident("backlog", subject=f"redis {LONG_NAME}", status="degraded")
     incident = record_incident(ago_s=200, seconds=None)

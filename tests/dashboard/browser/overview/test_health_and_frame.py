@@ -3,6 +3,7 @@
 import re
 from datetime import timedelta
 
+import pytest
 from django.utils import timezone
 from playwright.sync_api import expect
 
@@ -145,6 +146,7 @@ def test_the_headline_is_not_ok_without_the_server(web, open_tab):
         expect_health(page, "ok")
 
 
+@pytest.mark.live_page("verdict")
 def test_the_summary_and_the_evidence_of_a_verdict_change_together(web, open_tab):
     verdict(state="HOLDS", checked=7_432, period_s=3600)
     with open_tab(web, viewer()) as page:

@@ -116,6 +116,7 @@ def test_admin_cancels_more_than_one_page_of_tasks(web, open_tab, backend, name)
         looks.check_width(page, "tasks-admin-task")
 
 
+@pytest.mark.live_page("schedule")
 def test_run_pause_and_resume_a_periodic_task(web, open_tab):
     with open_tab(web, task_operator()) as page:
         page.goto("/task-results/")

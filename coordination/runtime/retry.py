@@ -44,8 +44,7 @@ class RetryBackoff:
 class RetryPace:
     """Spaces out messages that wait for one thing. A race between threads shortens one delay.
 
-    A postponed message returns to its old place in the queue. Without the spacing, a thousand tasks
-    of one customer would keep a worker busy with retries, and it would never reach the others.
+    Without the spacing, a thousand tasks of one customer would keep a worker busy with retries.
     """
 
     SPACING_S = 0.05

@@ -13,4 +13,5 @@ def use_backport_if_needed():
     """Do what the guide to Django's tasks tells the readers on Django 5.2."""
     if framework.task.__module__.startswith("django_tasks"):
         sys.modules["django.tasks"] = import_module("django_tasks")
+        sys.modules["django.tasks.exceptions"] = import_module("django_tasks.exceptions")
         override_settings(INSTALLED_APPS=[*settings.INSTALLED_APPS, "django_tasks"]).enable()

@@ -1,9 +1,15 @@
 """Stand-ins and checks for the guide to moving from Celery or RQ."""
 
+import json
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
+import pytest
+from django.db import connection
+from django.http import Http404
 from django.utils import timezone
 
+from coordination.django_tasks import report_progress
 from coordination.django_tasks.policy import policy_of
 from coordination.django_tasks.tables import TaskRow
 from tests.support.docs.commands import run_until
@@ -15,6 +21,13 @@ FLAKY_PHOTO = 3
 resized = []
 albums = []
 reports = []
+while_shipping = []
+
+
+def ship(order_id):
+    report_progress(1, total=1)
+    while while_shipping:
+        while_shipping.pop()()
 
 
 def resize(photo_id):
@@ -40,6 +53,36 @@ def run_all_tasks():
 def check_own_policy(ship_order):
     policy = policy_of(ship_order)
     assert (policy.max_attempts, policy.backoff_max_ms) == (10, 1_920_000)
+
+
+def check_polling(view, ship_order):
+    result = ship_order.enqueue(1)
+    assert json.loads(view(None, result.id).content) == {"status": "READY"}
+
+    run_all_tasks()
+
+    state = json.loads(view(None, result.id).content)
+    assert state == {"status": "SUCCESSFUL", "done": 1, "total": 1}
+    with pytest.raises(Http404):
+        view(None, "unknown")
+
+
+def check_one_until_finished(start_shipping, model):
+    order = model.objects.create()
+
+    def start(_caller):
+        try:
+            return start_shipping(order.pk).id
+        finally:
+            connection.close()
+
+    with ThreadPoolExecutor(8) as pool:
+        ids = list(pool.map(start, range(8)))
+    while_shipping.append(lambda: ids.append(start_shipping(order.pk).id))
+    run_all_tasks()
+
+    assert ids == [ids[0]] * 9
+    assert start_shipping(order.pk).id != ids[0]
 
 
 def check_fan_out(start_album):

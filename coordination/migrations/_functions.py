@@ -97,7 +97,9 @@ class DropFunctions(RunSchemaCode):
             return
         definitions = read_definitions(_source_files())
         for name in self.names:
-            schema_editor.execute(definitions[name], params=None)
+            # Migration 0033 changed this name in the installed functions, and in no file.
+            definition = definitions[name].replace("INTO concord_event ", "INTO concord_event_row ")
+            schema_editor.execute(definition, params=None)
 
 
 def _source_files() -> list[Path]:

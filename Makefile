@@ -106,7 +106,7 @@ services-stop: $(VENV)/.runtime ## Stop what `make services` started
 static-checks:
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
-	DEMO=1 $(BIN)/mypy
+	DEMO=1 $(BIN)/mypy --num-workers 2
 	$(BIN)/lint-imports
 
 test-servers:

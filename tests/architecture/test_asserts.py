@@ -35,7 +35,8 @@ def test_no_guarantee_rests_on_an_assert():
     found = [
         f"{path.relative_to(PACKAGE)}:{node.lineno} {ast.unparse(node.test)}"
         for path in sorted(PACKAGE.rglob("*.py"))
-        for node in ast.walk(ast.parse(path.read_text()))
+        if "assert" in (source := path.read_text())
+        for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.Assert) and not narrows_a_type(node.test)
     ]
     assert not found, "Raise an exception instead:\n" + "\n".join(found)

@@ -84,7 +84,6 @@ def abort(gid):
     elsewhere(lambda: operations.resolve(gid, outcome="aborted", actor="ada", reason="it is gone"))
 
 
-@pytest.mark.core
 @pytest.mark.live_page("commit")
 def test_page_follows_the_commit_until_it_has_a_timeline(web, open_tab):
     gid = elsewhere(leave_prepared)

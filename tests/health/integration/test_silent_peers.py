@@ -55,7 +55,6 @@ def saga(*steps):
     return tx.submit()
 
 
-@pytest.mark.core
 def test_timeouts_name_the_peer_until_it_answers():
     time_out(begin())
     assert titles() == []

@@ -65,7 +65,7 @@ def database(request, tmp_path, _django_db_helper):
         yield connections[request.param]
 
 
-@pytest.mark.parametrize("first", ["0001", pytest.param("0069", marks=pytest.mark.core)])
+@pytest.mark.parametrize("first", ["0001", "0069"])
 def test_migrate_killed_after_each_commit_reaches_the_same_schema(database, first, monkeypatch):
     monkeypatch.setattr(_index_builds, "SMALL_TABLE_BYTES", -1)
     executor = MigrationExecutor(database)

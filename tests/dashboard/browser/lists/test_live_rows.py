@@ -85,7 +85,6 @@ def cells_by_header(table: dict) -> dict[tuple[str, str], str]:
     }
 
 
-@pytest.mark.core(1)
 @pytest.mark.parametrize("name", [*GRAMMARS, "caches"])
 @pytest.mark.live_page("locks", "counters", "queues")
 def test_a_live_row_matches_its_header_and_a_reload(web, open_tab, name):

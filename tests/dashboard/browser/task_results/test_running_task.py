@@ -49,7 +49,6 @@ def task_id(backend, name, worker, step):
     return result.id
 
 
-@pytest.mark.core
 @pytest.mark.live_page("task-results", "task-result")
 def test_bar_moves_until_the_operator_stops_the_task(web, open_tab, task_id, step):
     for state in "successful", "failed":

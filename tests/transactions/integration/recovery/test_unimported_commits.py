@@ -109,6 +109,7 @@ def test_commit_is_not_called_unknown_while_its_databases_are_down():
         task_handlers.transaction_status(make_gid(conf.current().node, 1, bytes(8)))
 
 
+@pytest.mark.slow
 def test_only_abort_ends_the_commit_of_a_frozen_caller(tmp_path, settings):
     timers = settings.COORDINATION["TRANSACTIONS"] | {"DEADLINE": 3600}
     settings.COORDINATION = settings.COORDINATION | {"TRANSACTIONS": timers}

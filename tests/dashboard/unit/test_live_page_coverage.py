@@ -42,5 +42,5 @@ def test_each_live_page_has_a_browser_test_in_ci():
     sources = [path.read_text() for path in BROWSER_TESTS.rglob("test_*.py")]
     marked = {page for source in sources for page in marked_pages(source)}
 
-    assert not live - marked, "mark a browser test of each of these pages `live_page`"
-    assert not marked - live, "`live_page` takes the name of a live page's script"
+    assert not live - marked, f"no browser test is marked `live_page` for {live - marked}"
+    assert not marked - live, f"{marked - live} are not the scripts of live pages"

@@ -144,7 +144,6 @@ def test_op_id_is_not_applied_again_during_a_slot_migration(redis_cluster: Redis
     store = RedisStore("redis", redis_cluster.url)
     rules, prefix = CounterRules("moving"), counter_shard_prefix(counter_shard_of("moving"))
     cell = RedisCounterStore(store, node="test").cell(rules)
-    store.call("SET", f"{prefix}results", "1 1")  # in case another test has used the shard
     change = CounterChange(CounterOperation.ADD, "five", 5, op_id=True)
     first = cell.change(change)
     source = redis_cluster.server_of(prefix)

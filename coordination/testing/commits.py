@@ -9,6 +9,7 @@ from django.db.transaction import TransactionManagementError
 
 from coordination.connections.django_db import atomic_blocks, testcase, transaction_events
 from coordination.connections.django_db.transaction_events import DetachedCallbacks
+from coordination.locks.client.release import delayed_releases
 from coordination.queues.outbox import relay
 
 
@@ -21,6 +22,20 @@ def relay_outboxes() -> None:
         if testcase.is_innermost(connection.alias) and relay.has_outbox(connection.alias):
             while relay.relay(connection.alias):
                 pass
+
+
+@contextmanager
+def releasing_delayed_locks() -> Iterator[None]:
+    """Release the locks that still wait for the test's transaction when the test ends.
+
+    The rollback comes after the test's locks were deleted, so it would report them as lost.
+    """
+    earlier = delayed_releases()
+    try:
+        yield
+    finally:
+        for release in delayed_releases() - earlier:
+            release()
 
 
 @contextmanager

@@ -25,7 +25,7 @@ from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.stores.message_encryption import decrypt_message
 from coordination.queues.stores.publishing import Publication
 from coordination.queues.stores.tables import QueueAnswer
-from coordination.testing.commits import relay_outboxes
+from coordination.testing.commits import relay_outboxes, releasing_delayed_locks
 from coordination.testing.isolation import isolated_databases, isolated_servers
 from coordination.testing.late_deliveries import reserve_next
 
@@ -147,7 +147,7 @@ class Sandbox:
 @contextmanager
 def sandbox() -> Iterator[Sandbox]:
     """Give the block its own locks, counters, queues and caches, and yield a test `Sandbox`."""
-    with isolated_databases(), isolated_servers() as namespace:
+    with isolated_databases(), isolated_servers() as namespace, releasing_delayed_locks():
         yield Sandbox(namespace)
 
 

@@ -185,11 +185,11 @@ class _PendingRelease:
     def __init__(self, grant: Grant) -> None:
         self.grant = grant
         self._open: set[object] = {WITH_BLOCK}
-        self._callbacks: weakref.WeakSet[EndCallback] = weakref.WeakSet()
+        self.callbacks: weakref.WeakSet[EndCallback] = weakref.WeakSet()
 
     def can_enter(self) -> bool:
         """Return whether the grant is still held, and no `with` block is using it."""
-        if any(callback.has_left_thread for callback in self._callbacks):
+        if any(callback.has_left_thread for callback in self.callbacks):
             return False  # the thread's new work would not see the writes made under the lock
         is_held = not self.grant.released and self.grant.lost is None
         return is_held and bool(self._open) and WITH_BLOCK not in self._open
@@ -211,7 +211,7 @@ class _PendingRelease:
         for connection in used:
             transaction = object()
             on_end = partial(self._on_transaction_end, transaction)
-            self._callbacks.add(on_transaction_end(connection, on_end))
+            self.callbacks.add(on_transaction_end(connection, on_end))
             self._open.add(transaction)
 
     def finish(self, blocker: object) -> bool:
@@ -285,6 +285,12 @@ class _ThreadReleases:
 _ReleaseKey = tuple[LockStore, Resource, LockMode, int]
 
 _pending_releases = _ThreadReleases()
+
+
+def delayed_releases() -> set[EndCallback]:
+    """Return the callbacks with which this thread's open transactions will release their locks."""
+    pending = _pending_releases.by_key.values()
+    return {callback for release in pending for callback in release.callbacks}
 
 
 def _release_key(grant: Grant) -> _ReleaseKey:

@@ -223,3 +223,19 @@ def test_drain_reports_a_message_that_does_not_return(rabbitmq_queues, concord, 
 
     with pytest.raises(AssertionError, match="has not delivered"):
         concord.drain(mail, fail, raise_errors=False)
+
+
+@pytest.mark.parametrize("using", ["redis", "database"])
+def test_lock_that_waits_for_the_tests_transaction_is_not_reported_as_lost(using, caplog):
+    class RolledBack(TestCase):
+        databases = frozenset(ALIASES)
+
+    with ExitStack() as test:
+        test.callback(RolledBack._rollback_atomics, RolledBack._enter_atomics())
+        test.enter_context(sandbox())
+        with transaction.atomic(), lock("invoices", using=using) as grant:
+            pass
+        assert not grant.released
+
+    assert grant.released
+    assert "Could not release" not in caplog.text

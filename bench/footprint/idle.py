@@ -25,6 +25,8 @@ from bench.system import readings
 from config.servers import Servers
 
 PAIRS = 7
+SETTLE_S = 30
+"""How long the loops take to slow down, and to close their spare connections."""
 DATABASE = "bench_idle"
 _START_UP = """
 import os, time, django
@@ -90,7 +92,7 @@ def measure_idle_run(servers: Servers, folder: Path, seconds: float) -> FigureTa
 def _watch_run(servers: Servers, proxy: CountingProxy, seconds: float) -> Figures:
     pid = servers.pid("run")
     wait_until("concord run to connect", lambda: _sessions() > 1)
-    time.sleep(1.5 * seconds)  # The loops slow down, and close their spare connections.
+    time.sleep(SETTLE_S)
     if servers.pids().get("run") != pid:
         raise CaseFailed("concord run exited")
     before = _totals(pid, proxy)

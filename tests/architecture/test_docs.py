@@ -24,6 +24,7 @@ MANUAL = [page for page in PAGES if page.startswith("docs/")]
 
 #: CONTRIBUTING.md names the releases that the compatibility tests cover.
 HISTORY = ("CHANGELOG.md", "CONTRIBUTING.md", "docs/operations/upgrading", "docs/decisions/")
+BENCHMARKS = "docs/benchmarks.md"
 EARLIER_RELEASE = r"""(?ix)
     \b(?:first|earlier|older|old|previous)\s+(?:Concord\s+)?releases?\b
     | \bof\s+an\s+(?:earlier|older)\s+version\b
@@ -74,10 +75,18 @@ def test_cited_tests_exist():
 
 
 def test_only_the_pages_on_history_mention_earlier_releases():
-    pages = [page for page in PAGES if not page.startswith(HISTORY)]
+    pages = [page for page in PAGES if not page.startswith((*HISTORY, BENCHMARKS))]
 
     assert matches(EARLIER_RELEASE, ["CHANGELOG.md"])
     assert matches(EARLIER_RELEASE, pages) == [], "Move these to docs/operations/upgrading.md."
+
+
+def test_benchmarks_name_the_latest_release_and_no_other():
+    latest = re.findall(r"(?m)^## ([\d.]+)$", (ROOT / "CHANGELOG.md").read_text())[0]
+
+    found = {text for _, text in matches(EARLIER_RELEASE, [BENCHMARKS])}
+
+    assert found == {latest}, "Measure each part again, or delete its figures."
 
 
 @pytest.mark.parametrize("page", MANUAL)

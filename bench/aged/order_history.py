@@ -60,7 +60,7 @@ def _add_sample(site: Site, period_s: int) -> None:
         # Pruning follows the order of events, so today's original must not come first.
         site.sql(f"{copy}; DELETE FROM {table} WHERE {where}", alias)
 
-    site.run(*step("place_order", "SEED"))
+    site.run(*step("place_recorded_order", "SEED"))
     seed = site.value("SELECT gid FROM concord_transaction")
     gid = f"'shop-{int(time.time()) - 900:x}-{MARK}' || lpad(n::text, 10, '0')"
     name = f"replace(replace(t.name, 'SEED', '{MARK}-' || n), '{seed}', {gid})"

@@ -12,6 +12,7 @@ from django.utils import timezone
 from bench.aged.project.tasks import call_webhook, remind, send_receipt
 from coordination import Message, counter, distributed_atomic, lock, queue
 from coordination.django_tasks import cancel
+from coordination.transactions.deciding.importing import import_all
 
 BATCH = 250
 
@@ -22,6 +23,13 @@ def place_order(order: str) -> None:
             with connection.cursor() as cursor:
                 cursor.execute("INSERT INTO orders VALUES (%s)", [order])
     counter(f"items:{order}").add(1)
+
+
+def place_recorded_order(order: str) -> None:
+    """Place an order, and add its commit to the coordinator's tables, as an observer would."""
+    place_order(order)
+    if import_all() != 1:
+        raise RuntimeError(f"the commit of the order {order} was not imported")
 
 
 def place_an_order_each_second() -> None:

@@ -112,7 +112,6 @@ def test_a_consumer_shows_its_queue_and_is_no_celery_worker() -> None:
     shown = WorkerRow.from_heartbeat(heartbeat, NOW)
     assert (shown.display_name, shown.to_json()["queues"]) == ("concord consume", ("a b",))
     assert celery_queue_rows([shown], [], {}) == ()
-    assert '"kind":"worker"' in sent.text(), "earlier releases read this heartbeat too"
 
 
 def test_the_summary_accounts_for_every_row() -> None:

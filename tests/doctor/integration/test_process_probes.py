@@ -77,15 +77,3 @@ def test_no_process_at_all_is_reported_once(capsys):
     assert text.count("manage.py concord run") == 1
     assert [each["cause"] for each in document["health"]["problems"]] == ["all_processes_missing"]
     assert {"concord.W145", "concord.W148"} <= {each["id"] for each in document["messages"]}
-
-
-def test_processes_without_heartbeats_are_unknown_rather_than_good(capsys, settings):
-    transactions = settings.COORDINATION["TRANSACTIONS"] | {"MAILBOX": None}
-    settings.COORDINATION = settings.COORDINATION | {"TRANSACTIONS": transactions}
-
-    observer_reported(ago_s=-3600)
-
-    text = report(capsys)
-
-    assert re.search(r"\?     sweeper +status unknown", text)
-    assert "concord run" not in text

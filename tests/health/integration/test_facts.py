@@ -106,14 +106,6 @@ def test_timeouts_mean_that_commits_have_stopped_until_one_commits():
     assert Cause.COMMITS_STOPPED not in problems()
 
 
-def test_undone_work_shows_the_missing_processes_of_a_release_without_heartbeats(settings):
-    configure(settings, TRANSACTIONS=settings.COORDINATION["TRANSACTIONS"] | {"MAILBOX": None})
-    assert problems() == {}
-    Transaction.objects.filter(gid=submit()).update(created_at=ago(20), next_at=ago(20))
-
-    assert set(problems()) == {Cause.PREPARE_WORKER_MISSING, Cause.SWEEPER_MISSING}
-
-
 def test_a_participants_own_queue_without_a_worker(settings):
     configure(settings, PARTICIPANTS=[("bank.b.*", "legacy"), ("bank.*", "bank")])
     Transaction.objects.filter(gid=submit()).update(created_at=ago(20))

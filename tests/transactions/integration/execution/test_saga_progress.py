@@ -59,7 +59,8 @@ def test_inline_saga_sends_only_its_writes_to_the_coordinator(first, finishes, m
 
     def record(using, *statements, **options):
         if using == "default":
-            sent.append(statements[0].sql.removeprefix("SELECT * FROM concord_").partition("(")[0])
+            sql = statements[0].sql.strip()
+            sent.append(sql.removeprefix("SELECT * FROM concord_").partition("(")[0])
         return start(using, *statements, **options)
 
     monkeypatch.setattr(database, "start", record)

@@ -41,6 +41,9 @@ SILENT_S, SILENT_WITH_LEASES_S = 4.0, 12.0
 If a queue is deleted and at once declared again, RabbitMQ 3.10 moves the subscriptions to the new
 queue without notice, assigns them messages, and never sends those. A client cannot tell this from
 an empty queue, and only closing the channel frees the messages. Leased messages stay leased.
+
+Until then, an ack for the old queue can remove such a message. A client cannot prevent that: the
+ack may be in transit already, and quorum queues refuse `x-cancel-on-ha-failover`.
 """
 PREFETCH_WAIT_S = 0.25
 """The seconds to wait for ready messages that RabbitMQ has not yet pushed to this process."""

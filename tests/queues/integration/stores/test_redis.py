@@ -228,7 +228,7 @@ def test_completed_messages_leave_only_events_and_config(
     with own.client() as client:
         kinds = Counter(key.split("}:")[1].split(":")[0] for key in client.scan_iter("concord:*"))
         lasting = [key for key in client.scan_iter("concord:*answer*") if client.ttl(key) < 0]
-    assert set(kinds) == {"config", "events", "names", "answer", "results"}
+    assert set(kinds) == {"config", "events", "names", "answer"}
     assert lasting == []
     balanced(q)
 

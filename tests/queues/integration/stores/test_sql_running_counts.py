@@ -25,9 +25,7 @@ __all__ = ["postgresql_queues", "sqlite_queues"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 MIGRATION = import_module("coordination.migrations.0036_queue_depth")
-DROPPED_FUNCTIONS = import_module(
-    "coordination.migrations.0087_unused_functions"
-).Migration.operations
+UNUSED_FUNCTIONS = import_module("coordination.migrations.0087_unused_functions").Migration
 QUEUE_SCANS = import_module("coordination.migrations.0051_queue_scans").Migration
 CHECKPOINTS = QUEUE_SCANS.operations[-1]
 MESSAGES = "concord_queue_message"
@@ -97,7 +95,8 @@ def test_migration_counts_existing_messages_and_can_be_repeated(q: Queue) -> Non
             with connections[str(q.store.database)].schema_editor() as editor:
                 each(apps, editor)
 
-    migrate(*(drop.reverse_code for drop in DROPPED_FUNCTIONS))  # the old functions call them
+    # The old functions call the dropped ones.
+    migrate(*(drop.reverse_code for drop in UNUSED_FUNCTIONS.operations))
     migrate(CHECKPOINTS.reverse_code, MIGRATION.drop)
     q.publish_many(OF_ALL_KINDS)
     one(q).reject()

@@ -5,6 +5,7 @@ import pytest
 from django.db import connection
 
 from coordination import conf
+from coordination.doctor import ProbeFinding, processes
 from coordination.health.api import read_health, reset_health
 from coordination.health.types import Cause
 from coordination.supervisor.roles import Role
@@ -86,7 +87,11 @@ def test_silence_proves_nothing_just_after_the_server_has_started(monkeypatch):
     monkeypatch.setattr(postgresql, "RECONNECT_S", float("inf"))
 
     assert causes() == []
-    assert Cause.SWEEPER_MISSING in read_health().unknown
+    health = read_health()
+    assert Cause.SWEEPER_MISSING in health.unknown
+    (sweeper,) = [each for each in processes.probes(health) if each.name == "sweeper"]
+    assert sweeper.finding is ProbeFinding.UNKNOWN
+    assert sweeper.detail == "status unknown: no heartbeat was read"
 
 
 @pytest.mark.slow

@@ -11,7 +11,6 @@ from functools import partial
 import pytest
 from django.contrib.auth.models import Group
 from django.db import connection, connections, transaction
-from django.test import TestCase
 from django.utils import timezone
 
 from coordination import distributed_atomic, queue
@@ -32,6 +31,7 @@ from tests.support.django_tasks.task_queues import attempt_next, finished, summa
 from tests.support.queues import agents
 from tests.support.queues.consumption import one
 from tests.support.queues.encryption import MARKER, use_keys
+from tests.support.testing.case_transactions import as_test_case
 from tests.support.threads import at_once
 from tests.support.transactions.block.writes import add, list_databases
 from tests.support.waiting import pass_time, until
@@ -394,14 +394,8 @@ def test_worker_prunes_expired_keys_and_holds(anywhere, name, index, monkeypatch
     assert not rows(TaskHold, anywhere).exists()
 
 
-class RolledBack(TestCase):
-    databases = frozenset(ALIASES)
-
-
 def test_run_tasks_runs_a_unique_task_once_in_a_test_case(every_store, index):
-    with ExitStack() as stack:
-        stack.callback(RolledBack._rollback_atomics, RolledBack._enter_atomics())
-        concord = stack.enter_context(sandbox())
+    with as_test_case(*ALIASES), sandbox() as concord:
         for _ in range(2):
             with transaction.atomic(using=every_store.database):
                 first = index("a")

@@ -28,6 +28,7 @@ from tests.support.queues.stores import (
     redis_queues,
     sqlite_queues,
 )
+from tests.support.testing.case_transactions import as_test_case
 from tests.support.testing.late_broker import redeliver_late
 from tests.support.testing.sandbox_tasks import ascripted, runs, scripted, scripts
 from tests.support.transactions.block.writes import add, list_databases
@@ -50,10 +51,6 @@ def backend(**options):
     return {"BACKEND": path, "QUEUES": [], "OPTIONS": defaults | options}
 
 
-class RolledBack(TestCase):
-    databases = frozenset(ALIASES)
-
-
 @pytest.fixture
 def concord(request, settings, ledgers):
     store, _, test_class = request.param.partition("-")
@@ -61,8 +58,8 @@ def concord(request, settings, ledgers):
     settings.TASKS = {"default": backend(USING=using)}
     runs.clear()
     with ExitStack() as stack:
-        if test_class:  # this suite's own `db` fixture opens no transaction
-            stack.callback(RolledBack._rollback_atomics, RolledBack._enter_atomics())
+        if test_class:
+            stack.enter_context(as_test_case(*ALIASES))
         yield stack.enter_context(sandbox())
 
 

@@ -27,6 +27,7 @@ from coordination.testing.queue_sandbox import sandbox
 from tests.support.connections.own_redis import as_only_store, own_redis
 from tests.support.databases import ALIASES
 from tests.support.queues.stores import rabbitmq_queues
+from tests.support.testing.case_transactions import as_test_case
 from tests.support.testing.late_broker import redeliver_late
 from tests.support.waiting import DEADLINE_S
 
@@ -227,12 +228,7 @@ def test_drain_reports_a_message_that_does_not_return(rabbitmq_queues, concord, 
 
 @pytest.mark.parametrize("using", ["redis", "database"])
 def test_lock_that_waits_for_the_tests_transaction_is_not_reported_as_lost(using, caplog):
-    class RolledBack(TestCase):
-        databases = frozenset(ALIASES)
-
-    with ExitStack() as test:
-        test.callback(RolledBack._rollback_atomics, RolledBack._enter_atomics())
-        test.enter_context(sandbox())
+    with as_test_case(*ALIASES), sandbox():
         with transaction.atomic(), lock("invoices", using=using) as grant:
             pass
         assert not grant.released

@@ -35,6 +35,7 @@ from coordination.queues.client import exactly_once
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.transactions.block import levels
 from coordination.transactions.stores.tables import Transaction
+from tests.support.testing.case_transactions import as_test_case
 from tests.support.transactions.block.writes import (
     add,
     assert_audited,
@@ -354,19 +355,13 @@ def test_exempt_code_gets_djangos_atomic(run):
 
 @pytest.mark.parametrize("named", [("default",), BOTH])
 def test_test_case_rolls_back_and_captures_hooks(named):
-    class Case(TestCase):
-        databases = frozenset(named)
-
-    atomics = Case._enter_atomics()
-    try:
-        with Case.captureOnCommitCallbacks() as hooks, atomic(durable=True):
+    with as_test_case(*named):
+        with TestCase.captureOnCommitCallbacks() as hooks, atomic(durable=True):
             add(*named)
             transaction.on_commit(pytest.fail)
         with suppress(KeyError), atomic(), distributed_atomic(*BOTH):
             add(*named)
             raise KeyError
         assert ({*map(amount, named)}, hooks) == ({101}, [pytest.fail])
-    finally:
-        Case._rollback_atomics(atomics)
 
     assert visible(*BOTH) == [100, 100]

@@ -15,6 +15,7 @@ from coordination import InvalidArgument, OutcomeUnknown, TransactionAborted, di
 from coordination.connections.django_db import atomic_blocks
 from coordination.transactions.block import decided_commit
 from coordination.transactions.branches import witness_rows
+from tests.support.testing.case_transactions import as_test_case
 from tests.support.transactions.block.callers import DECIDED, at_step
 from tests.support.transactions.block.writes import (
     add,
@@ -226,20 +227,14 @@ def test_failing_hook_propagates_after_the_commit():
 
 
 def test_block_in_a_test_case_is_rolled_back_with_the_test():
-    class Case(TestCase):
-        databases = frozenset(BOTH)
-
-    atomics = Case._enter_atomics()
-    try:
-        with Case.captureOnCommitCallbacks() as hooks, distributed_atomic(*BOTH, durable=True):
+    with as_test_case(*BOTH):
+        with TestCase.captureOnCommitCallbacks() as hooks, distributed_atomic(*BOTH, durable=True):
             add(*BOTH)
             transaction.on_commit(pytest.fail)
         with suppress(ValueError), distributed_atomic(*BOTH):
             add(*BOTH)
             raise ValueError
         assert ([*map(amount, BOTH)], hooks) == ([101, 101], [pytest.fail])
-    finally:
-        Case._rollback_atomics(atomics)
 
     assert visible(*BOTH) == [100, 100]
 

@@ -13,7 +13,6 @@ import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connections, transaction
 from django.db.transaction import TransactionManagementError, atomic
-from django.test import TestCase
 
 from coordination.connections.django_db import (
     atomic_blocks,
@@ -26,6 +25,7 @@ from coordination.transactions.block import databases, levels, open_block
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.runtime.garbage import without_collection
 from tests.support.runtime.interrupting import is_interrupted
+from tests.support.testing.case_transactions import as_test_case
 from tests.support.transactions.block.writes import (
     add,
     four_ledgers,
@@ -223,18 +223,12 @@ def test_first_access_from_async_code():
 
 
 def test_first_access_in_a_test_case():
-    class Case(TestCase):
-        databases = frozenset(LISTED)
-
     bank = connections["bank_a"]
-    opened = Case._enter_atomics()
-    try:
+    with as_test_case(*LISTED):
         with suppress(KeyError), atomic():
             bank.cursor().execute(UPDATE)
             raise KeyError
         assert amount("bank_a") == 100
-    finally:
-        Case._rollback_atomics(opened)
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

@@ -7,7 +7,6 @@ from contextlib import contextmanager, nullcontext, suppress
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.db import transaction
-from django.test import TestCase
 
 from coordination import (
     InvalidArgument,
@@ -22,6 +21,7 @@ from coordination.connections.django_db.pipeline import Pipeline
 from coordination.transactions.block import commit
 from coordination.transactions.stores.backends import store
 from tests.support.connections.pgbouncer import pool
+from tests.support.testing.case_transactions import as_test_case
 from tests.support.transactions import broker
 from tests.support.transactions.block.writes import (
     add,
@@ -119,14 +119,8 @@ def test_waiting_block_leaves_a_poolers_last_session_to_the_worker(pool, steps):
 
 @contextmanager
 def in_a_test_case():
-    class Case(TestCase):
-        databases = frozenset((*BOTH, "bank_b"))
-
-    atomics = Case._enter_atomics()
-    try:
+    with as_test_case(*BOTH, "bank_b"):
         yield
-    finally:
-        Case._rollback_atomics(atomics)
     assert visible(*BOTH, "bank_b") == [100, 100, 100]
 
 

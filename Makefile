@@ -133,9 +133,10 @@ $(VENV)/.runtime: requirements.txt | $(BIN)/pip
 	@$(PIP) -r requirements.txt >&2
 	@touch $@
 
+# The tests import few modules of these packages, so compiling them all would only cost time.
 $(VENV)/.development: requirements/dev.txt requirements/beat.txt $(VENV)/.runtime
 	@echo "installing requirements/dev.txt" >&2
-	@$(PIP) -r requirements/dev.txt >&2
+	@$(PIP) --no-compile -r requirements/dev.txt >&2
 	@$(PIP) --no-deps -r requirements/beat.txt >&2
 	@touch $@
 

@@ -2,6 +2,7 @@
 
 import ast
 from collections import defaultdict
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -26,6 +27,14 @@ class Outline(NamedTuple):
     imports: set[str]
 
 
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the statements inside a node. `ast.walk` spends most of its time on expressions."""
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for child in getattr(node, field, ()):
+            yield child
+            yield from statements(child)
+
+
 @cache
 def outline(path: Path) -> Outline:
     # Cached syntax trees would make each full garbage collection stall later tests for seconds.
@@ -33,7 +42,7 @@ def outline(path: Path) -> Outline:
     classes = [node.name for node in tree.body if isinstance(node, ast.ClassDef)]
     functions = []
     imports = set()
-    for node in ast.walk(tree):
+    for node in statements(tree):
         if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             functions.append((f"{node.lineno} {node.name}", node.end_lineno - node.lineno + 1))
         elif isinstance(node, ast.Import):

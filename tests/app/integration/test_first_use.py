@@ -80,7 +80,7 @@ def among(modules, patterns):
     return [module for pattern in patterns for module in matching(modules, pattern)]
 
 
-@pytest.mark.core
+@pytest.mark.core(1)
 @pytest.mark.parametrize("redis", [False, True])
 def test_setup_loads_no_store(run, redis):
     assert among(run("", redis=redis), [*OTHER_STORES, *OTHER_PRIMITIVES, LOCK_STORE]) == []
@@ -122,7 +122,6 @@ assert app.amqp.router.route({}, "coordination.lock.acquire")["queue"].name == "
 """
 
 
-@pytest.mark.core(1)
 @pytest.mark.parametrize(
     ("before", "after"),
     [

@@ -209,6 +209,7 @@ def test_failed_early_recomputation_returns_the_cached_value(cache: CoherentCach
     until(read, "somebody is early")
 
 
+@pytest.mark.slow
 async def test_concurrent_async_callers_compute_once(cache: CoherentCache) -> None:
     calls = []
 

@@ -89,6 +89,7 @@ def test_an_owner_reads_from_memory_alone(node: Node, own_redis: OwnRedis) -> No
         own_redis.thaw()
 
 
+@pytest.mark.slow
 def test_an_owner_that_lost_its_lease_reads_what_others_wrote(node: Node) -> None:
     first, second = node(), node()
     first.set("key", 1)

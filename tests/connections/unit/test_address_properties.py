@@ -102,6 +102,7 @@ def test_zookeeper_hosts_of_any_shape_are_accepted_or_refused(hosts):
     shown({"BACKEND": "zookeeper", "LOCATION": hosts})
 
 
+@pytest.mark.slow
 @seeded(100)
 @given(password=st.text(st.sampled_from("@:/?#[]%&=,; a4ä"), min_size=1) | st.text(min_size=1))
 def test_password_in_the_options_reaches_the_client_unchanged(password):

@@ -207,7 +207,6 @@ def test_unknown_id_has_no_effect_and_a_result_is_rejected(database, add, call):
 
 @pytest.mark.sample(2)
 @pytest.mark.slow
-@pytest.mark.core(1)
 def test_cancel_races_workers(every_store, name, worker, tmp_path):
     log = tmp_path / "started"
     task = task_bodies.noted.using(queue_name=name)

@@ -136,7 +136,6 @@ def test_only_a_skip_of_the_task_itself_is_not_done(database, name, worker, pool
 
 
 @pytest.mark.slow
-@pytest.mark.core
 def test_a_thread_that_outlives_its_timeout_is_named(database, name, worker, monkeypatch):
     monkeypatch.setattr(stall_rules, "OVERRUN_S", 0)
     task_bodies.endless.using(queue_name=name).enqueue()

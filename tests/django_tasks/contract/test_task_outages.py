@@ -90,7 +90,6 @@ async def areport(path):
 
 
 @pytest.mark.slow
-@pytest.mark.core(1)
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_outage_of_one_database_stops_no_other_task(
     database, name, proxy, worker, tmp_path, monkeypatch, pool

@@ -405,7 +405,7 @@ def test_run_tasks_runs_a_unique_task_once_in_a_test_case(every_store, index):
             assert [result.id for result in concord.run_tasks()] == [first.id]
 
 
-@pytest.mark.core(1)
+@pytest.mark.slow
 def test_every_change_is_seen_by_far_fewer_runs_under_load(every_store, index, worker):
     worker(every_store, concurrency=2)
     finished(index("warm up"))

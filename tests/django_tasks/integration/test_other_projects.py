@@ -103,6 +103,7 @@ def test_an_unclaimed_task_is_a_dead_letter_that_can_be_accepted(become):
     assert runs_next_task("prod*")
 
 
+@pytest.mark.slow
 def test_another_projects_worker_uses_no_attempt_at_first(become, monkeypatch):
     monkeypatch.setattr(attempt_rules, "OTHER_WORKER_WAIT_S", 600)
     become("production").queue("default").redeclare(max_attempts=1)

@@ -128,7 +128,6 @@ def unreachable(alias):
         yield
 
 
-@pytest.mark.core(1)
 @pytest.mark.sample(3)
 @pytest.mark.parametrize("order", list(permutations(ALIASES)), ids="-".join)
 def test_first_reverse_finishes_and_imports_the_commits(order):

@@ -144,7 +144,7 @@ def test_readme_steps_commit_to_two_databases(site, router):
 @pytest.mark.parametrize(
     ("router", "target"),
     [
-        pytest.param("ByApp", (), marks=pytest.mark.core),
+        ("ByApp", ()),
         ("ByName", ()),
         ("OnlyCode", ("coordination", "0030")),
     ],

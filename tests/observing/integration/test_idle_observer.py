@@ -207,6 +207,7 @@ def test_a_store_is_only_as_fresh_as_the_shards_of_the_other_observer():
     assert "lock:redis" not in stale()
 
 
+@pytest.mark.slow
 def test_loops_step_by_themselves_while_the_poll_fails():
     running = resting_after()
     running.resting.subscribe(["1 / 0"])
@@ -229,6 +230,7 @@ def test_a_write_to_a_cache_ends_the_rest(own_redis, settings):
         caches["default"].tiers.close()
 
 
+@pytest.mark.slow
 def test_only_a_viewer_shortens_the_pause_between_batches():
     running, pauses = resting_after(), []
     for _ in range(2):

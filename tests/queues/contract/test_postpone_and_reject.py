@@ -49,7 +49,7 @@ def run_both(made, effects, folder, kind, **options):
     assert q.stats().held == 0
 
 
-@pytest.mark.core(2)
+@pytest.mark.core(1)
 @pytest.mark.parametrize("kind", ["threads", "processes", "async"])
 def test_postpone_and_reject(made, effects, tmp_path, kind, caplog):
     run_both(made, effects, tmp_path, kind)

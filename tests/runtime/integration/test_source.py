@@ -3,6 +3,8 @@
 import ast
 from pathlib import Path
 
+import pytest
+
 import coordination
 
 SOURCE = Path(coordination.__file__).parent
@@ -71,6 +73,7 @@ def is_thread_call(node):
     )
 
 
+@pytest.mark.slow
 def test_threads_that_start_on_demand_use_the_shared_class():
     """`BackgroundThread` handles idle exit, forks, pauses, errors and interrupted starts."""
     found = {

@@ -133,6 +133,7 @@ def test_unreachable_store_prevents_a_verdict_but_not_the_other_stores(stored, s
     assert "store down: could not be scanned" in output
 
 
+@pytest.mark.slow
 def test_interrupted_run_resumes_at_its_checkpoint(stored, monkeypatch, tmp_path):
     checkpoint, stop, cursors = tmp_path / "progress", threading.Event(), []
     scan = column_scan.EncryptedColumn.scan

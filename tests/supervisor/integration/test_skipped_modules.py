@@ -49,7 +49,6 @@ def create(folder, settings=""):
     return UserProject(folder, TASKS + settings, FILES)
 
 
-@pytest.mark.core
 def test_roles_list_the_skipped_modules(tmp_path):
     plan = create(tmp_path).manage("concord", "run", "--dry-run").stdout
     assert [line.split()[1] for line in plan.splitlines() if line.startswith("module")] == SKIPPED

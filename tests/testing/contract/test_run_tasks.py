@@ -197,6 +197,7 @@ def test_tasks_run_by_due_time_and_priority(concord):
     assert runs == ["urgent", "now", "now", "now", "2 h", "3 h", "4 h"]
 
 
+@pytest.mark.slow
 @on(WITH_DELAYS)
 def test_polling_task_lets_a_distant_one_run(concord):
     def poll():
@@ -211,6 +212,7 @@ def test_polling_task_lets_a_distant_one_run(concord):
     assert runs[-2:] == ["next year", "poller"]
 
 
+@pytest.mark.slow
 @on(EVERY_STORE)
 def test_endless_postponement_is_reported_and_can_be_continued(concord):
     result = enqueue("poller", *[postpone] * 5)

@@ -211,6 +211,7 @@ many = settings(
 )
 
 
+@pytest.mark.slow
 @many
 @given(history=histories(unordered()))
 def test_any_history_ends_as_in_the_reference_model(

@@ -108,7 +108,6 @@ def test_commit_is_finished_within_three_seconds_through_a_full_pooler(pool, tmp
         add_ten()
 
 
-@pytest.mark.core(1)
 @pytest.mark.usefixtures("begun_earlier")
 @pytest.mark.parametrize("pool", [2], indirect=True)
 @pytest.mark.parametrize("waiter", [add_ten, add_ten_later])
@@ -192,7 +191,6 @@ def test_frozen_caller_loses_at_its_time_limit(tmp_path, settings):
     assert visible(*BOTH) == [100, 110]
 
 
-@pytest.mark.core(1)
 @pytest.mark.parametrize("is_pooled", [False, True])
 def test_wait_ends_at_the_time_limit_if_the_decider_is_down(is_pooled, request, tmp_path, settings):
     if is_pooled:

@@ -156,7 +156,6 @@ def test_block_survives_the_loss_of_a_connection_that_it_only_held(pool):
     assert visible(*BOTH) == [101, 101]
 
 
-@pytest.mark.core(1)
 @pytest.mark.parametrize("pool", [1], indirect=True)
 @pytest.mark.parametrize("is_in_block", [True, False])
 def test_slow_statement_that_fills_a_pooler_runs_once(is_in_block, pool):

@@ -125,6 +125,7 @@ def test_unresponsive_store_is_reported(taken: LockRecord, freeze_redis: Any) ->
     assert "Nothing was done" in said
 
 
+@pytest.mark.slow
 def test_both_lists_show_and_sort_by_how_long_a_lock_has_been_held() -> None:
     save(
         record("brief", holders=[held("a", 1, left_s=600)]),

@@ -221,6 +221,7 @@ def test_a_forked_child_does_not_hold_what_its_parent_holds() -> None:
     grant.release()
 
 
+@pytest.mark.slow
 def test_fork_during_concurrent_calls_leaves_both_processes_working() -> None:
     def work(number: int) -> None:
         for _ in range(20):

@@ -55,8 +55,8 @@ def messages():
         pass_time(0.1)
 
 
+@pytest.mark.core(1)
 @pytest.mark.slow
-@pytest.mark.core(2)
 @pytest.mark.parametrize(
     "work", [statements, partial(statements, LITE), long_statement, fetches, messages]
 )

@@ -93,7 +93,6 @@ def redis_prefix():
 in_each_order = pytest.mark.parametrize("position", [0, 1], ids=["before", "after"])
 
 
-@pytest.mark.core(1)
 @in_each_order
 def test_cacheops_keeps_no_stale_value(run_in_project, position, redis_prefix):
     settings = f"""

@@ -96,6 +96,8 @@ def test_listed_databases_behave_as_one(pair, compare):
     compare(Run, listed=pair)
 
 
+@pytest.mark.slow
+@pytest.mark.core(1)
 @on_each_pair
 @pytest.mark.parametrize("numbers", [pytest.param(range(20), id="first"), *SOAK_BATCHES])
 def test_databases_of_an_explicit_block_behave_as_one(compare):

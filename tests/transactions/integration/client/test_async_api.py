@@ -184,6 +184,7 @@ async def test_repeated_call_from_another_process_learns_the_outcome_soon(
         assert [type(error) for error in await both] == [TransactionAborted] * 2
 
 
+@pytest.mark.slow
 async def test_waiters_occupy_no_threads() -> None:
     routed = distributed_transaction("routed")
     routed.enlist("bank.a.deposit", account=2, cents=1)

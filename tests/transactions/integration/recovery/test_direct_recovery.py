@@ -90,6 +90,7 @@ def test_command_frees_the_rows(kill_at, flag, step, balance):
     assert task_handlers.transaction_status(gid)["applied"]
 
 
+@pytest.mark.slow
 def test_command_fails_until_the_database_is_back(kill_at, capsys):
     gid = kill_at(DECIDED)
 
@@ -142,7 +143,6 @@ def test_single_sweep_frees_a_block_without_the_coordinator(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.core(2)
 @pytest.mark.parametrize("listed", [(), ("default", *BANKS)])
 def test_dashboard_retries_under_atomic_requests(
     kill_at, listed, admin_client, monkeypatch, settings
@@ -163,8 +163,8 @@ def test_dashboard_retries_under_atomic_requests(
     assert_free(101)
 
 
+@pytest.mark.core(1)
 @pytest.mark.slow
-@pytest.mark.core
 def test_dashboard_lists_and_aborts_without_an_observer(kill_at, admin_client, monkeypatch):
     monkeypatch.setattr(queries, "UNRECORDED_AGE", timedelta())
     gid = kill_at(UNDECIDED)
@@ -191,6 +191,7 @@ def test_page_of_an_unrecorded_transaction_with_participants_opens(admin_client)
     assert "2 of 2 votes are missing" in page.text
 
 
+@pytest.mark.slow
 def test_pages_name_the_databases_that_hide_a_commit(admin_client, tmp_path):
     gid = abandon(UNDECIDED, tmp_path)
 

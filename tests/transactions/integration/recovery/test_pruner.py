@@ -202,6 +202,7 @@ def test_acknowledged_transaction_can_be_pruned() -> None:
     assert Violation.objects.get().acknowledged_by == "a person"
 
 
+@pytest.mark.slow
 def test_key_begins_a_new_transaction_after_pruning() -> None:
     for spent in range(1, 4):
         done(FORMS["last"], key="order 7")

@@ -133,6 +133,7 @@ def test_only_abort_ends_the_commit_of_a_frozen_caller(tmp_path, settings):
     assert "a long enough reason" in task_handlers.transaction_status(gid)["reason"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("down", "outcome"), [("bank_a", None), ("bank_b", "committed")])
 def test_status_names_the_database_that_is_down(down, outcome, tmp_path, admin_client):
     gid = abandon(DECIDED, tmp_path)

@@ -359,7 +359,8 @@ def test_consumer_goes_on_when_its_queue_is_deleted_and_at_once_declared_again(
         try:
             q.publish_many([*range(9), "long" if is_busy else 9])
             until(lambda: len(handled) == 10 and q.stats().in_flight == int(is_busy))
-            # RabbitMQ applies an ack in transit to the new queue. A count follows the acks.
+            # Wait for the acks, or RabbitMQ could apply them to the new queue. `stats()` uses
+            # their channel, so the broker replies only after it has read them.
             assert q.stats().ready == 0
             channel.queue_delete(QUEUE + q.name)
             until(lambda: q.publish_many(range(10, 20)), retry_on=Unroutable)

@@ -4,6 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
 PIP := $(PYTHON) -m pip install --quiet --disable-pip-version-check
+UV_INSTALL := $(BIN)/uv --quiet --system-certs pip install --python $(VENV)
 DEBIAN_PACKAGES := python3-venv postgresql redis-server rabbitmq-server pgbouncer \
 	libzookeeper-java default-jre-headless chromium-headless-shell fonts-wqy-microhei
 UNIT_TESTS := $(wildcard tests/*/unit) tests/architecture
@@ -43,7 +44,7 @@ up: $(VENV)/.runtime ## Run everything here: servers, web, workers, demo (PORT=8
 
 test: test-servers ## Run the static checks and the core tests on real servers, in 12 to 15 minutes
 	@$(MAKE) --no-print-directory static-checks
-	$(BIN)/pytest --tier core $(PARALLEL)
+	$(BIN)/pytest --tier core -n auto --shares -m "not alone"
 
 quick: test
 
@@ -56,8 +57,8 @@ endif
 test-rest: test-servers ## Run the tests that make test-all adds to make test
 	$(call BOTH_RUNS,--tier rest $(TESTS))
 
-# With all of test-rest, CI takes more than 70 minutes on two 2 GHz cores.
-test-ci-rest: test-servers ## Run test-rest, but of the dashboard only a browser test of each live page
+# With all of test-rest, CI would come close to its 90 minutes on two 2 GHz cores.
+test-ci-rest: test-servers ## Run test-rest without the matrix's tests, and of the dashboard only a browser test of each live page
 	$(call BOTH_RUNS,--tier ci-rest)
 
 # The usual tests take one core on each end. Chosen tests take the whole machine.
@@ -70,7 +71,7 @@ matrix-%:
 ifdef TESTS
 	$(IN_MATRIX); $(call BOTH_RUNS,$(TESTS))
 else
-	$(IN_MATRIX); $(BIN)/pytest --quiet -m "not alone" $$(grep '^[-t]' .ci/matrix-tests)
+	$(IN_MATRIX); $(BIN)/pytest --quiet --tier matrix $$(grep -o '^tests/[^ ]*' .ci/matrix-tests)
 endif
 
 check: setup static-checks ## Lint, types, import rules and the quick tests without servers
@@ -133,12 +134,13 @@ $(VENV)/.runtime: requirements.txt | $(BIN)/pip
 	@$(PIP) -r requirements.txt >&2
 	@touch $@
 
-# The tests import few modules of these packages, so compiling them all would only cost time.
-$(VENV)/.development: requirements/dev.txt requirements/beat.txt $(VENV)/.runtime
+# uv takes a tenth of pip's time, but does not read pip's configuration, such as a private index.
+$(VENV)/.development: requirements.txt requirements/dev.txt requirements/beat.txt | $(BIN)/pip
 	@echo "installing requirements/dev.txt" >&2
-	@$(PIP) --no-compile -r requirements/dev.txt >&2
-	@$(PIP) --no-deps -r requirements/beat.txt >&2
-	@touch $@
+	@$(PIP) $$(grep ^uv== requirements/dev.txt) >&2
+	@$(UV_INSTALL) -r requirements/dev.txt >&2 || $(PIP) --no-compile -r requirements/dev.txt >&2
+	@$(UV_INSTALL) --no-deps -r requirements/beat.txt >&2 || $(PIP) --no-deps -r requirements/beat.txt >&2
+	@touch $(VENV)/.runtime $@
 
 # The peers that are measured beside us; without them the bench says so and goes on.
 $(VENV)/.bench: requirements/bench.txt $(VENV)/.runtime

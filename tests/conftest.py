@@ -45,6 +45,8 @@ CACHE_DATABASE = 2
 
 # Test users do not need a slow password hash.
 PBKDF2PasswordHasher.iterations = 1
+# Otherwise each test client would first list all static files.
+settings.WHITENOISE_AUTOREFRESH = True
 
 
 def pytest_collectstart() -> None:

@@ -14,6 +14,11 @@ concurrency:
 
 jobs:
   test:
+    name: make ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test, matrix, test-ci-rest] # the parts of .ci/run
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # `make test` installs its servers and Chromium by their Debian names.
@@ -33,8 +38,9 @@ jobs:
           fetch-depth: 0 # The upgrade tests take the releases from the history.
           persist-credentials: false
       - name: Install micromamba, for the newest Python and servers
+        if: matrix.target == 'matrix'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      - run: make ${{ matrix.target }}

@@ -57,7 +57,7 @@ def test_ends_have_the_python_and_django_of_the_classifiers():
 
 def test_listed_tests_exist():
     for line in lines_of(".ci/matrix-tests"):
-        path, _, name = line.partition("::")
+        path, _, name = line.removesuffix(" core").partition("::")
         assert (ROOT / path).exists()
         assert not name or f"def {name}(" in (ROOT / path).read_text()
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 
@@ -100,7 +101,7 @@ class Suite:
 
     def __init__(self, root):
         self.root = root
-        names = ("selection", "seeds", "durations", "untested")
+        names = ("selection", "seeds", "shares", "durations", "untested")
         plugins = " ".join(f"-p tests.support.plugins.{name}" for name in names)
         self.write("pytest.ini", f"[pytest]\naddopts = {plugins} --import-mode=importlib")
 
@@ -192,6 +193,48 @@ def test_ci_adds_only_the_live_pages_of_the_dashboard(tmp_path):
     assert suite.collect("--tier", "core", "tests/dashboard") == ["test_live_in_core"]
 
 
+def test_ci_runs_each_case_beyond_the_core_tier_in_one_part(tmp_path):
+    suite = Suite(tmp_path)
+    for package in ("whole", "wholesale", "sampled"):
+        tests = TIERS.replace("test_", f"test_{package}_")
+        suite.write(f"tests/{package}/integration/test_it.py", tests)
+    deselected = "tests/whole/integration/test_it.py::test_whole_marked"
+    suite.write(".ci/matrix-tests", f"tests/whole\n--deselect={deselected}\ntests/sampled core\n")
+
+    assert set(suite.collect("--tier", "matrix")) == {
+        *("test_whole_plain", "test_whole_slow"),
+        *("test_sampled_plain", "test_sampled_marked[2]"),
+    }
+    assert set(suite.collect("--tier", "ci-rest")) == {
+        "test_whole_alone",
+        *("test_wholesale_slow", "test_wholesale_alone"),
+        *("test_sampled_slow", "test_sampled_alone"),
+    }
+
+
+@pytest.mark.core
+def test_workflow_has_a_job_for_each_part_of_ci():
+    parts = re.findall(r"(?m)^make (\S+)", (settings.BASE_DIR / ".ci/run").read_text())
+    workflow = (settings.BASE_DIR / ".github/workflows/ci.yml").read_text()
+
+    assert f"target: [{', '.join(parts)}]" in workflow
+
+
+@pytest.mark.core
+def test_processes_with_shares_import_each_file_once_and_report_a_failure(tmp_path):
+    suite = Suite(tmp_path)
+    for name in "abcde":
+        noting = f"with open('imports', 'a') as file: file.write('{name}')"
+        suite.write(f"tests/test_{name}.py", f"{noting}\ndef test_it(): assert '{name}' != 'e'")
+    suite.write("tests/shares.json", json.dumps({"tests/test_a.py": 9}))
+
+    output = suite.pytest("-p", "xdist", "-n", "2", "--shares")
+
+    assert "1 failed, 4 passed" in output
+    assert "[100%]" in output
+    assert sorted((tmp_path / "imports").read_text()) == list("abcde")
+
+
 def test_core_marker_can_limit_the_cases(tmp_path):
     suite = Suite(tmp_path)
     suite.write("tests/locks/contract/test_it.py", MARKED.replace("sample(2)", "core(2)"))
@@ -237,8 +280,9 @@ def test_last_line_names_only_what_the_machine_lacks(packages):
 
 
 @pytest.mark.core
-def test_files_with_a_recorded_duration_exist():
-    recorded = json.loads((settings.BASE_DIR / "tests/durations.json").read_text())
+@pytest.mark.parametrize("record", ["tests/durations.json", "tests/shares.json"])
+def test_files_with_a_recorded_duration_exist(record):
+    recorded = json.loads((settings.BASE_DIR / record).read_text())
 
     assert [path for path in recorded if not (settings.BASE_DIR / path).exists()] == []
 

@@ -35,6 +35,10 @@ PEOPLE = (
     *("auth_group_permissions", "auth_group"),
 )
 PREPARED = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()"
+#: A table without pages has no rows. Most of a bank's tables stay so, and need no DELETE.
+MAY_HAVE_ROWS = """
+SELECT name FROM unnest(%s::text[]) AS name JOIN pg_class ON oid = name::regclass
+WHERE relkind <> 'r' OR pg_relation_size(oid) > 0"""
 EMPTY_AUDIT_LOG = """
 DO $$ BEGIN
     IF to_regclass('concord_audit_entry') IS NULL THEN
@@ -98,9 +102,11 @@ def empty(using: str) -> None:
         cursor.execute(PREPARED)
         for (gid,) in cursor.fetchall():
             cursor.execute(f"ROLLBACK PREPARED '{gid}'")
-        cursor.execute(EMPTY_AUDIT_LOG)
+        cursor.execute(MAY_HAVE_ROWS, [list(tables(using))])
+        used = {name for (name,) in cursor.fetchall()}
+        deletions = [f"DELETE FROM {table}" for table in tables(using) if table in used]
         # Use one transaction, so that foreign keys are checked only at its end.
-        cursor.execute("; ".join(f"DELETE FROM {table}" for table in tables(using)))
+        cursor.execute("; ".join([EMPTY_AUDIT_LOG, *deletions]))
 
 
 @cache

@@ -9,13 +9,19 @@ from collections import Counter
 
 import pytest
 
+from tests.support.plugins import shares
+
 RECORD = "tests/durations.json"
 #: Shorter files are not recorded.
 LONG_S = 15
 
 
 def pytest_addoption(parser):
-    parser.addoption("--record-durations", action="store_true", help=f"rewrite {RECORD}")
+    parser.addoption(
+        "--record-durations",
+        action="store_true",
+        help=f"rewrite {RECORD}, or with --shares, {shares.RECORD}",
+    )
 
 
 def pytest_configure(config):
@@ -43,13 +49,23 @@ class Stopwatch:
         self.seconds[_file(report.nodeid)] += report.duration
 
     def pytest_terminal_summary(self, terminalreporter):
-        long = {file: round(s) for file, s in self.seconds.most_common() if s >= LONG_S}
+        long = self._at_least(LONG_S)
         if long:
             terminalreporter.section("slowest files")
             for file in list(long)[:10]:
                 terminalreporter.line(f"{long[file]:4} s  {file}")
-        if self.config.option.record_durations:
-            (self.config.rootpath / RECORD).write_text(json.dumps(long, indent=1) + "\n")
+        if not self.config.option.record_durations:
+            return
+        if self.config.option.shares:
+            self._write(shares.RECORD, self._at_least(2 * shares.SHORT_S))
+        else:
+            self._write(RECORD, long)
+
+    def _at_least(self, limit_s):
+        return {file: round(s) for file, s in self.seconds.most_common() if s >= limit_s}
+
+    def _write(self, record, seconds):
+        (self.config.rootpath / record).write_text(json.dumps(seconds, indent=1) + "\n")
 
 
 def _file(nodeid):

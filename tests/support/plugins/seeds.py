@@ -9,6 +9,7 @@ import os
 
 import hypothesis
 import pytest
+from hypothesis.internal.conjecture import providers
 
 
 def pytest_addoption(parser):
@@ -36,6 +37,9 @@ def pytest_configure(config):
         return
     config.addinivalue_line("filterwarnings", "ignore::ResourceWarning")
     config.option.randomly_reorganize = False
+    # Hypothesis would parse every imported module for constants. That takes seconds in each
+    # process, and makes a test's examples depend on the other tests of that process.
+    providers.is_local_module_file = lambda _path: False
     if config.getoption("randomly_seed", None) == "default":
         config.option.randomly_seed = 0
     # A test's subprocesses hash strings differently from the test, as in production.

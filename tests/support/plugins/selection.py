@@ -4,8 +4,9 @@ Without `--soak`, a test marked `soak` is left out, n cases run of a test marked
 test marked `one_store` runs on one store. The choice depends only on the ids of the cases. It is
 made among the selected cases, so a case that is named by its id runs.
 
-`--tier` divides these tests into `core`, which `make test` runs, and the `rest`. `ci-rest` is the
-part of the rest that CI runs: of the dashboard's tests, it has only those marked `live_page`.
+`--tier` divides these tests into `core`, which `make test` runs, and the `rest`. `matrix` has those
+that `.ci/matrix-tests` lists. `ci-rest` is the part of the rest that CI runs besides the matrix: of
+the dashboard's tests, it has only those marked `live_page`.
 """
 
 import hashlib
@@ -13,6 +14,7 @@ from collections import defaultdict
 
 import pytest
 
+MATRIX_LIST = ".ci/matrix-tests"
 #: The tests in these folders are in the core tier, unless they are marked `slow` or `alone`.
 CORE_FOLDERS = {"architecture", "unit", "contract", "integration"}
 #: The core tier has one case of each test in these folders, unless the test is marked `every_case`.
@@ -30,24 +32,49 @@ def pytest_addoption(parser):
     )
     parser.addoption(
         "--tier",
-        choices=["core", "rest", "ci-rest"],
-        help="run only the tests of `make test`, `make test-rest` or `make test-ci-rest`",
+        choices=["core", "rest", "matrix", "ci-rest"],
+        help="run only the tests of make's target test, test-rest, matrix or test-ci-rest",
     )
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
     selected = set()
+    listed = MatrixList(config.rootpath / MATRIX_LIST)
     for cases in _by_test(items):
         sampled = _sampled(cases)
         core = _core(sampled)
         everything = set(cases if config.option.soak else sampled)
         rest = everything - core
-        ci_rest = set(filter(_runs_in_ci, rest))
-        tiers = {None: everything, "core": core, "rest": rest, "ci-rest": ci_rest}
+        matrix = {case for case in everything if listed.has(case, is_core=case in core)}
+        ci_rest = set(filter(_runs_in_ci, rest - matrix))
+        tiers = {None: everything, "core": core, "rest": rest, "matrix": matrix, "ci-rest": ci_rest}
         selected |= tiers[config.option.tier]
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
     items[:] = [item for item in items if item in selected]
+
+
+class MatrixList:
+    """The lines of `.ci/matrix-tests`."""
+
+    def __init__(self, path):
+        lines = path.read_text().splitlines() if path.exists() else []
+        paths = [line.split() for line in lines if line.startswith("tests/")]
+        self._whole = self._prefixes(words[0] for words in paths if words[1:] != ["core"])
+        self._any = self._prefixes(words[0] for words in paths)
+        self._deselected = tuple(
+            line.removeprefix("--deselect=") for line in lines if line.startswith("--deselect=")
+        )
+
+    def has(self, case, *, is_core):
+        """Return whether `make matrix` runs the case."""
+        is_listed = f"{case.nodeid}[".startswith(self._any if is_core else self._whole)
+        is_left_out = case.nodeid.startswith(self._deselected) or _is_marked(case, "alone")
+        return is_listed and not is_left_out
+
+    @staticmethod
+    def _prefixes(paths):
+        return tuple(path + separator for path in paths for separator in ("/", "::", "["))
 
 
 def _by_test(items):

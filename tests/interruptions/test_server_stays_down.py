@@ -57,6 +57,7 @@ def down_after_writing(network, marker):
     network.heal()
 
 
+@pytest.mark.guarantee(name="idempotency")
 @pytest.mark.parametrize(
     "write",
     [

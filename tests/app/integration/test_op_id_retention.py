@@ -39,6 +39,7 @@ def set_fenced_value(using):
     fenced_value("retained", using=using).set("x", token=1, op_id="once")
 
 
+@pytest.mark.guarantee(name="idempotency")
 @pytest.mark.parametrize(
     "write", [add, publish, publish_through_outbox, add_to_window, set_fenced_value]
 )
@@ -49,6 +50,7 @@ def test_redis_keeps_the_result_for_op_id_ttl(own_redis, settings, write):
         assert max(client.ttl(key) for key in client.scan_iter()) == ABOUT_THE_TTL
 
 
+@pytest.mark.guarantee(name="idempotency")
 @pytest.mark.parametrize("vendor", ["postgresql", "sqlite"])
 @pytest.mark.parametrize(
     ("write", "table"), [(add, "concord_counter_answer"), (publish, "concord_queue_answer")]

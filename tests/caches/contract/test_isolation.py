@@ -55,6 +55,7 @@ def test_write_in_another_database_does_not_touch_the_local_copy(make):
     assert production.get("price") == "production"
 
 
+@pytest.mark.guarantee(name="bounded-staleness")
 def test_processes_on_the_old_and_the_new_channel_keep_the_staleness_bound(make):
     old, new = make(options={"LEASE": 11}), make()
     old.tiers.values.channel = f"{old.tiers.values.prefix}changes"

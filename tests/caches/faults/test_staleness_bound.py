@@ -59,6 +59,7 @@ def cache(place: SharedCacheSettings) -> Iterator[WriteNotifyCache]:
     opened.tiers.close()
 
 
+@pytest.mark.guarantee(name="bounded-staleness")
 @pytest.mark.core
 def test_value_overwritten_in_flight_is_not_cached(
     cache: WriteNotifyCache, monkeypatch: pytest.MonkeyPatch

@@ -71,6 +71,7 @@ def test_a_statement_ends_at_the_deadline(run):
         by(SHORT_S, run, "SELECT pg_sleep(2)")
 
 
+@pytest.mark.guarantee(name="deadlines-and-cancellation")
 @pytest.mark.core
 @every_way
 def test_the_calls_deadline_overrides_a_statements_longer_one(run):
@@ -86,6 +87,7 @@ def test_the_calls_deadline_overrides_a_statements_longer_one(run):
         )
 
 
+@pytest.mark.guarantee(name="deadlines-and-cancellation")
 @pytest.mark.core
 def test_the_calls_deadline_overrides_a_redis_commands_longer_one():
     def pop(key):
@@ -117,6 +119,8 @@ def test_connecting_ends_at_the_deadline(run, options):
             silent.close()  # or closing the pool would wait for its attempts
 
 
+@pytest.mark.guarantee(name="idempotency")
+@pytest.mark.core
 @every_way
 def test_nothing_is_sent_after_the_deadline(run):
     with pytest.raises(CoordinationError) as refused:

@@ -53,6 +53,7 @@ def test_compare_and_set_writes_nothing_on_a_mismatch(made: Make) -> None:
     assert [past.after for past in c.history()] == [10]
 
 
+@pytest.mark.guarantee(name="idempotency")
 def test_repeated_op_id_gets_the_first_result(made: Make) -> None:
     c = made()
     first, second = secrets.token_hex(8), secrets.token_hex(8)

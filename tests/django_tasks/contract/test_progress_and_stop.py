@@ -170,6 +170,7 @@ def test_stop_joins_the_callers_transaction(database, name, enqueue):
     assert TaskRow.objects.get(pk=result.id).stop_request is None
 
 
+@pytest.mark.guarantee(name="stopped-tasks")
 @pytest.mark.parametrize("ending", ["fail", "postpone", "reject", "exit"])
 def test_stopped_task_is_not_retried_whatever_it_raises(database, name, enqueue, ending, caplog):
     result = enqueue(long_tasks.stopped_unawares, ending)
@@ -237,8 +238,9 @@ def test_atomic_task_that_has_committed_stays_successful_after_a_crash(
     assert finished(result).return_value == name
 
 
+@pytest.mark.guarantee(name="stopped-tasks")
 @pytest.mark.slow
-@pytest.mark.parametrize("pool", POOLS)
+@pytest.mark.parametrize("pool", [pytest.param("threads", marks=pytest.mark.core), "processes"])
 @pytest.mark.parametrize(
     ("task", "seen"),
     [(long_tasks.reporting, "TaskCancelled"), (long_tasks.areporting, "CancelledError")],

@@ -85,6 +85,7 @@ def all_seen(backend):
     return {name for value in values for name in value or ()}
 
 
+@pytest.mark.guarantee(name="unique-tasks")
 @pytest.mark.every_case
 def test_task_is_joined_until_it_starts_and_waits_for_its_callers(every_store, name, index):
     first = index("a")
@@ -197,6 +198,7 @@ def test_cancelled_or_purged_task_is_not_joined(every_store, name, index):
     assert rows(TaskRow, every_store).count() == 3
 
 
+@pytest.mark.guarantee(name="unique-tasks")
 @pytest.mark.usefixtures("without_holds")
 def test_change_gets_a_new_task_if_a_worker_ignores_the_hold(every_store, name, index):
     first = index("a")

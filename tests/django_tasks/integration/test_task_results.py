@@ -65,6 +65,7 @@ def test_superseded_attempt_cannot_fail_the_result(database: QueueBackend, name:
     assert result.return_value == "done after all"
 
 
+@pytest.mark.guarantee(name="delivery")
 def test_task_that_killed_its_worker_is_retried(database: QueueBackend, name: str) -> None:
     q = queue(f"tasks.{name}", using=database.store, visibility=0.5)
     q.stats()

@@ -23,6 +23,7 @@ def taken(name: str, **options: object) -> Grant:
     return held(lock(name, using="redis", **options).acquire(wait=20))
 
 
+@pytest.mark.guarantee(name="fencing")
 def test_a_holder_paused_past_its_lease_is_refused_by_the_row(using: str) -> None:
     name = f"account:{using}"
     account = Account()

@@ -70,6 +70,7 @@ def test_the_same_holder_writes_again(using: str) -> None:
     assert stands(using, account) == (2, 5)
 
 
+@pytest.mark.guarantee(name="fencing")
 @pytest.mark.parametrize("fields", [["name"], ["balance", "fence_token"]])
 def test_update_fields_are_compared_too(using: str, fields: list[str]) -> None:
     account = made(using, 5)

@@ -72,6 +72,7 @@ def test_a_value_and_its_token_are_kept(own: OwnRedis) -> None:
     assert (told.value.name, told.value.store, told.value.applied) == ("a", "redis", False)
 
 
+@pytest.mark.guarantee(name="fencing")
 def test_a_holder_paused_past_its_lease_is_refused_by_the_value(own: OwnRedis) -> None:
     first = held(lock("a", ttl=0.1, renew=False).acquire())
     fenced_value("a").set("first", token=first.token)

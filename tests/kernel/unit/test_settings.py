@@ -75,6 +75,11 @@ def test_an_empty_dict_gives_a_database_store_and_no_mailbox() -> None:
     assert settings.locks.wait_ms == 10_000
 
 
+@pytest.mark.guarantee(name="idempotency")
+def test_op_ids_last_a_day_by_default() -> None:
+    assert parse_settings({}).op_id_ttl_ms == 24 * 3600 * 1000
+
+
 def test_routes_send_names_to_stores_the_first_match_counts() -> None:
     settings = parse_settings(COMPLETE)
 

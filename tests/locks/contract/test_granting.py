@@ -49,6 +49,7 @@ def test_entering_a_busy_lock_raises_when_the_wait_is_over(made: Callable[..., L
     assert told.value.applied is False
 
 
+@pytest.mark.guarantee(name="fencing")
 def test_tokens_rise_with_every_grant_and_across_a_force_release(
     made: Callable[..., Lock], name: str, using: str
 ) -> None:

@@ -55,6 +55,7 @@ def block(request, name, using):
     }[request.param]
 
 
+@pytest.mark.guarantee(name="guarded-commit")
 @pytest.mark.core(4)
 def test_lock_around_the_transaction(block):
     with pytest.raises(LockLost) as raised, block as grant, atomic():

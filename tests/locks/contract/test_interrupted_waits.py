@@ -77,6 +77,7 @@ def test_exception_at_any_line_of_the_wait_loop(made, store):
     assert len(errors) > 10
 
 
+@pytest.mark.guarantee(name="deadlines-and-cancellation")
 async def test_task_cancelled_just_after_its_poll_was_granted(made, store, monkeypatch):
     holder, loop, acquire = made(ttl=TTL_S), asyncio.get_running_loop(), store.acquire
     held(await holder.aacquire())

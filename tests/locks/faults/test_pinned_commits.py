@@ -58,6 +58,7 @@ def reads_default():
     add("bank_a")
 
 
+@pytest.mark.guarantee(name="guarded-commit")
 @pytest.mark.core
 @pytest.mark.parametrize(
     ("listed", "named", "work"),
@@ -149,6 +150,7 @@ def test_pin_shares_the_message_of_commit(made, monkeypatch):
     assert message.endswith(b"; COMMIT")
 
 
+@pytest.mark.guarantee(name="guarded-commit")
 @pytest.mark.core
 def test_committing_holder_keeps_its_lock_and_delays_no_other_call(made, settings, tmp_path):
     list_databases(settings, *ALIASES)

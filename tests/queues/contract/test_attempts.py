@@ -18,6 +18,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.every_case
 
 
+@pytest.mark.guarantee(name="delivery")
 def test_dead_letter_keeps_id_body_headers_and_error(
     made: Callable[..., Queue], using: str
 ) -> None:
@@ -40,6 +41,7 @@ def test_rejected_message_is_dead_lettered_at_once(q: Queue) -> None:
     balanced(q)
 
 
+@pytest.mark.guarantee(name="delivery")
 def test_failed_message_stays_in_dead_letter_queue(made: Callable[..., Queue], using: str) -> None:
     q = made(max_attempts=1)
     q.publish("x")
@@ -68,6 +70,7 @@ def test_full_dead_letter_queue_accepts_dead_letters(
     balanced(letters)
 
 
+@pytest.mark.guarantee(name="delivery")
 def test_expired_lease_redelivers_message_alone_as_suspect(
     made: Callable[..., Queue],
 ) -> None:
@@ -110,6 +113,7 @@ def test_postponed_suspect_lets_others_pass_and_keeps_its_attempt(
     assert (other.body, again.body, again.attempts, again.suspect) == ("other", "suspect", 2, True)
 
 
+@pytest.mark.guarantee(name="delivery")
 def test_poison_message_is_eventually_dead_lettered(made: Callable[..., Queue], using: str) -> None:
     q = made(visibility=0.03, max_attempts=3)
     id_ = q.publish("poison")

@@ -18,6 +18,7 @@ from tests.support.queues.consumption import DEADLINE_S, balanced, one
 from tests.support.waiting import pass_time, until
 
 
+@pytest.mark.guarantee(name="delivery")
 @pytest.mark.sample(2)
 @pytest.mark.core(1)
 def test_message_is_acked_if_handler_returns_and_retried_if_it_raises(q: Queue) -> None:

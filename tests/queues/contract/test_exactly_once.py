@@ -41,6 +41,7 @@ def is_empty(q):
     return q.stats().held == 0
 
 
+@pytest.mark.guarantee(name="delivery")
 @pytest.mark.core
 def test_redelivered_message_takes_effect_once(q, effects):
     q.publish("x")
@@ -57,6 +58,7 @@ def test_redelivered_message_takes_effect_once(q, effects):
     assert effects.counts() == {"x": 1}
 
 
+@pytest.mark.guarantee(name="delivery")
 @pytest.mark.core
 @pytest.mark.parametrize("using", ["redis"], indirect=True)
 def test_message_is_not_acked_while_another_attempt_can_roll_back(q, effects, threads):

@@ -38,6 +38,7 @@ def bodies(messages):
     return [each.body for each in messages]
 
 
+@pytest.mark.guarantee(name="delivery")
 def test_failing_and_postponed_messages_overtake_a_ready_one_at_most_once(made):
     q = made(max_attempts=100)
     first_round = q.publish_many(["postpone", "fail"] * 4 + ["ordinary"])
@@ -164,6 +165,20 @@ def test_postponed_message_is_due_after_the_requested_delay(q):
     with running(q, handle):
         (delayed,) = until(lambda: q.peek(state="delayed"))
     assert started_at + delay <= delayed.at <= q.stats().at + delay
+
+
+@pytest.mark.guarantee(name="delivery")
+@pytest.mark.needs(Capability.GROUPS)
+def test_postponed_message_holds_up_only_its_group(q):
+    q.publish_many([Message("postponed", group="ann"), Message("second", group="ann")])
+    an_hour = Settlement(one(q).receipt, SettleAction.RELEASE, 3_600_000)
+    acknowledgements.try_settle(q.store, q.declared, [an_hour])
+    q.publish("third", group="ann")
+    q.publish("other group", group="bob")
+    q.publish("no group")
+
+    assert sorted(bodies(drained(q))) == ["no group", "other group"]
+    assert q.stats().held == 3
 
 
 @pytest.mark.slow

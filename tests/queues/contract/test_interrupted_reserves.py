@@ -20,6 +20,7 @@ def assert_still_on_first_attempt(q):
     assert message.attempts == 1
 
 
+@pytest.mark.guarantee(name="deadlines-and-cancellation")
 @pytest.mark.parametrize("using", ["redis"], indirect=True)
 def test_signal_before_the_reply_is_read(made, store, monkeypatch):
     q, reserve = made(visibility=600), store.reserve
@@ -39,6 +40,7 @@ def test_signal_before_the_reply_is_read(made, store, monkeypatch):
     assert_still_on_first_attempt(q)
 
 
+@pytest.mark.guarantee(name="deadlines-and-cancellation")
 @pytest.mark.parametrize("using", ["redis"], indirect=True)
 async def test_task_cancelled_while_it_confirms_the_leases(made, monkeypatch):
     q, loop, confirming = made(visibility=600), asyncio.get_running_loop(), asyncio.Event()

@@ -99,6 +99,8 @@ def test_repeated_reserve_renews_its_leases(made: Callable[..., Queue]) -> None:
     kept.ack()
 
 
+@pytest.mark.guarantee(name="idempotency")
+@pytest.mark.every_case
 def test_op_id_publishes_once(q: Queue) -> None:
     first = q.publish({"n": 1}, op_id="task-1")
     assert q.publish({"n": 1}, op_id="task-1") == first

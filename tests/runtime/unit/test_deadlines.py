@@ -39,6 +39,7 @@ def test_failed_call_leaves_no_deadline():
     assert left_ms() == 60_000
 
 
+@pytest.mark.guarantee(name="deadlines-and-cancellation")
 @pytest.mark.parametrize("stalled_s", [0, 30])
 def test_cleanup_steps_share_their_extra_time(clock, stalled_s):
     def call():

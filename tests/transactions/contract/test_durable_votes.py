@@ -53,6 +53,7 @@ def test_vote_that_lets_the_next_branch_start_is_durable(protocol):
     assert rows.row(gid).pending == 1
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_last_yes_vote_is_durable(protocol):
     gid = begin(protocol)

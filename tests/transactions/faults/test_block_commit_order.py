@@ -83,6 +83,7 @@ WORK = {
 }
 
 
+@pytest.mark.guarantee(name="commit-order")
 @pytest.mark.core
 @pytest.mark.parametrize(("work", "last"), WORK.values(), ids=WORK)
 def test_named_database_commits_last(work, last, last_to_commit):
@@ -138,6 +139,7 @@ def test_named_database_decides_if_it_would_refuse_to_prepare(statement, last_to
         execute("default", "DROP FUNCTION order_wake, order_wake_twice, order_added")
 
 
+@pytest.mark.guarantee(name="commit-order")
 @pytest.mark.core
 def test_recovery_keeps_the_order(tmp_path, monkeypatch):
     kill_at(DECIDED, in_block(atomic(), *ALIASES), tmp_path)

@@ -8,7 +8,7 @@ import pytest
 from coordination import distributed_atomic, queue
 from coordination.transactions.participants import registry
 from coordination.transactions.recovery import lost_transactions, orphans
-from tests.support.transactions.block.callers import set_time_limit
+from tests.support.transactions.block.callers import DECIDED, UNDECIDED, set_time_limit
 from tests.support.transactions.block.writes import (
     PAIRS,
     add,
@@ -86,6 +86,7 @@ def recover(form):
     assert {*visible(*PAIRS.get(form, ALIASES))} == {100 + commits()}
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 @pytest.mark.sample(4)
 @pytest.mark.parametrize("form", [pytest.param(FORMS[0], marks=pytest.mark.core), *FORMS[1:]])
 def test_caller_killed_before_the_decision_aborts(form, commit, tmp_path):
@@ -137,6 +138,31 @@ def test_caller_reports_the_real_outcome_after_a_server_crash(form, commit, tmp_
         recover(form)
 
         assert commits() == before + (status == 0), step
+    assert_audited()
+
+
+@pytest.mark.guarantee(name="atomic-commit")
+@pytest.mark.core
+@pytest.mark.parametrize(("step", "balance"), [(UNDECIDED, 100), (DECIDED, 101)])
+def test_server_crash_in_mid_commit_leaves_the_databases_in_agreement(
+    step, balance, tmp_path, servers, settings
+):
+    set_time_limit(settings, 60)
+
+    def write():
+        with distributed_atomic(*PAIRS["default_last"]):
+            add(*PAIRS["default_last"])
+
+    pid = _come_to(step, signal.SIGSTOP, write, tmp_path)
+    try:
+        crash_postgresql(servers)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+        _, status = os.waitpid(pid, 0)
+    until(all_ended)
+
+    assert visible(*PAIRS["default_last"]) == [balance, balance]
+    assert (status == 0) == (step == DECIDED)
     assert_audited()
 
 

@@ -70,6 +70,7 @@ def sweeping():
             stop.set()
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 @pytest.mark.core(1)
 @on_each_pair
 def test_block_is_aborted_if_its_caller_dies_before_the_decision(pair, tmp_path):

@@ -80,6 +80,7 @@ def test_never_prepare_lets_a_database_send_notify(settings):
     assert_audited()
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 def test_block_commits_everywhere_if_the_reply_to_its_decision_is_lost(monkeypatch):
     send = held_session.send
     lost_in = []

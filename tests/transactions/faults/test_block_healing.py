@@ -64,6 +64,7 @@ def begun_earlier(monkeypatch):
     monkeypatch.setattr(visibility.Visibility, "_wait", lambda *_: [])
 
 
+@pytest.mark.guarantee(name="commit-recovery")
 @pytest.mark.core(2)
 @pytest.mark.usefixtures("begun_earlier")
 @pytest.mark.parametrize("waiter", [add_ten, add_ten_later])

@@ -63,6 +63,7 @@ def with_participant():
         tx.enlist("test.a.add", cents=1)
 
 
+@pytest.mark.guarantee(name="commit-order")
 @pytest.mark.core
 @pytest.mark.parametrize(
     ("work", "step", "order"),
@@ -104,6 +105,7 @@ def pause_a_checkout(monkeypatch):
         may_finish.set()
 
 
+@pytest.mark.guarantee(name="commit-order")
 @pytest.mark.core
 def test_block_waits_again_when_it_returns_to_a_database(pause_a_checkout):
     with atomic():

@@ -150,6 +150,7 @@ def test_block_may_change_its_transactions_settings(setting):
     assert_audited()
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 @pytest.mark.parametrize(
     ("default", "in_block", "expected"),
     [("off", "off", "on"), ("remote_apply", "off", "remote_apply"), ("off", "local", "local")],

@@ -60,6 +60,7 @@ def has_ended(tx):
     return row(tx.gid).ended_at is not None
 
 
+@pytest.mark.guarantee(name="saga-compensation")
 @pytest.mark.every_case
 @each_kind
 @pytest.mark.parametrize("failure", [lose_reply, decline])

@@ -205,9 +205,13 @@ def site(tmp_path):
         yield LiveSite(servers.primary, tmp_path, stack)
 
 
-def test_upgrade_from_0_6_and_the_way_back_with_killed_commits(site, tmp_path):
+@pytest.mark.parametrize(
+    ("version", "migration"),
+    [pytest.param("0.6.0", "0079", marks=pytest.mark.soak), ("0.7.0", "0087")],
+)
+def test_upgrade_and_the_way_back_with_killed_commits(site, tmp_path, version, migration):
     site.coordination = {"ATOMIC_DATABASES": ALIASES, "FAILPOINTS": True}
-    old = site.install("0.6.0")
+    old = site.install(version)
     new = Deployment(site)
     old.start_roles()
     old.start_traffic()
@@ -224,7 +228,7 @@ def test_upgrade_from_0_6_and_the_way_back_with_killed_commits(site, tmp_path):
     old.start_traffic()
     new.stop()
     new.abandon_commits(tmp_path, "new")  # Only old processes can finish these.
-    new.migrate("coordination", "0079")
+    new.migrate("coordination", migration)
     old.serve()
 
     with_task = [(name,) for (name,) in site.effects("killed") if name.endswith("with a task")]

@@ -28,12 +28,13 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-NEXT = "0.7.0"
+NEXT = "0.8.0"
 """Until this is in `RELEASES`, the working tree writes its scenarios, so that they are tested."""
 VERSIONS = list(dict.fromkeys([*RELEASES, NEXT]))
 PHASES = ("write", "read", "overlap", "consume", "recover")
 LOCKS = ("postgresql", "redis", "sqlite", "zookeeper")
 QUEUES = ("postgresql", "redis", "sqlite")
+BACKENDS = ("default", "redis")
 CIPHERTEXTS = (
     *(f"{store}_{it}" for store in QUEUES for it in ("messages", "errors", "optimistic")),
     *("rabbitmq_messages", "outbox", "arguments", "argument_events", "then", "after_commit"),
@@ -86,7 +87,12 @@ KINDS = (
     ("0.6.0", "UnflushedUpdate", ("back",)),
     ("0.1.0", "UnflushedWrite", ("back",)),
     ("0.6.0", "PostponedTask", ("default",)),
-    ("0.1.0", "TaskResults", ("default", "redis")),
+    ("0.1.0", "TaskResults", BACKENDS),
+    ("0.7.0", "UniqueTask", BACKENDS),
+    ("0.7.0", "PrefetchedTask", BACKENDS),
+    ("0.7.0", "KilledTask", BACKENDS),
+    ("0.7.0", "StoppedTask", BACKENDS),
+    ("0.7.0", "LockedTask", BACKENDS),
     ("0.1.0", "Transaction", ("committed", "undecided", "decided", "dispatched", "saga")),
     ("0.2.0", "SignedBranches", ("prepare",)),
     ("0.2.0", "Ciphertext", CIPHERTEXTS),
@@ -96,14 +102,19 @@ KINDS = (
     ("0.4.0", "StepResult", ("reference", "compensation")),
     ("0.4.0", "Holds", ("committed", "aborted")),
     ("0.4.0", "QueueSpans", ("postgresql",)),
-    ("0.4.0", "CancelledTasks", ("default", "redis")),
+    ("0.4.0", "CancelledTasks", BACKENDS),
+    ("0.7.0", "HeldTask", ("default",)),
     ("0.4.0", "Schedule", ("by_cron", "by_interval")),
     ("0.5.0", "PausedSchedule", ("all",)),
     ("0.5.0", "ExternalStep", ("compensated", "pivot")),
     ("0.5.0", "WaitingRetry", ("saga",)),
     ("0.5.0", "DeletedCounter", LOCKS),
+    ("0.7.0", "ResetRateLimit", ("redis",)),
+    ("0.7.0", "PinnedLease", ("postgresql",)),
+    ("0.7.0", "SlowDatabase", ("incident",)),
     ("0.2.0", "AuditLog", ("all",)),
     ("0.1.0", "History", ("all",)),
+    ("0.7.0", "TrimmedStream", ("locks",)),
     ("0.3.0", "StoreMarks", ("all",)),
     ("0.2.0", "HistoryRollUps", ("locks",)),
     ("0.2.0", "EventBatches", ("lock", "counter", "queue", "optimistic")),

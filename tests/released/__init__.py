@@ -12,6 +12,7 @@ RELEASES = {
     "0.4.0": "3f024c0e",
     "0.5.0": "f4894f43",
     "0.6.0": "26e65e61",
+    "0.7.0": "273bc6c8",
 }
 """The commit of each version, oldest first."""
 

@@ -119,6 +119,10 @@ CACHE_OPTIONS = {
     },
     "WriteMigrateCache": {"OWNER": "home", "READS": "steal", "OWNER_LEASE": 1},
 }
+QUEUE_OPTIONS = {"ATOMIC": "default", "TIMEOUT": 60, "POOL": "processes", "MAX_LENGTH": 100}
+QUEUE_OPTIONS |= {"VISIBILITY": 30, "MAX_ATTEMPTS": 5, "DEAD_LETTER": "dead"}
+QUEUE_OPTIONS |= {"BACKOFF": 1, "BACKOFF_MAX": 600}
+BACKEND_OPTIONS = QUEUE_OPTIONS | {"USING": "database", "ACCEPT_FROM": ["shop"]}
 INVALID_SETTINGS = {"concord.E001", "concord.E050", "concord.E060"}
 
 
@@ -155,6 +159,17 @@ def _valid_cache(backend, keys):
     return _valid(CACHES={"default": entry})
 
 
+def _valid_task_backend(options):
+    from coordination.django_tasks import QueueBackend
+
+    with override_settings(COORDINATION=REQUIRED | {"DEFAULT": "database"}):
+        return not QueueBackend("default", {"OPTIONS": options}).check()
+
+
+def _valid_task_queue(options):
+    return _valid_task_backend({"QUEUES": {"default": options}})
+
+
 def settings():
     for path, examples in SETTINGS.items():
         for key in _accepted(examples, partial(_valid_table, path)):
@@ -162,6 +177,10 @@ def settings():
     for backend, examples in CACHE_OPTIONS.items():
         for key in _accepted(examples, partial(_valid_cache, backend)):
             yield f"{backend}/OPTIONS/{key}", ""
+    for key in _accepted(BACKEND_OPTIONS, _valid_task_backend):
+        yield f"QueueBackend/OPTIONS/{key}", ""
+    for key in _accepted(QUEUE_OPTIONS, _valid_task_queue):
+        yield f"QueueBackend/OPTIONS/QUEUES/default/{key}", ""
 
 
 def options():

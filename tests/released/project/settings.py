@@ -83,4 +83,8 @@ HAS_TASK_CONTROL = SERVERS["version"] not in {"0.1.0", "0.2.0", "0.3.0"}
 if HAS_TASK_CONTROL:
     for backend in TASKS.values():
         backend["QUEUES"] = ["default", "cancelled"]
+HAS_TASK_OPTIONS = HAS_TASK_CONTROL and SERVERS["version"] not in {"0.4.0", "0.5.0", "0.6.0"}
+if HAS_TASK_OPTIONS:
+    for backend in TASKS.values():
+        backend["QUEUES"] += ["unique", "prefetched", "killed"]
 CELERY_BROKER_URL = f"{SERVERS['redis']}/2"

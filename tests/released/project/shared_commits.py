@@ -1,12 +1,15 @@
 """Scenarios for the commits that one of a block's own databases decides, which 0.6.0 added."""
 
 import json
+import os
 import threading
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import cache
 
 import crashes
 import pytest
+from django.conf import settings
 from django.db import IntegrityError
 from django.db.models import Sum
 from django.db.models.functions import Now
@@ -35,6 +38,9 @@ UNDECIDED = "branch.commit.before"
 DECIDED = "branch.commit.after"
 PARTLY_APPLIED = "branch.finish.after"
 FINISHED = "branch.ack.before"
+#: From 0.7.0 on, each database of a block with a participant prepares, and votes after it.
+UNVOTED = "branch.vote.before"
+BEFORE_COORDINATOR_DECIDES = UNDECIDED if settings.SERVERS["version"] == "0.6.0" else UNVOTED
 
 
 @dataclass(frozen=True)
@@ -57,7 +63,7 @@ BLOCKS = {
     "three_undecided_message": Block(THREE, UNDECIDED, has_message=True),
     "three_decided_message": Block(THREE, DECIDED, has_message=True),
     "three_partly_applied_message": Block(THREE, PARTLY_APPLIED, has_message=True),
-    "participant_undecided": Block(TWO, UNDECIDED, has_participant=True),
+    "participant_undecided": Block(TWO, BEFORE_COORDINATOR_DECIDES, has_participant=True),
     "participant_decided": Block(TWO, "branch.finish.before", has_participant=True),
 }
 
@@ -79,7 +85,7 @@ class AbandonedCommit(Scenario):
         super().__init__(variant)
         self.name = f"abandoned.{variant}"
         self.block = BLOCKS[variant]
-        self.commits = self.block.stops_at != UNDECIDED
+        self.commits = self.block.stops_at not in {UNDECIDED, UNVOTED}
         self.has_written = threading.Event()
         self.may_commit = threading.Event()
 
@@ -100,9 +106,22 @@ class AbandonedCommit(Scenario):
 
     def commit_until_paused(self):
         armed = crashes.FAILPOINTS / f"{self.block.stops_at}.arm"
-        armed.write_text(json.dumps({"action": "pause", "ms": LONG * 1000}))
+        is_second_vote = self.block.stops_at == UNVOTED
+        with self.during_first_vote(armed) if is_second_vote else nullcontext():
+            armed.write_text(json.dumps({"action": "pause", "ms": LONG * 1000}))
         self.may_commit.set()
         eventually(armed.exists, False)
+
+    @contextmanager
+    def during_first_vote(self, armed):
+        """Start the commit, and keep the participant at the failpoint while the caller arms it."""
+        pipe = armed.with_suffix(".pipe")
+        os.mkfifo(pipe)
+        armed.hardlink_to(pipe)
+        self.may_commit.set()
+        with pipe.open("w") as instruction:  # This waits until the participant has claimed it.
+            yield
+            json.dump({"action": "pause", "ms": 0}, instruction)
 
     def run(self):
         scenarios = [AbandonedCommit(variant) for variant in BLOCKS]

@@ -1,3 +1,6 @@
+import threading
+from pathlib import Path
+
 import django
 from celery import shared_task
 from django.conf import settings
@@ -55,3 +58,36 @@ if settings.HAS_TASK_CONTROL:
     @periodic(every=100 * 365 * 86_400)
     @task
     def paused(): ...
+
+
+if settings.HAS_TASK_OPTIONS:
+    from coordination.django_tasks import report_progress, task_options
+
+    UPGRADED = Path("upgraded")
+
+    def hang_until_upgraded(scenario, name):
+        if not UPGRADED.exists():
+            report_progress(2, total=5, note="card 4111")
+            threading.Event().wait()
+        Step.objects.create(scenario=scenario, name=name)
+
+    @task_options(unique="{scenario}:{name}")
+    @task(queue_name="unique")
+    def reindex(scenario, name):
+        Step.objects.create(scenario=scenario, name=name)
+
+    @task(queue_name="prefetched")
+    def record_step(scenario, name):
+        Step.objects.create(scenario=scenario, name=name)
+
+    @task_options(backoff=0.01)
+    @task(queue_name="killed", takes_context=True)
+    def export(context, scenario, name):
+        if context.attempt == 1:
+            raise ValueError("out of stock")
+        hang_until_upgraded(scenario, name)
+
+    @task(queue_name="killed")
+    @coordination.locked("{scenario}", on_busy="skip", ttl=900)
+    def export_alone(scenario, name):
+        hang_until_upgraded(scenario, name)

@@ -66,4 +66,4 @@ OPENTELEMETRY: Final = OptionalPackage("opentelemetry-api", ">=1.30", extra="ope
 PROMETHEUS: Final = OptionalPackage("prometheus-client", ">=0.21", extra="metrics")
 PURE_SASL: Final = OptionalPackage("pure-sasl", ">=0.6.2", extra="zookeeper-sasl")
 REST_FRAMEWORK: Final = OptionalPackage("djangorestframework", ">=3.15.2,<4", extra="rest")
-TENANTS: Final = OptionalPackage("django-tenants", ">=4", extra="tenants")
+TENANTS: Final = OptionalPackage("django-tenants", ">=4,<4.1", extra="tenants")

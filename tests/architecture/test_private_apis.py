@@ -76,6 +76,15 @@ PRIVATE = {
         "django.utils.connection:BaseConnectionHandler": "self._connections",
     },
     "django-tasks": {"coordination.django_tasks.framework:TaskResult": "_return_value"},
+    "django-tenants": {
+        "django_tenants.postgresql_backend.base": "FakeTenant",
+        "django_tenants.postgresql_backend.base:DatabaseWrapper": (
+            "self.include_public_schema self.schema_name self.search_path_set_schemas self.tenant "
+            "set_schema set_schema_to_public set_tenant"
+        ),
+        "django_tenants.postgresql_backend.base:FakeTenant": "schema_name= self.schema_name",
+        "django_tenants.utils": "get_tenant_database_alias",
+    },
     "kazoo": {
         "kazoo.client:KazooClient": "_call self._connection",
         "kazoo.exceptions": "EXCEPTIONS",

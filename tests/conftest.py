@@ -58,6 +58,7 @@ def pytest_collection_finish() -> None:
     """Exclude the thousands of collected tests from garbage collection, which is then faster."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(10_000)  # the default would scan a syntax tree hundreds of times as it grows
     gc.enable()
 
 

@@ -29,7 +29,7 @@ from coordination.locks.client.options import (
 )
 from coordination.locks.core.types import Resource, ResourceKind
 from coordination.runtime.attempt_context import on_skip
-from coordination.transactions.participants.registry import registered
+from coordination.transactions.participants.registry import project_participants
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -328,7 +328,7 @@ def _check_lockable(function: Callable[..., Any]) -> str:
             f"@locked decorates a function, not a {type(function).__name__}. If another decorator "
             "produced that object, put @locked beneath that decorator, next to the function."
         )
-    bodies = {id(each.body) for each in registered().values()}
+    bodies = {id(each.body) for each in project_participants()}
     for layer in layers(function, decorators=True):
         if type(layer) is functools.partial:
             break  # a new function for direct calls, not a stack of decorators

@@ -10,6 +10,8 @@ from functools import cache
 from importlib import import_module
 from typing import Any, Protocol
 
+from django.apps import apps
+
 from coordination.runtime import upcalls
 from coordination.transactions.participants import branch_plan
 from coordination.transactions.participants.branch_plan import Enlistment
@@ -132,9 +134,17 @@ def register_provider(kind: str, provider: EffectProvider) -> None:
     _providers[kind] = provider
 
 
-@cache
 def load_clients() -> None:
-    """Import the providers' client modules, before the first transaction's deadline starts."""
+    """Import the providers' client modules, before the first transaction's deadline starts.
+
+    They import models, so this does nothing before Django has loaded those.
+    """
+    if apps.models_ready:
+        _load_clients_once()
+
+
+@cache
+def _load_clients_once() -> None:
     upcalls.load_builtin_participants()
     for provider in _providers.values():
         import_module(provider.client_module)

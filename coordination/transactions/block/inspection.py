@@ -18,7 +18,7 @@ from coordination.connections.django_db.deadlines import (
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.pending_query import PendingQuery, TextRows, quote
 from coordination.connections.django_db.pipeline import REACH_TABLES
-from coordination.transactions.block import prepare_obstacles
+from coordination.transactions.block import notifier_search, prepare_obstacles
 from coordination.transactions.deciding import records
 
 STATEMENTS_MAX = 100
@@ -35,7 +35,7 @@ SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('max_prepared_transactions') <> '0',
     current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
     EXISTS (SELECT FROM pg_foreign_table), pg_my_temp_schema() <> 0, pg_backend_pid(),
-    (SELECT max(oid) FROM pg_trigger), current_setting('transaction_read_only'),
+    {notifier_search.CATALOG_VERSION}, current_setting('transaction_read_only'),
     {REACH_TABLES},
     CASE WHEN {{resets_role}}
         OR has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE
@@ -104,14 +104,15 @@ class Inspector:
         self._query: PendingQuery | None = None
         self._statements: set[str] = set()
         self._has_special_tables = False
-        self._newest_trigger = ""
-        self._is_reluctant = False
+        self._catalog_version = ""
+        self._evidence = prepare_obstacles.Evidence(connection)
 
     def watch(self, sql: str) -> None:
         """Note a statement, and the session's role if it may be the first to change that."""
         self._statements.add(sql)
         if len(self._statements) > STATEMENTS_MAX or len(sql) > STATEMENT_LENGTH_MAX:
-            self._has_unusual_statement()
+            self._evidence.condense(self._statements)
+            self._statements.clear()
         if self._first_role is None and _SETS_ROLE.match(sql):
             (self._first_role,) = atomic_blocks.run_unobserved(self._connection, "SHOW role")
 
@@ -157,7 +158,7 @@ class Inspector:
             value == "t" for value in row[:5]
         ]
         self._has_special_tables = has_foreign_tables or has_temporary_tables
-        self._newest_trigger = row[6]
+        self._catalog_version = row[6]
         _can_prepare_by_session[self._connection.connection] = can_prepare
         pid = int(row[5] or 0)
         is_direct = pid == self._connection.connection.pgconn.backend_pid
@@ -183,17 +184,11 @@ class Inspector:
 
     def is_reluctant(self) -> bool:
         """Return whether PREPARE would probably fail, as after NOTIFY. Call `inspect` first."""
-        has_table = prepare_obstacles.has_locked_unusual_table(
-            self._connection,
+        return self._evidence.shows_obstacle(
+            self._statements,
             has_special_tables=self._has_special_tables,
-            newest_trigger=self._newest_trigger,
+            catalog_version=self._catalog_version,
         )
-        return has_table or self._has_unusual_statement()
-
-    def _has_unusual_statement(self) -> bool:
-        self._is_reluctant |= prepare_obstacles.is_unusual(self._connection.alias, self._statements)
-        self._statements.clear()
-        return self._is_reluctant
 
     def _identity(self, table: str, results: list[TextRows], *, is_direct: bool) -> str:
         session = self._connection.connection

@@ -1,96 +1,113 @@
 """Predicts whether PostgreSQL would refuse to prepare a block's open transaction.
 
 A refused PREPARE rolls the transaction back, and no query shows a pending NOTIFY. The evidence is
-therefore indirect: the text of the statements, the project's functions, and the locked tables.
+therefore indirect: the text of the statements, the catalog, and the locked relations.
 """
 
-import math
-import re
-from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Any
 
 from coordination.connections.django_db import atomic_blocks
+from coordination.kernel import sql_notify_detection
 from coordination.runtime import clock
+from coordination.transactions.block import notifier_search
+from coordination.transactions.block.notifier_search import Notifiers
 
 CATALOG_TTL_S = 60.0
+SEARCH_BUDGET_S = 3.0
+"""How long a process may search one catalog per `CATALOG_TTL_S` because it has changed.
 
-_KEYWORDS = ("notify", "listen", "hold", "pg_export_snapshot")
-_IN_STATEMENT = re.compile(
-    r"\bpg_notify\s*\(|\b(notify|listen|unlisten)\s+[\w\"%*]|\bwith\s+hold\b|\bpg_export_snapshot\b"
-)
-# The functions that notify, also through other functions, and the tables whose triggers call them.
-# Concord's own never notify in the caller's transaction.
-_NOTIFIERS = r"""
-WITH RECURSIVE own AS MATERIALIZED (
-    SELECT oid, proname::text, prosrc FROM pg_proc
-    WHERE oid >= 16384 AND NOT starts_with(proname, 'concord_')
-), notifying AS (
-    SELECT oid, proname FROM own WHERE prosrc ~* '\m(pg_)?notify\M'
-    UNION SELECT o.oid, o.proname FROM own o JOIN notifying n ON strpos(o.prosrc, n.proname) > 0)
-SELECT ARRAY(SELECT lower(proname) FROM notifying),
-    ARRAY(SELECT tgrelid::bigint FROM pg_trigger WHERE tgfoid IN (SELECT oid FROM notifying))"""
+Each temporary table with a key or a default is a change, and some projects create them constantly.
+"""
+
 # A temporary table that the transaction has dropped has a lock, but no row in pg_class.
-_HAS_LOCKED = """
-SELECT EXISTS (SELECT FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation
-    WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation' AND (
-        c.relkind = 'f' OR coalesce(c.relpersistence = 't', pg_my_temp_schema() <> 0)
-        OR l.mode = 'RowExclusiveLock' AND l.relation = ANY(%s::oid[])))"""
+_LOCKED_RELATIONS = """
+SELECT bool_or(c.relkind = 'f' OR coalesce(c.relpersistence = 't', pg_my_temp_schema() <> 0)),
+    array_agg(l.relation),
+    array_agg(l.relation) FILTER (WHERE l.mode NOT IN ('AccessShareLock', 'RowShareLock'))
+FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation
+WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation'"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Notifiers:
-    functions: list[str]
-    tables: list[int]
-    newest_trigger: str
-    read_at: float
+class _Search:
+    """The latest search of a database's catalog."""
+
+    notifiers: Notifiers
+    catalog_version: str
+    expires_at: float
+    budget_s: float
+    """The time that is left for further searches until `expires_at`."""
 
 
-_notifiers: dict[str, _Notifiers] = {}
+_searches: dict[str, _Search] = {}
 
 
-def has_locked_unusual_table(
-    connection: Any, *, has_special_tables: bool, newest_trigger: str
-) -> bool:
-    """Return whether the transaction has used a temporary or foreign table, or one that notifies.
+class Evidence:
+    """What one transaction's statements and locks show."""
 
-    `has_special_tables` says that the session has temporary or foreign tables at all. A change of
-    `newest_trigger` makes this read the catalog again.
-    """
-    tables = _notifiers_of(connection, newest_trigger).tables
-    if not tables and not has_special_tables:
-        return False
-    (has_locked,) = atomic_blocks.run_unobserved(connection, _HAS_LOCKED, tables)
-    return bool(has_locked)
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._has_notified = False
+        self._called_names: set[str] = set()
 
+    def condense(self, statements: Collection[str]) -> None:
+        """Keep what matters of these statements, so that the caller can discard them."""
+        for sql in statements:
+            self._has_notified = self._has_notified or sql_notify_detection.notifies(sql)
+            self._called_names |= sql_notify_detection.called_names(sql)
 
-def is_unusual(alias: str, statements: Iterable[str]) -> bool:
-    """Return whether a statement notifies, or does anything else that prevents PREPARE."""
-    functions = _notifiers[alias].functions if alias in _notifiers else []
-    text = "\n".join(statements).lower()
-    has_keyword = any(keyword in text for keyword in _KEYWORDS)  # much faster than the pattern
-    if has_keyword and _IN_STATEMENT.search(text):
-        return True
-    return any(name in text for name in functions)
+    def shows_obstacle(
+        self, statements: Collection[str], *, has_special_tables: bool, catalog_version: str
+    ) -> bool:
+        """Return whether the transaction has probably done something that prevents PREPARE.
+
+        Args:
+            statements: those that have not been passed to `condense`.
+            has_special_tables: the session has temporary or foreign tables at all.
+            catalog_version: the value of `notifier_search.CATALOG_VERSION`.
+        """
+        if self._has_notified or any(map(sql_notify_detection.notifies, statements)):
+            return True
+        notifiers = _notifiers_of(self._connection, catalog_version)
+        if notifiers.functions:
+            self.condense(statements)
+            if not notifiers.functions.isdisjoint(self._called_names):
+                return True
+        if not notifiers.on_write and not has_special_tables:
+            return False
+        is_special, used, written = atomic_blocks.run_unobserved(
+            self._connection, _LOCKED_RELATIONS
+        )
+        return (
+            bool(is_special)
+            or not notifiers.on_read.isdisjoint(used or ())
+            or not notifiers.on_write.isdisjoint(written or ())
+        )
 
 
 def reread_catalog(alias: str) -> None:
-    """Read a database's functions again with its next commit, after it has refused to prepare."""
-    if known := _notifiers.get(alias):
-        _notifiers[alias] = replace(known, read_at=-math.inf)
+    """Search a database's catalog again with its next commit, after it has refused to prepare."""
+    _searches.pop(alias, None)
 
 
-def _notifiers_of(connection: Any, newest_trigger: str) -> _Notifiers:
-    now = clock.monotonic()
-    known = _notifiers.get(connection.alias)
-    if (
-        known is None
-        or known.newest_trigger != newest_trigger
-        or now - known.read_at >= CATALOG_TTL_S
-    ):
-        functions, tables = atomic_blocks.run_unobserved(connection, _NOTIFIERS)
-        known = _Notifiers(
-            functions=functions, tables=tables, newest_trigger=newest_trigger, read_at=now
-        )
-        _notifiers[connection.alias] = known
-    return known
+def _notifiers_of(connection: Any, catalog_version: str) -> Notifiers:
+    started = clock.monotonic()
+    latest = _searches.get(connection.alias)
+    if latest is None or started >= latest.expires_at:
+        expires_at = started + CATALOG_TTL_S
+        budget_s = SEARCH_BUDGET_S
+    elif latest.catalog_version != catalog_version and latest.budget_s > 0:
+        expires_at = latest.expires_at
+        budget_s = latest.budget_s
+    else:
+        return latest.notifiers
+    notifiers = notifier_search.search(connection)
+    _searches[connection.alias] = _Search(
+        notifiers=notifiers,
+        catalog_version=catalog_version,
+        expires_at=expires_at,
+        budget_s=budget_s - (clock.monotonic() - started),
+    )
+    return notifiers

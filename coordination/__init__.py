@@ -16,6 +16,7 @@ if os.getpid() == 1:  # at once, because the kernel drops stop signals until the
     container_init.restart_under_init()
 
 if TYPE_CHECKING:
+    from coordination.connections.django_db.errors import CommitRefused
     from coordination.counters.api import counter
     from coordination.exceptions import (
         BadSignature,
@@ -69,6 +70,7 @@ __all__ = [
     "TCC",
     "BadSignature",
     "BoundExceeded",
+    "CommitRefused",
     "ConflictError",
     "Context",
     "CoordinationError",
@@ -121,6 +123,7 @@ __all__ = [
 ]
 
 _MODULES = {
+    "CommitRefused": "connections.django_db.errors",
     "Context": "transactions.participants.context",
     "Delivery": "queues.api",
     "Grant": "locks.client.grant",

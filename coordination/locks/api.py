@@ -76,7 +76,7 @@ class LockFunction:
             reentrant: Let the thread, greenlet or asyncio task that holds the lock acquire it
                 again. It keeps one token, and the last release frees the lock.
             guard_commits: Roll back a transaction that ran under the lock's `with` statement, with
-                LockLost, if the lock is lost before the commit.
+                CommitRefused, if the lock is lost before the commit.
 
         Raises InvalidName, InvalidArgument or NotSupportedByStore.
         """

@@ -17,14 +17,13 @@ from coordination.kernel.callables import require_eager_result, require_sync_fun
 from coordination.kernel.names import Name
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.grant import Grant
-from coordination.locks.client.lock_guard import guarding
 from coordination.locks.client.options import (
     Seconds,
     reject_unknown_options,
     validate_options,
     validate_resource,
 )
-from coordination.locks.client.release import release_grant
+from coordination.locks.client.scopes import guarding, release_after_commit
 from coordination.locks.client.waiter import never_cancelled
 from coordination.locks.core.types import LockInfo, ResourceKind
 from coordination.runtime.retry import pause_ms
@@ -123,7 +122,7 @@ class Election(BaseLock):
     def _step_down(self, term: Grant) -> None:
         self.grant = None
         try:
-            release_grant(term)
+            release_after_commit(term)
         except CoordinationError as error:
             logger.warning(
                 "Could not step down from %r; the term ends when its lease expires: %s", term, error

@@ -1,10 +1,10 @@
 """The `multilock()` function: acquires several locks in name order, which prevents deadlocks."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from types import MappingProxyType, TracebackType
-from typing import Any, Never
+from types import MappingProxyType
+from typing import Any, Never, Self
 
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import (
@@ -19,7 +19,6 @@ from coordination.kernel.names import Name
 from coordination.locks.api import Lock
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
-from coordination.locks.client.lock_guard import BlockGuards
 from coordination.locks.client.options import (
     DEFAULT,
     Seconds,
@@ -28,12 +27,10 @@ from coordination.locks.client.options import (
     validate_resource,
     wait_seconds,
 )
-from coordination.locks.client.release import (
-    arelease_grants,
-    release_after_commit,
-    release_each,
-    release_unused,
-)
+from coordination.locks.client.release import arelease_grants, release_each
+from coordination.locks.client.reuse import release_unused, unneeded
+from coordination.locks.client.scopes import arelease_after_commit, release_after_commit
+from coordination.locks.client.statements import WithStatements
 from coordination.locks.client.thread_pool import lock_threads
 from coordination.locks.core.types import ResourceKind
 from coordination.runtime import clock
@@ -98,7 +95,7 @@ class MultiGrant:
         return f"<MultiGrant {', '.join(grant.name for grant in self.grants)}>"
 
 
-class MultiLock:
+class MultiLock(WithStatements[MultiGrant]):
     """A set of locks that are acquired all together or not at all."""
 
     def __init__(self, names: tuple[Name, ...], options: Mapping[str, Any]) -> None:
@@ -113,7 +110,8 @@ class MultiLock:
         self._wait_s = checked[0][1].wait_s
         self._locks = [Lock(resource, lock_options) for resource, lock_options in checked]
         self._grant: MultiGrant | None = None
-        self._guards = BlockGuards(is_enabled=checked[0][1].guard_commits)
+        self._arguments = (names, options)
+        super().__init__(guard_commits=checked[0][1].guard_commits)
 
     def acquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> MultiGrant | None:
         """Acquire all locks, or return None if one is still busy after `wait` seconds in total."""
@@ -126,7 +124,7 @@ class MultiLock:
         grants: list[Grant] = []
         try:
             for lock in self._locks:
-                grant, lock.grant = lock._acquire(_seconds_left(until), is_block=is_block), None
+                grant, lock._grant = lock._acquire(_seconds_left(until), is_block=is_block), None
                 if grant is None:
                     release_unused(grants, deadline_ms=cleanup_ms(None))
                     return None
@@ -140,11 +138,15 @@ class MultiLock:
         """Async version of `acquire()`."""
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
-        until = _deadline(wait_seconds(wait, default=self._wait_s))
+        return await self._aacquire(wait_seconds(wait, default=self._wait_s))
+
+    async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> MultiGrant | None:
+        until = _deadline(wait_s)
         grants: list[Grant] = []
         try:
             for lock in self._locks:
-                grant, lock.grant = await lock.aacquire(wait=_seconds_left(until)), None
+                grant = await lock._aacquire(_seconds_left(until), is_block=is_block)
+                lock._grant = None
                 if grant is None:
                     break
                 grants.append(grant)
@@ -156,30 +158,21 @@ class MultiLock:
         await _arelease_unused(grants, None)
         return None
 
-    def __enter__(self) -> MultiGrant:
+    def _copy(self) -> Self:
+        return type(self)(*self._arguments)
+
+    def _is_acquired_by_other(self, caller: str) -> bool:
+        return not self._user and any(lock._is_acquired_by_other(caller) for lock in self._locks)
+
+    def _grants_of(self, acquired: MultiGrant) -> Sequence[Grant]:
+        return acquired.grants
+
+    def _acquire_block(self) -> MultiGrant:
         self._check_not_held()
         if (grant := self._acquire(self._wait_s, is_block=True)) is None:
             raise self._timeout_error()
         self._grant = grant
-        try:
-            self._guards.enter(grant.grants)
-        except BaseException:  # from a signal handler
-            self._release_block(has_failed=True)
-            raise
         return grant
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        try:
-            self._guards.exit(has_failed=kind is not None)
-        except BaseException:
-            self._release_block(has_failed=True)
-            raise
-        self._release_block(has_failed=kind is not None)
 
     def _release_block(self, *, has_failed: bool) -> None:
         held, self._grant = self._grant, None
@@ -195,28 +188,21 @@ class MultiLock:
             clean_up_if_interrupted(interruption, again)
             raise
 
-    async def __aenter__(self) -> MultiGrant:
+    async def _aacquire_block(self) -> MultiGrant:
         self._check_not_held()
-        if (grant := await self.aacquire()) is None:
+        if (grant := await self._aacquire(self._wait_s, is_block=True)) is None:
             raise self._timeout_error()
         self._grant = grant
-        self._guards.enter(grant.grants)
         return grant
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._guards.exit_at_once()
+    async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         held, self._grant = self._grant, None
         if held is None:
             raise _not_held_error()
         try:
-            await arelease_grants(held.grants)
+            await arelease_after_commit(held.grants, is_in_transaction=is_in_transaction)
         except CoordinationError:
-            if kind is None:
+            if not has_failed:
                 raise
 
     def _check_not_held(self) -> None:
@@ -226,8 +212,8 @@ class MultiLock:
         """
         if self._grant is not None and self._grant.lost is None:
             raise InvalidArgument(
-                f"{self._grant!r} is already held by this object. It is not reentrant, and "
-                "each thread needs its own lock object."
+                f"{self._grant!r} is already held by this object. It is not reentrant, so leave "
+                "the outer `with` statement first."
             )
 
     def _timeout_error(self) -> LockTimeout:
@@ -243,7 +229,8 @@ def _not_held_error() -> NotOwner:
     )
 
 
-async def _arelease_unused(grants: list[Grant], cause: BaseException | None) -> None:
+async def _arelease_unused(acquired: list[Grant], cause: BaseException | None) -> None:
+    grants = unneeded(acquired)
     if isinstance(cause, GeneratorExit):  # a closed coroutine cannot wait
         for grant in grants:
             lease_renewer.release_later(grant)

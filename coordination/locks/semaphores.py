@@ -19,7 +19,7 @@ OPTIONS = tuple(option for option in LOCK_OPTIONS if option != "shared")
 
 
 class Semaphore(BaseLock):
-    """A named distributed semaphore. One object holds at most one permit."""
+    """A named distributed semaphore. Each `with` statement holds one permit."""
 
 
 def semaphore(  # noqa: PLR0913

@@ -9,7 +9,7 @@ from django.db.transaction import TransactionManagementError
 
 from coordination.connections.django_db import atomic_blocks, testcase, transaction_events
 from coordination.connections.django_db.transaction_events import DetachedCallbacks
-from coordination.locks.client.release import delayed_releases
+from coordination.locks.client.holds import delayed_releases
 from coordination.queues.outbox import relay
 
 

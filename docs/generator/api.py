@@ -121,7 +121,13 @@ def _error_table(errors: list[type]) -> Iterator[str]:
 
 def _other_bases(error: type) -> list[str]:
     common = (Exception, coordination.CoordinationError)
-    return [base.__name__ for base in error.__bases__ if base not in common]
+    names = []
+    for base in error.__bases__:
+        if base.__module__.startswith("coordination.connections."):  # which is private
+            names += _other_bases(base)
+        elif base not in common:
+            names.append(base.__name__)
+    return names
 
 
 def _call(name: str, function: Definition) -> Iterator[str]:

@@ -27,7 +27,7 @@ PRIVATE = {
     "asgiref": {
         "asgiref.sync": "_restore_context",
         "asgiref.sync:AsyncToSync": "executors",
-        "asgiref.sync:SyncToAsync": "thread_sensitive_context threadlocal",
+        "asgiref.sync:SyncToAsync": "__call__ thread_sensitive_context threadlocal",
     },
     "celery": {
         "billiard.reduction": "register",

@@ -1,46 +1,64 @@
-"""Lets a transaction commit only while the locks that it has run under are held.
+"""The guards of a transaction, and the one function that makes its COMMIT or PREPARE TRANSACTION.
 
-A lock's `with` block has a guard. The guard applies to each commit in its context, and to the
-transactions that are still open when the block ends. Each commit checks its guards without I/O.
+A *guard* is a lock that a transaction needs. It attaches to the transaction, as `guard_scopes`
+describes, and `commit_sql` consumes it. So each guard is judged once, before the commit.
 
-If the lock is stored in the transaction's own PostgreSQL database, the commit also *pins* it: a row
-lock keeps the lease from being removed until the transaction has ended.
+If the lock is stored in the transaction's own PostgreSQL database, the commit *pins* it: a row lock
+keeps the lock from being handed on until the transaction has ended. This process judges the other
+guards, without I/O.
 """
 
 import json
-import weakref
-from collections.abc import Collection, Iterable, Sequence
-from contextvars import ContextVar
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import django.db
+from psycopg.pq import TransactionStatus
 
 from coordination.connections.database_errors import sqlstate_of
+from coordination.connections.django_db import patches
 from coordination.connections.django_db.connection_state import Proceed
+from coordination.connections.django_db.errors import CommitRefused
 from coordination.connections.django_db.pending_query import PendingQuery, ascii_literal, quote
 
 LEASE_IS_GONE = "CL004"
 """The SQLSTATE that `concord_lock_pin` raises. Its message has the request's id."""
+PREPARE_TAG = "PREPARE TRANSACTION"
 
-# Deferred triggers belong to the project, so they run before its settings are reset. A setting is
-# reset, for this transaction, only if it would hide the locks.
-_REACH_LOCKS = """
-SET CONSTRAINTS ALL IMMEDIATE;
-SELECT CASE WHEN to_regclass('concord_lock_claim') IS NULL
-    THEN set_config('search_path', NULL, true) END,
-    CASE WHEN has_table_privilege(to_regclass('concord_lock_claim'), 'UPDATE') IS NOT TRUE
-    THEN set_config('role', {role}, true) END"""
+# The pin runs with the settings of the store's own sessions. The project's are then restored, so
+# that the commit runs its deferred triggers as it does without a lock.
+_ACT_AS_STORE = """
+SELECT set_config('concord.pin_login', session_user, true),
+    set_config('concord.pin_role', current_setting('role'), true),
+    set_config('concord.pin_path', current_setting('search_path'), true),
+    set_config('session_authorization', NULL, true),
+    set_config('role', {role}, true), set_config('search_path', {search_path}, true)"""
+_PIN_AND_RESTORE = """
+SELECT concord_lock_pin({leases}, {is_written}),
+    set_config('session_authorization', current_setting('concord.pin_login'), true),
+    set_config('role', current_setting('concord.pin_role'), true),
+    set_config('search_path', current_setting('concord.pin_path'), true)"""
+
+
+class StoreSession(NamedTuple):
+    """The database of a PostgreSQL lock store, and the settings with which the store reaches it."""
+
+    using: str
+    role: str
+    search_path: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredLease:
     """What identifies a lease in a PostgreSQL store."""
 
+    session: StoreSession
     kind: str
     name: str
     call: str
+    token: int
 
 
 class CommitGuard(Protocol):
@@ -48,7 +66,7 @@ class CommitGuard(Protocol):
 
     @property
     def applies(self) -> bool:
-        """Return False once the code has released the lock."""
+        """Return False if the lock has no say, as after its code has released it."""
 
     @property
     def lost(self) -> str | None:
@@ -57,80 +75,145 @@ class CommitGuard(Protocol):
     def lease_in(self, using: str) -> StoredLease | None:
         """Return the lease if this database can pin it."""
 
-    def refuse(self, reason: str | None) -> Exception:
-        """Record a refused commit, and return its error. None means that the lease is gone."""
+    def refuse(self, reason: str | None) -> CommitRefused:
+        """Record a refused commit, and return its error. None means that the pin has failed."""
 
 
-# A guard must not keep a forgotten grant alive, which would go on being renewed.
-_entered: ContextVar[tuple[weakref.ref[CommitGuard], ...]] = ContextVar(
-    "concord_commit_guards", default=()
-)
+class TransactionGuards(dict[object, CommitGuard]):
+    """The guards of a connection's open transaction, by lock. This is a layer of the connection."""
+
+    def commit(self, proceed: Proceed, connection: Any) -> None:
+        """Send the pin and COMMIT in one message. Django's own commit then has nothing to send."""
+        sql = commit_sql(connection)
+        if sql.pin:
+            sql.send(connection, sql.text)
+        proceed()
 
 
-def enter(guards: Collection[CommitGuard]) -> None:
-    """Apply guards to the commits of the current context."""
-    leave(guards)
-    _entered.set((*_entered.get(), *map(weakref.ref, guards)))
+def of(connection: Any) -> TransactionGuards:
+    """Return the guards of the connection's open transaction, for the caller to add one."""
+    state = patches.state_of(connection)
+    if not isinstance(state.guards, TransactionGuards):
+        state.guards = TransactionGuards()
+    return state.guards
 
 
-def leave(guards: Collection[CommitGuard]) -> None:
-    """Undo `enter`. A copy of the context keeps each guard, for as long as that applies."""
-    ids = set(map(id, guards))
-    _entered.set(tuple(weakref.ref(other) for other in of_context() if id(other) not in ids))
+def take(connection: Any) -> list[CommitGuard]:
+    """Remove the guards of the connection's transaction, and return those that apply."""
+    state = patches.existing_state(connection)
+    if state is None or state.guards is None:
+        return []
+    guards = of(connection)
+    state.guards = None
+    return [guard for guard in guards.values() if guard.applies]
 
 
-def of_context() -> list[CommitGuard]:
-    """Return the guards of the `with` blocks around the current code."""
-    return [guard for ref in _entered.get() if (guard := ref()) is not None and guard.applies]
+def give(connection: Any, guards: Iterable[CommitGuard]) -> None:
+    """Let the commit of this connection judge guards that `take` has returned."""
+    of(connection).update({guard: guard for guard in guards})
 
 
 def require_held(guards: Iterable[CommitGuard]) -> None:
-    """Raise LockLost if one of the locks is known to be lost."""
+    """Raise CommitRefused if one of the locks is known to be lost."""
     for guard in guards:
         if guard.applies and (reason := guard.lost) is not None:
             raise guard.refuse(reason)
 
 
-def pin_sql(guards: Iterable[CommitGuard], using: str, *, is_written: bool) -> str:
-    """Return the statement that pins the leases in this database, or "" if it has none.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CommitSql:
+    """The statements that end a transaction. None has parameters."""
 
-    Without `is_written`, the statement does nothing unless the transaction has written.
+    pin: Sequence[str]
+    """What must run before `command`. It is empty if the database stores none of the locks."""
+    command: str
+    tag: str
+    """PostgreSQL's reply to `command`. It answers ROLLBACK if the transaction has failed."""
+    pinned: Sequence[tuple[CommitGuard, StoredLease]]
+
+    @property
+    def text(self) -> str:
+        """Return all statements as one message."""
+        return "; ".join([*self.pin, self.command])
+
+    def refusal_in(self, error: BaseException) -> CommitRefused | None:
+        """Return the exception that stands for an error of the pin, or None for other errors."""
+        if sqlstate_of(error) == LEASE_IS_GONE:
+            for guard, lease in self.pinned:
+                if lease.call in str(error):
+                    return guard.refuse(None)
+        return None
+
+    def send(self, connection: Any, text: str) -> None:
+        """Run `text`, which may include the pin. Raises CommitRefused and Django's errors."""
+        try:
+            PendingQuery(connection, text.encode()).results()
+        except django.db.Error as error:
+            if refusal := self.refusal_in(error):
+                raise refusal from None
+            raise
+
+
+def commit_sql(
+    connection: Any, *, prepare_as: str | None = None, is_written: bool = False
+) -> CommitSql:
+    """Consume the guards of the connection's transaction, and return the statements that end it.
+
+    The caller sends them, perhaps with its own. Raises CommitRefused if a lock that this database
+    cannot pin is lost.
+
+    Args:
+        connection: has the open transaction.
+        prepare_as: the name under which to prepare the transaction, instead of committing it.
+        is_written: pin even if the transaction has only read, because it shares a commit.
     """
-    leases = {guard.lease_in(using) for guard in guards if guard.applies}
-    rows = [[lease.kind, lease.name, lease.call] for lease in leases if lease is not None]
-    if not rows:
-        return ""
-    return f"SELECT concord_lock_pin({ascii_literal(json.dumps(rows))}, {is_written})"
+    pinned = []
+    for guard in take(connection):
+        if _can_pin(connection) and (lease := guard.lease_in(connection.alias)):
+            pinned.append((guard, lease))
+        else:
+            require_held([guard])
+    pin = _pin(pinned, is_written=is_written) if pinned else ()
+    if prepare_as is None:
+        return CommitSql(pin=pin, command="COMMIT", tag="COMMIT", pinned=pinned)
+    command = f"{PREPARE_TAG} {ascii_literal(prepare_as)}"
+    return CommitSql(pin=pin, command=command, tag=PREPARE_TAG, pinned=pinned)
 
 
-def refusal_in(error: BaseException, guards: Iterable[CommitGuard], using: str) -> Exception | None:
-    """Return the LockLost that stands for an error of the statement of `pin_sql`, if it is one."""
-    if sqlstate_of(error) == LEASE_IS_GONE:
-        for guard in guards:
-            if (lease := guard.lease_in(using)) is not None and lease.call in str(error):
-                return guard.refuse(None)
-    return None
+def pin_early(connection: Any) -> None:
+    """Judge the guards now, for a commit that follows another database's and must not fail."""
+    sql = commit_sql(connection, is_written=True)
+    if sql.pin:
+        sql.send(connection, "; ".join(sql.pin))
 
 
-@dataclass(frozen=True, slots=True)
-class PinnedCommit:
-    """A layer of a connection that sends the pin in the same message as COMMIT."""
+def rehearse(connection: Any) -> None:
+    """Judge the guards as a commit would, in the transaction of a `TestCase`, which goes on."""
+    sql = commit_sql(connection)
+    if sql.pin:
+        try:
+            sql.send(connection, "; ".join(["SAVEPOINT concord_pin", *sql.pin]))
+        finally:  # the pin would block the release
+            sql.send(connection, "ROLLBACK TO concord_pin; RELEASE concord_pin")
 
-    guards: Sequence[CommitGuard]
 
-    def commit(self, proceed: Proceed, connection: Any) -> None:
-        """Commit, unless a lease is gone. Django's own COMMIT then finds nothing to send."""
-        if pin := pin_sql(self.guards, connection.alias, is_written=False):
-            reach = _reach_locks(connection.settings_dict["OPTIONS"].get("assume_role"))
-            try:
-                PendingQuery(connection, f"{reach}; {pin}; COMMIT".encode()).results()
-            except django.db.Error as error:
-                if refusal := refusal_in(error, self.guards, connection.alias):
-                    raise refusal from None
-                raise
-        proceed()
+def _can_pin(connection: Any) -> bool:
+    raw = patches.session_of(connection) if connection.vendor == "postgresql" else None
+    return raw is not None and raw.pgconn.transaction_status == TransactionStatus.INTRANS
+
+
+def _pin(pinned: Sequence[tuple[CommitGuard, StoredLease]], *, is_written: bool) -> Sequence[str]:
+    # Only the server knows whether it can pin. If it cannot, it applies this process's verdict.
+    rows = [
+        (lease.kind, lease.name, lease.call, guard.lost is not None, lease.token)
+        for guard, lease in pinned
+    ]
+    leases = ascii_literal(json.dumps(sorted(rows)))  # the order in which the store locks rows
+    _, first = pinned[0]
+    pin = _PIN_AND_RESTORE.format(leases=leases, is_written=is_written)
+    return _act_as_store(first.session), pin
 
 
 @lru_cache(maxsize=64)
-def _reach_locks(role: str | None) -> str:
-    return _REACH_LOCKS.format(role=quote(role))
+def _act_as_store(session: StoreSession) -> str:
+    return _ACT_AS_STORE.format(role=quote(session.role), search_path=quote(session.search_path))

@@ -4,24 +4,14 @@
 call through the layers that the state has at that moment.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
+
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.runtime import clock
-
-if TYPE_CHECKING:
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from coordination.connections.django_db.cancelling import CancelRequest
-    from coordination.connections.django_db.commit_guards import PinnedCommit
-    from coordination.connections.django_db.deadlines import Limit
-    from coordination.connections.django_db.lazy_transaction import LazyTransaction
-    from coordination.connections.django_db.pipeline import Pipeline
-    from coordination.connections.django_db.transaction_events import TransactionEvents
 
 Proceed = Callable[..., Any]
 """A hook's first argument: the inner layers and Django's method, bound to the connection."""
@@ -38,7 +28,7 @@ HOOKS: Final[dict[str, tuple[str, ...]]] = {
     "get_autocommit": ("waiting.get_autocommit",),
     "set_autocommit": ("events.set_autocommit", "waiting.set_autocommit", "start.record"),
     "commit": ("events.commit",),
-    "_commit": ("own_commit.replace", "lazy.end", "pinned.commit"),
+    "_commit": ("own_commit.replace", "guards.commit", "lazy.end"),
     "rollback": ("events.rollback",),
     "_rollback": ("lazy.end",),
     "get_rollback": ("levels.get_rollback",),
@@ -85,7 +75,93 @@ class TransactionStart:
         proceed(*args, **kwargs)
 
 
-# The protocols stand for classes of higher packages.
+# The protocols stand for classes of the modules that import this one.
+
+
+class PendingLayer(Protocol):
+    """A pipeline, whose replies must be read before any other use of the connection."""
+
+    def drain_first(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+    def close(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+    def drain(self) -> None: ...
+
+
+class LimitLayer(Protocol):
+    """The time limit of one block of code."""
+
+    custom_s: float | None
+    on_slow: Callable[[], object] | None
+    until: float
+    outer: "LimitLayer | None"
+    while_busy: Callable[[float], None] | None
+    timed_out: bool
+
+    def next_deadline(self) -> float: ...
+
+    def connect(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+
+class EventsLayer(Protocol):
+    """A layer that reports the commits, rollbacks and savepoints to their subscribers."""
+
+    @property
+    def has_subscribers(self) -> bool: ...
+
+    def commit(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+    def rollback(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+    def set_autocommit(
+        self, proceed: Proceed, connection: Any, *args: Any, **kwargs: Any
+    ) -> None: ...
+
+    def close(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+    def end_session(self, proceed: Proceed, connection: Any, /) -> Any: ...
+
+    def savepoint(self, proceed: Proceed, connection: Any, /) -> Any: ...
+
+    def savepoint_rollback(self, proceed: Proceed, connection: Any, /, sid: str) -> None: ...
+
+
+class WaitingLayer(Protocol):
+    """A layer that postpones a transaction until the connection's first use."""
+
+    is_use_expected: bool
+
+    def is_waiting(self) -> bool: ...
+
+    def begin_first(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+    def skip(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+    def get_autocommit(self, proceed: Proceed, connection: Any, /) -> bool: ...
+
+    def set_autocommit(
+        self, proceed: Proceed, connection: Any, /, autocommit: bool, **options: bool
+    ) -> None: ...
+
+    def close(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+
+class LazyLayer(Protocol):
+    """A layer that sends the commit and the savepoints of a postponed transaction, if necessary."""
+
+    def end(self, proceed: Proceed, connection: Any, /) -> None: ...
+
+    def savepoint(self, proceed: Proceed, connection: Any, /, sid: str) -> None: ...
+
+    def savepoint_commit(self, proceed: Proceed, connection: Any, /, sid: str) -> None: ...
+
+    def savepoint_rollback(self, proceed: Proceed, connection: Any, /, sid: str) -> None: ...
+
+
+class GuardsLayer(Protocol):
+    """A layer that lets a transaction commit only under its locks."""
+
+    def commit(self, proceed: Proceed, connection: Any) -> None: ...
 
 
 class WriteGuardLayer(Protocol):
@@ -145,6 +221,18 @@ class WatchedStatement(Protocol):
     def text(self) -> str: ...
 
 
+class Cancellation(Protocol):
+    """A request to cancel the running statement."""
+
+    @property
+    def error(self) -> Exception | None: ...
+
+    @property
+    def age_s(self) -> float: ...
+
+    def require_replicated(self, using: str, /) -> None: ...
+
+
 @dataclass(slots=True, eq=False)
 class ConnectionState:
     """One connection's state."""
@@ -152,9 +240,9 @@ class ConnectionState:
     backend: type
 
     # The layers, outermost first. None switches a layer off.
-    pending: Pipeline | None = None
+    pending: PendingLayer | None = None
     """The pipeline whose replies must be read before any other use."""
-    limit: Limit | None = None
+    limit: LimitLayer | None = None
     """The time limit that is in effect, which is `call_limit` or `block_limit`."""
     write_guard: WriteGuardLayer | None = None
     """Set while a participant of another database runs."""
@@ -163,14 +251,14 @@ class ConnectionState:
     after_commit: Replacement | None = None
     """Set while a block leaves its outermost `atomic()`."""
     levels: LevelsLayer | None = None
-    events: TransactionEvents | None = None
+    events: EventsLayer | None = None
     """Set once anything has subscribed."""
-    waiting: LazyTransaction | None = None
+    guards: GuardsLayer | None = None
+    """The locks that the open transaction needs."""
+    waiting: WaitingLayer | None = None
     """The same as `lazy`, until the first use."""
-    lazy: LazyTransaction | None = None
+    lazy: LazyLayer | None = None
     """Set while a block postpones its statements, and until that block ends."""
-    pinned: PinnedCommit | None = None
-    """Set while a transaction that has run under locks commits."""
     loan: LoanLayer | None = None
     """Set while the connection may borrow a session that threads share."""
     start: TransactionStart | None = None
@@ -179,10 +267,10 @@ class ConnectionState:
     member: BlockMember | None = None
     statement: WatchedStatement | None = None
     """The project's statement that is running, if `waiting_statements` looks after it."""
-    cancellation: CancelRequest | None = None
-    call_limit: Limit | None = None
-    block_limit: Limit | None = None
-    pipeline: Pipeline | None = None
+    cancellation: Cancellation | None = None
+    call_limit: LimitLayer | None = None
+    block_limit: LimitLayer | None = None
+    pipeline: PendingLayer | None = None
     """The session's pipeline, unless the session belongs to Django's pool."""
     spare: BaseDatabaseWrapper | None = None
     """A second, unopened connection object, for use while this one has a transaction open."""

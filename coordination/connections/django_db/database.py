@@ -217,9 +217,9 @@ def _pipeline(connection: BaseDatabaseWrapper, deadline: float) -> Pipeline:
             pipeline = attributes["concord_pipeline"] = Pipeline(raw)
         pipeline.raw = raw  # a tracer may give the session a new proxy at each checkout
     else:
+        if not isinstance(state.pipeline, Pipeline) or state.pipeline.raw is not raw:
+            state.pipeline = Pipeline(raw)
         pipeline = state.pipeline
-        if pipeline is None or pipeline.raw is not raw:
-            pipeline = state.pipeline = Pipeline(raw)
     return pipeline
 
 

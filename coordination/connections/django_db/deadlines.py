@@ -25,7 +25,7 @@ from coordination.connections import psycopg_patches
 from coordination.connections.database_errors import ErrorKind, classify, ends_session
 from coordination.connections.django_db import lazy_transaction, lost_sessions, patches, slow_waits
 from coordination.connections.django_db.connecting import cancel_within, connect_by
-from coordination.connections.django_db.connection_state import Proceed
+from coordination.connections.django_db.connection_state import LimitLayer, Proceed
 from coordination.connections.django_db.database import (
     close_if_in_transaction,
     in_transaction,
@@ -273,7 +273,7 @@ class Limit:
     custom_s: float | None
     on_slow: Callable[[], object] | None
     until: float
-    outer: "Limit | None"
+    outer: LimitLayer | None
     while_busy: Callable[[float], None] | None = None
     timed_out: bool = False
 
@@ -320,11 +320,11 @@ def _limited(
         _apply(connection, outer)
 
 
-def _innermost_limit(connection: BaseDatabaseWrapper) -> Limit | None:
+def _innermost_limit(connection: BaseDatabaseWrapper) -> LimitLayer | None:
     return patches.state_of(connection).call_limit
 
 
-def _apply(connection: BaseDatabaseWrapper, innermost: Limit | None) -> None:
+def _apply(connection: BaseDatabaseWrapper, innermost: LimitLayer | None) -> None:
     """Apply a limit to the connection's current session, and to those that it opens later."""
     state = patches.state_of(connection)
     limit = state.call_limit = innermost
@@ -439,7 +439,7 @@ def _wait(
 def _with_limit(
     raw: psycopg.Connection[Any],
     generator: Generator[Wait, Ready | int, Any],
-    limit: Limit,
+    limit: LimitLayer,
     until: float,
     while_busy: Callable[[float], None] | None,
 ) -> Generator[Wait, Ready | int, Any]:

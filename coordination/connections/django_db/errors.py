@@ -45,7 +45,14 @@ class DatabaseNotSupported(NotSupportedByStore, NotSupportedError):
 
 
 class DatabaseLockLost(LockLost, DatabaseError):
-    """A transaction was not committed, because a lock that it ran under was lost."""
+    """A lock was lost. Unless this is a CommitRefused, work under it may have been committed."""
+
+
+class CommitRefused(DatabaseLockLost):
+    """A transaction was rolled back, because a lock that it ran under was lost.
+
+    Nothing of that transaction was committed, so it is safe to repeat.
+    """
 
 
 _DATABASE_ERRORS: dict[type[CoordinationError], type[CoordinationError]] = {
@@ -58,6 +65,7 @@ _DATABASE_ERRORS: dict[type[CoordinationError], type[CoordinationError]] = {
 for _base, _subclass in _DATABASE_ERRORS.items():
     _subclass.code = _base.code
 TransactionLost.code = StoreUnavailable.code
+CommitRefused.code = LockLost.code
 
 DeadlockDetected = psycopg.errors.DeadlockDetected
 """PostgreSQL's own error, which retry decorators recognize by its SQLSTATE."""

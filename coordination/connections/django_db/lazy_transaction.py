@@ -274,7 +274,7 @@ class LazyTransaction:
 
     def _is_untouched(self) -> bool:
         events = self._state.events
-        if events is not None and (events.tracker is not None or events.end_callbacks):
+        if events is not None and events.has_subscribers:
             return False
         return not self._connection.needs_rollback and self.is_waiting()
 
@@ -295,7 +295,7 @@ class LazyTransaction:
         return not connection.in_atomic_block
 
     def set_autocommit(
-        self, _proceed: Proceed, connection: Any, autocommit: bool, **_: bool
+        self, _proceed: Proceed, connection: Any, /, autocommit: bool, **_: bool
     ) -> None:
         """Begin or end the outermost level without connecting."""
         connection.validate_no_atomic_block()

@@ -8,7 +8,7 @@ private names used here still exist.
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import ContextDecorator
 from functools import cache, partial, wraps
 from pkgutil import resolve_name
@@ -16,6 +16,7 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from asgiref.local import Local
+from asgiref.sync import SyncToAsync
 from django.apps import apps
 from django.core.management.commands import shell
 from django.db import connections, router, transaction
@@ -270,6 +271,18 @@ def intercept_commit_hooks(connection: Any, after_commit: Callable[[], None]) ->
     # reach `after_commit` too.
     connection.run_commit_hooks_on_set_autocommit_on = False
     state.after_commit = Replacement(call_once)
+
+
+@cache
+def around_commit_hooks(run: Callable[[Callable[[], None]], None]) -> None:
+    """Let `run(hooks)` run the `on_commit` hooks of each connection, permanently."""
+    original = BaseDatabaseWrapper.run_and_clear_commit_hooks
+
+    @wraps(original)
+    def run_and_clear_commit_hooks(self: BaseDatabaseWrapper) -> None:
+        run(partial(original, self))
+
+    BaseDatabaseWrapper.run_and_clear_commit_hooks = run_and_clear_commit_hooks  # type: ignore[method-assign]
 
 
 def restore_commit_hooks(connection: Any) -> None:
@@ -631,6 +644,25 @@ def resolve_uninstalled_admin_site() -> None:
     admin = sys.modules.get("django.contrib.admin")
     if admin is not None and apps.ready and not apps.is_installed("django.contrib.admin"):
         admin.site._wrapped = admin.AdminSite()
+
+
+# Async code
+
+
+@cache
+def around_sync_to_async(run: Callable[[Callable[[], Any]], Awaitable[Any]]) -> None:
+    """Let `run(call)` await each `sync_to_async` call, permanently.
+
+    asgiref has no hook for the cancellation or the end of a call.
+    """
+    calls: Any = SyncToAsync
+    original = calls.__call__
+
+    @wraps(original)
+    async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        return await run(partial(original, self, *args, **kwargs))
+
+    calls.__call__ = call
 
 
 # Responses

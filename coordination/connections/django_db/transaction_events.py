@@ -6,20 +6,18 @@ management. `TransactionEvents` is therefore a layer of the connection's hooks.
 """
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import django.db
-from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.pq import TransactionStatus
 
-from coordination.connections.django_db import commit_guards, lazy_transaction, patches
-from coordination.connections.django_db.commit_guards import CommitGuard, PinnedCommit
+from coordination.connections.django_db import lazy_transaction, patches
 from coordination.connections.django_db.connection_state import Proceed
-from coordination.exceptions import LockLost
+from coordination.connections.django_db.errors import CommitRefused, DatabaseLockLost
 
 logger = logging.getLogger("django.db.backends.base")  # where Django reports a failed hook
 
@@ -68,15 +66,8 @@ class CommitGroup(Protocol):
 class EndCallback:
     """A callback that runs to its end only once, and the savepoints that it was registered in."""
 
-    def __init__(
-        self,
-        call: Callable[[], object] | None,
-        connection: BaseDatabaseWrapper,
-        guard: CommitGuard | None = None,
-    ) -> None:
+    def __init__(self, call: Callable[[], object] | None, connection: BaseDatabaseWrapper) -> None:
         self._call = call
-        self.guard = guard
-        """A lock that the work of those savepoints needs until it is committed."""
         self.savepoints = set(connection.savepoint_ids)
         self.has_left_thread = False
         """Whether the thread has gone on to other work, although the transaction has not ended."""
@@ -85,6 +76,9 @@ class EndCallback:
         if self._call is not None:
             self._call()
             self._call = None
+
+    def end_in_test_case(self) -> None:
+        """React to the end of an `atomic()` that would commit if no `TestCase` were around it."""
 
 
 @dataclass(slots=True)
@@ -99,8 +93,13 @@ class TransactionEvents:
     """Whether only ATOMIC_DATABASES has put the connection into `group`."""
     rejects_hooks: bool = False
     """Whether another process may commit the transaction, so that no `on_commit` hook can run."""
-    next_guards: Sequence[CommitGuard] | None = None
-    """The guards of the next commit. None stands for the context's and the transaction's own."""
+    is_committing: bool = False
+    """Whether the `before_commit` subscribers or the commit itself are running."""
+
+    @property
+    def has_subscribers(self) -> bool:
+        """Return whether anything waits for the end of the transaction."""
+        return self.tracker is not None or bool(self.end_callbacks)
 
     def take_tracker(self) -> WriteTracker | None:
         """Unsubscribe the tracker and return it."""
@@ -123,31 +122,21 @@ class TransactionEvents:
             return
         committed = False
         try:
+            self.is_committing = True
             announce_commit(connection)
             will_roll_back = self.tracker is not None and has_failed(connection)
-            self._commit_guarded(proceed, connection)
+            proceed()
             committed = not will_roll_back
+        except CommitRefused:
+            with suppress(django.db.Error):  # the caller of a manual `commit()` would not
+                connection.rollback()
+            raise
         finally:
+            self.is_committing = False
             # An unknown outcome counts as a rollback. At worst, the next save raises a needless
             # conflict.
             self._finish_tracker(committed=committed)
         self._end_if_manual(connection)
-
-    def _commit_guarded(self, commit: Proceed, connection: Any) -> None:
-        guards = self.next_guards
-        self.next_guards = None
-        if guards is None:
-            guards = commit_guards.of_context() + guards_among(self.end_callbacks)
-        if not guards:
-            commit()
-            return
-        try:
-            with pinning(connection, guards):
-                commit()
-        except LockLost:
-            with suppress(django.db.Error):  # the caller of a manual `commit()` would not
-                connection.rollback()
-            raise
 
     def rollback(self, proceed: Proceed, connection: Any) -> None:
         """Report the rollback to the tracker."""
@@ -213,7 +202,7 @@ class TransactionEvents:
 def of(connection: BaseDatabaseWrapper) -> TransactionEvents:
     """Return the connection's subscribers, and start listening if this is the first call."""
     state = patches.state_of(connection)
-    if state.events is None:
+    if not isinstance(state.events, TransactionEvents):
         state.events = TransactionEvents()
     return state.events
 
@@ -222,7 +211,7 @@ def group_of(connection: BaseDatabaseWrapper) -> CommitGroup | None:
     """Return the block that has the connection, or None."""
     state = patches.existing_state(connection)
     events = None if state is None else state.events
-    return None if events is None else events.group
+    return events.group if isinstance(events, TransactionEvents) else None
 
 
 def on_transaction_end(connection: BaseDatabaseWrapper, call: Callable[[], object]) -> EndCallback:
@@ -232,20 +221,28 @@ def on_transaction_end(connection: BaseDatabaseWrapper, call: Callable[[], objec
     If `call` itself raises there, for example because of a signal handler, it runs once more.
     """
     callback = EndCallback(call, connection)
-    of(connection).end_callbacks.append(callback)
+    subscribe_to_end(connection, callback)
     connection.on_commit(callback)
     return callback
 
 
-def with_open_blocks() -> list[BaseDatabaseWrapper]:
-    """Return this thread's connections that are inside `atomic()`, apart from a `TestCase`'s."""
-    # Only initialized connections: the driver of an unused alias may not be installed.
-    return [each for each in connections.all(initialized_only=True) if _has_open_block(each)]
+def subscribe_to_end(connection: BaseDatabaseWrapper, callback: EndCallback) -> None:
+    """Run a callback after the `on_commit` hooks, or after the rollback of the current work."""
+    of(connection).end_callbacks.append(callback)
+    if not connection.in_atomic_block:
+        connection.commit_on_exit = False  # as `atomic()` notes that autocommit is off
 
 
-def _has_open_block(connection: BaseDatabaseWrapper) -> bool:
-    if patches.trapped_alias(connection) is not None:  # a follower, which need not wake for this
-        return False
+def end_in_test_case(connection: BaseDatabaseWrapper) -> None:
+    """Call `EndCallback.end_in_test_case` on the connection's callbacks."""
+    state = patches.existing_state(connection)
+    if state is not None and state.events is not None:
+        for callback in list(of(connection).end_callbacks):
+            callback.end_in_test_case()
+
+
+def has_open_block(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether the project has entered `atomic()` for this very connection."""
     is_open = not connection.closed_in_transaction and any(
         not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks
     )
@@ -253,34 +250,19 @@ def _has_open_block(connection: BaseDatabaseWrapper) -> bool:
     return is_open and not of(connection).is_follower
 
 
-def guard_transaction(connection: BaseDatabaseWrapper, guard: CommitGuard) -> None:
-    """Let the work of the current `atomic()` block commit only if the guard allows it."""
-    of(connection).end_callbacks.append(EndCallback(None, connection, guard))
-
-
-def guards_among(callbacks: Iterable[EndCallback]) -> list[CommitGuard]:
-    """Return the guards that `guard_transaction` has added, and that still apply."""
-    return [each.guard for each in callbacks if each.guard is not None and each.guard.applies]
-
-
-def listen_to_manual_commits() -> None:
-    """Hook this thread's connections, so that a `commit()` outside `atomic()` meets its guards."""
-    for connection in connections.all(initialized_only=True):
-        of(connection)
-
-
-@contextmanager
-def pinning(connection: Any, guards: Sequence[CommitGuard]) -> Iterator[None]:
-    """Raise LockLost if a lock is lost. Otherwise let the COMMIT inside the block pin them."""
-    commit_guards.require_held(guards)
-    state = patches.state_of(connection)
-    raw = patches.session_of(connection) if connection.vendor == "postgresql" else None
+def run_hooks(run: Callable[[], object]) -> None:
+    """Run `on_commit` hooks, whose own refused commit must not pass for the one before them."""
     try:
-        if raw is not None and raw.pgconn.transaction_status == TransactionStatus.INTRANS:
-            state.pinned = PinnedCommit(guards)
-        yield
-    finally:
-        state.pinned = None
+        run()
+    except CommitRefused as refusal:
+        raise DatabaseLockLost(
+            "The transaction is committed, so do not repeat it. But a transaction of one of its "
+            f"on_commit hooks was rolled back, because {refusal.name!r} was lost: "
+            f"{refusal.reason}.",
+            name=refusal.name,
+            store=refusal.store,
+            reason=refusal.reason,
+        ) from refusal
 
 
 def accepts_hooks(connection: BaseDatabaseWrapper) -> bool:
@@ -315,7 +297,7 @@ class DetachedCallbacks:
         try:
             for _, hook, is_robust in hooks:
                 try:
-                    hook()
+                    run_hooks(hook)
                 except Exception as error:
                     if not is_robust:
                         raise

@@ -1,17 +1,15 @@
 """The base class that locks, semaphores and elections share."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from types import TracebackType
-from typing import Never, NoReturn
+from typing import Never, NoReturn, Self
 
 from coordination import registry
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import CoordinationError, InvalidArgument, LockTimeout, NotOwner
-from coordination.locks.client import acquisition, async_acquisition
+from coordination.locks.client import acquisition, async_acquisition, reuse
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
-from coordination.locks.client.lock_guard import BlockGuards
 from coordination.locks.client.options import (
     DEFAULT,
     LockOptions,
@@ -19,14 +17,10 @@ from coordination.locks.client.options import (
     reject_unknown_options,
     wait_seconds,
 )
-from coordination.locks.client.release import (
-    arelease_grants,
-    reenter,
-    release_after_commit,
-    release_unused,
-    upgradable,
-)
 from coordination.locks.client.request_builder import build_request
+from coordination.locks.client.reuse import reenter, release_unused, upgradable
+from coordination.locks.client.scopes import arelease_after_commit, release_after_commit
+from coordination.locks.client.statements import WithStatements
 from coordination.locks.client.upgrade import upgrade
 from coordination.locks.client.waiter import never_cancelled
 from coordination.locks.core.types import (
@@ -41,25 +35,33 @@ from coordination.runtime import clock
 from coordination.runtime.waits import clean_up_if_interrupted
 
 
-class BaseLock:
-    """Base class of Lock, Semaphore and Election. An instance holds at most one grant."""
+class BaseLock(WithStatements[Grant]):
+    """Base class of Lock, Semaphore and Election. A caller has at most one grant of an instance."""
 
     do_not_call_in_templates = True
 
     def __init__(self, resource: Resource, options: LockOptions) -> None:
+        super().__init__(guard_commits=options.guard_commits)
         self.resource = resource
         self.store = registry.route(resource.kind, resource.name, using=options.using)
-        self.grant: Grant | None = None
-        """The current grant, or None."""
+        self._grant: Grant | None = None
         self._options = options
         self._locks = lock_store(self.store)
-        self._guards = BlockGuards(is_enabled=options.guard_commits)
         self._acquiring: dict[str, LockRequest] = {}
         """The requests in progress, by id. Unlike a mutex, a signal handler cannot leak one."""
 
     @property
     def name(self) -> str:
         return self.resource.name
+
+    @property
+    def grant(self) -> Grant | None:
+        """The current grant, or None."""
+        return self._of_caller()._grant
+
+    @grant.setter
+    def grant(self, grant: Grant | None) -> None:
+        self._of_caller()._grant = grant
 
     def acquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> Grant | None:
         """Acquire the lock and return the grant, or None if it is still busy after `wait` seconds.
@@ -73,7 +75,7 @@ class BaseLock:
         """
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
-        return self._acquire(wait_seconds(wait, default=self._options.wait_s))
+        return self._for_acquire()._acquire(wait_seconds(wait, default=self._options.wait_s))
 
     def _acquire(
         self,
@@ -94,12 +96,10 @@ class BaseLock:
         self._acquiring[request.id] = request
         try:
             self._check_unused()
-            # `acquire(wait=0)` only asks whether the lock is free.
-            may_reuse = is_block or (self.resource.kind is ResourceKind.LOCK and wait_s != 0)
-            if may_reuse:
+            if self._may_reuse(wait_s, is_block=is_block):
                 reused = reenter(self._locks, self.resource, self._options, is_block=is_block)
                 if reused is not None:
-                    self.grant = reused
+                    self._grant = reused
                     return reused
             shared = upgradable(self._locks, request) if is_block else None
             if shared is not None:
@@ -118,11 +118,11 @@ class BaseLock:
                     shared.replace_grant(grant)
                 return grant  # noqa: TRY300
             except BaseException as error:
-                if self.grant is None or self.grant.request is not request:
+                if self._grant is None or self._grant.request is not request:
                     acquisition.cancel_request(self._locks, request, error)
                 else:
-                    release_unused([self.grant])
-                self.grant = None
+                    release_unused([self._grant])
+                self._grant = None
                 raise
         finally:
             del self._acquiring[request.id]
@@ -131,7 +131,36 @@ class BaseLock:
         """Async version of `acquire()`."""
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
-        wait_s = wait_seconds(wait, default=self._options.wait_s)
+        return await self._for_acquire()._aacquire(wait_seconds(wait, default=self._options.wait_s))
+
+    async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> Grant | None:
+        """Async version of `_acquire()`."""
+        if not (self._may_reuse(wait_s, is_block=is_block) and reuse.is_in_transaction()):
+            return await self._arequest(wait_s)
+        self._check_unused()
+        turns = reuse.Turns.of(self._locks, self.resource)
+        again = partial(self._areuse, is_block=is_block)
+        return await turns.acquire(again, self._arequest, wait_s=wait_s)
+
+    async def _areuse(self, wait_s: float | None, *, is_block: bool) -> Grant | None:
+        """Reuse or upgrade a grant that the transaction of the synchronous caller keeps."""
+        request = build_request(self.resource, self._options)
+
+        def in_transaction() -> None:
+            self._grant = reenter(self._locks, self.resource, self._options, is_block=is_block)
+            if self._grant is None and is_block and upgradable(self._locks, request):
+                BaseLock._acquire(self, wait_s, is_block=True)
+
+        try:
+            await reuse.run_in_transaction(in_transaction)
+        except BaseException:
+            for grant in reuse.unneeded([] if self._grant is None else [self._grant]):
+                lease_renewer.release_later(grant)
+            self._grant = None
+            raise
+        return self._grant
+
+    async def _arequest(self, wait_s: float | None) -> Grant | None:
         requested_at = clock.monotonic()
         request = build_request(self.resource, self._options)
         self._acquiring[request.id] = request
@@ -141,11 +170,15 @@ class BaseLock:
             try:
                 return self._hold(request, acquired, requested_at=requested_at)
             except BaseException as error:
-                self.grant = None
+                self._grant = None
                 await async_acquisition.abandon(self._locks, request, error)
                 raise
         finally:
             del self._acquiring[request.id]
+
+    def _may_reuse(self, wait_s: float | None, *, is_block: bool) -> bool:
+        # `acquire(wait=0)` only asks whether the lock is free.
+        return is_block or (self.resource.kind is ResourceKind.LOCK and wait_s != 0)
 
     def renew(self) -> None:
         """Call `Grant.renew()`. Raises NotOwner if no grant is held."""
@@ -157,15 +190,17 @@ class BaseLock:
 
     def release(self) -> None:
         """Call `Grant.release()`. Raises NotOwner if no grant is held."""
-        grant = self._require_grant()
+        own = self._of_caller()
+        grant = own._require_grant()
         grant.release()
-        self._clear_grant(grant)
+        own._clear_grant(grant)
 
     async def arelease(self) -> None:
         """Async version of `release()`."""
-        grant = self._require_grant()
+        own = self._of_caller()
+        grant = own._require_grant()
         await grant.arelease()
-        self._clear_grant(grant)
+        own._clear_grant(grant)
 
     def ensure_held(self) -> None:
         """Raise LockLost unless the lock is still held. This does not contact the store."""
@@ -185,31 +220,27 @@ class BaseLock:
             fix = f"Use @locked({self.name!r}), which takes the same options."
         raise InvalidArgument(f"{self.resource} is not a decorator. {fix}", name=self.name)
 
-    def __enter__(self) -> Grant:
+    def _copy(self) -> Self:
+        return type(self)(self.resource, self._options)
+
+    def _is_acquired_by_other(self, caller: str) -> bool:
+        held = self._grant
+        is_held = held is not None and held.lost is None and not held.released
+        requests = list(self._acquiring.values())
+        if held is not None and is_held:
+            requests.append(held.request)
+        return not self._user and any(request.context != caller for request in requests)
+
+    def _grants_of(self, acquired: Grant) -> Sequence[Grant]:
+        return [acquired]
+
+    def _acquire_block(self) -> Grant:
         if (grant := self._acquire(self._options.wait_s, is_block=True)) is None:
             raise self._timeout_error()
-        try:
-            self._guards.enter([grant])
-        except BaseException:  # from a signal handler
-            self._release_block(has_failed=True)
-            raise
         return grant
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        try:
-            self._guards.exit(has_failed=kind is not None)
-        except BaseException:
-            self._release_block(has_failed=True)
-            raise
-        self._release_block(has_failed=kind is not None)
-
     def _release_block(self, *, has_failed: bool) -> None:
-        grant, self.grant = self.grant, None
+        grant, self._grant = self._grant, None
         if grant is None:
             return  # already released inside the block
         try:
@@ -222,27 +253,17 @@ class BaseLock:
             clean_up_if_interrupted(interruption, partial(release_after_commit, grant))
             raise
 
-    async def __aenter__(self) -> Grant:
-        if (grant := await self.aacquire()) is None:
+    async def _aacquire_block(self) -> Grant:
+        if (grant := await self._aacquire(self._options.wait_s, is_block=True)) is None:
             raise self._timeout_error()
-        self._guards.enter([grant])
         return grant
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._guards.exit_at_once()
-        await self._arelease_block(has_failed=kind is not None)
-
-    async def _arelease_block(self, *, has_failed: bool) -> None:
-        grant, self.grant = self.grant, None
+    async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
+        grant, self._grant = self._grant, None
         if grant is None:
             return
         try:
-            await arelease_grants([grant])
+            await arelease_after_commit([grant], is_in_transaction=is_in_transaction)
         except CoordinationError:
             if not has_failed:
                 raise
@@ -251,7 +272,7 @@ class BaseLock:
         """Raise InvalidArgument if this object is already acquiring or holding the lock."""
         if len(self._acquiring) > 1:
             raise self._reentry_error("being acquired")
-        if (held := self.grant) is not None and held.lost is None and not held.released:
+        if (held := self._grant) is not None and held.lost is None and not held.released:
             raise self._reentry_error("held")
 
     def _hold(
@@ -259,9 +280,9 @@ class BaseLock:
     ) -> Grant | None:
         """Make the acquired lease this object's grant, and start renewing it."""
         if acquired is None:
-            self.grant = None
+            self._grant = None
             return None
-        self.grant = grant = Grant(
+        self._grant = grant = Grant(
             request,
             acquired,
             store=self._locks,
@@ -281,23 +302,26 @@ class BaseLock:
         )
 
     def _clear_grant(self, grant: Grant) -> None:
-        if self.grant is grant:
-            self.grant = None
+        if self._grant is grant:
+            self._grant = None
 
     def _reentry_error(self, state: str) -> InvalidArgument:
+        fix = "Outside `with` statements, each thread needs its own lock object."
+        if self.resource.kind is ResourceKind.LOCK:
+            fix += " Locks are not reentrant unless you pass reentrant=True."
+        else:
+            fix += " So does each further grant that one thread holds at the same time."
         return InvalidArgument(
-            f"{self.resource} is already {state} by this object. Each thread needs its own lock "
-            "object, and locks are not reentrant unless you pass reentrant=True.",
-            name=self.name,
+            f"{self.resource} is already {state} by this object. {fix}", name=self.name
         )
 
     def _require_grant(self) -> Grant:
-        if self.grant is None:
+        if (grant := self.grant) is None:
             raise NotOwner(
                 f"{self.resource} is not held by this object. Acquire it with this object first.",
                 name=self.name,
             )
-        return self.grant
+        return grant
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} on {self.store}>"

@@ -152,9 +152,9 @@ class DeadlockDetector:
         """Return a lock's `info` without the holders and waiters that this process has abandoned.
 
         The store still lists them, for example after a failed release, but no thread or task uses
-        them. They expire by themselves, so they cannot cause a deadlock.
+        them. They end by themselves, so they cannot cause a deadlock.
         """
-        active_ids = grant.held_request_ids() | self._waiters.keys()
+        active_ids = (grant.held_request_ids() - grant.left_behind_ids()) | self._waiters.keys()
 
         def is_active(each: Claimant) -> bool:
             return each.id in active_ids or not caller_context.is_local(each.context)

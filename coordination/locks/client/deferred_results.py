@@ -23,6 +23,7 @@ from django.http import StreamingHttpResponse
 
 from coordination.connections.django_db import patches
 from coordination.kernel.callables import generator_of
+from coordination.locks.client import reuse
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.lease_renewal import lease_renewer
 
@@ -43,10 +44,11 @@ class HeldScope:
         self._lock, self._result = lock, result
         self.release = weakref.finalize(self, _release, lock, GeneratorExit)
         self.release.atexit = False
-        lock._guards.suspend()
+        self._scope = lock._statements[-1].scope
+        self._scope.suspend()
 
     def __enter__(self) -> Any:
-        self._lock._guards.resume()
+        self._scope.resume()
         return self._result
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -54,7 +56,9 @@ class HeldScope:
             _release(self._lock, kind)
 
     async def __aenter__(self) -> Any:
-        self._lock._guards.resume()
+        self._scope.resume()
+        if reuse.is_in_transaction():
+            await reuse.run_in_transaction(self._scope.join_transactions)
         return self._result
 
     async def __aexit__(
@@ -71,9 +75,9 @@ def _release(lock: BaseLock, kind: type[BaseException] | None) -> None:
     if asyncio._get_running_loop() is None:
         lock.__exit__(kind, None, None)
     elif lock.grant is not None:
-        lock._guards.exit_at_once()
-        # A synchronous release would block the event loop.
-        lease_renewer.release_later(lock.grant)
+        lock._statements.pop().scope.close(kind)
+        for grant in reuse.unneeded([lock.grant]):
+            lease_renewer.release_later(grant)  # a synchronous release would block the event loop
 
 
 def wrapper_for(result: Any) -> Wrapper | None:

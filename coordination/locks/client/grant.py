@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from typing import Protocol
+from typing import Any, Protocol
 
 from coordination import runtime
 from coordination.connections.thread_pools import require_no_event_loop
@@ -92,8 +92,10 @@ class Grant:
         self._released = False
         self._is_given_up = False
         """Whether the holder has called `release()`, whatever its result."""
-        self._successor: Grant | None = None
-        """The exclusive grant that has replaced this shared one."""
+        self._hold: weakref.ref[Any] | None = None
+        """See `holds`."""
+        self._is_left_behind = False
+        """Whether only transactions that go on without its caller keep the grant."""
         held, sent_at, self._confirmation = acquired
         self._hold_until = _hold_deadline(max_hold_ms, since=sent_at)
         self._extend(held, sent_at)
@@ -426,6 +428,11 @@ def _mark_all_lost(store: LockStore, reason: str) -> None:
 def held_request_ids() -> set[str]:
     """Return the request ids of the grants that this process believes it holds."""
     return {each.request.id for each in _all_grants() if each.lost is None and not each.released}
+
+
+def left_behind_ids() -> set[str]:
+    """Return the request ids of the grants whose release no longer depends on their callers."""
+    return {each.request.id for each in _all_grants() if each._is_left_behind}
 
 
 def holding_contexts() -> set[str]:

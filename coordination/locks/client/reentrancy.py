@@ -7,15 +7,15 @@ released releases the grant, so a repeated `release()` cannot unlock an outer bl
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, Never
+from typing import Final
 
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.locks.client import caller_context
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.grant import Grant
-from coordination.locks.client.options import DEFAULT, LockOptions, Seconds
-from coordination.locks.client.release import release_unused
+from coordination.locks.client.options import LockOptions
+from coordination.locks.client.reuse import release_unused
 from coordination.locks.client.waiter import never_cancelled
 from coordination.locks.core.types import LockMode, Resource
 
@@ -91,12 +91,10 @@ class Reentrancy(BaseLock):
         )
         return grant and self._enter(grant, context, is_block=is_block)
 
-    async def aacquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> Grant | None:
-        """Async version of `acquire()`."""
+    async def _aacquire(self, wait_s: float | None, *, is_block: bool = False) -> Grant | None:
         context = caller_context.current()
-        grant = None if unknown else self._held_grant(context)
-        grant = grant or await super().aacquire(wait, **unknown)
-        return grant and self._enter(grant, context, is_block=False)
+        grant = self._held_grant(context) or await super()._aacquire(wait_s, is_block=is_block)
+        return grant and self._enter(grant, context, is_block=is_block)
 
     def _release_block(self, *, has_failed: bool) -> None:
         try:
@@ -105,15 +103,12 @@ class Reentrancy(BaseLock):
         finally:
             self._show_innermost()
 
-    async def __aenter__(self) -> Grant:
-        grant = await super().__aenter__()
-        self._blocks.append(self._entries[-1])
-        return grant
-
-    async def _arelease_block(self, *, has_failed: bool) -> None:
+    async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         try:
             self._leave_block(has_failed=has_failed)
-            await super()._arelease_block(has_failed=has_failed)
+            await super()._arelease_block(
+                has_failed=has_failed, is_in_transaction=is_in_transaction
+            )
         finally:
             self._show_innermost()
 
@@ -145,17 +140,17 @@ class Reentrancy(BaseLock):
             raise
         self._blocks += [entry] if is_block else []
         grant._entries |= {entry._key}
-        self.grant = entry
+        self._grant = entry
         return entry
 
     def _leave_block(self, *, has_failed: bool) -> None:
-        """End the innermost block's entry. Set `grant` only if the lock must now be released."""
-        entry, self.grant = self._blocks.pop(), None
+        """End the innermost block's entry. Set `_grant` only if the lock must now be released."""
+        entry, self._grant = self._blocks.pop(), None
         if entry.released:
             return
         entry._entries -= {entry._key}
         if not entry._entries:
-            self.grant = entry.outermost
+            self._grant = entry.outermost
         elif not has_failed:
             entry.outermost.ensure_held()
 
@@ -164,4 +159,4 @@ class Reentrancy(BaseLock):
 
     def _show_innermost(self) -> None:
         self._entries = [each for each in self._entries if not each.released]
-        self.grant = self._entries[-1] if self._entries else None
+        self._grant = self._entries[-1] if self._entries else None

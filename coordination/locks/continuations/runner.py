@@ -28,8 +28,7 @@ from coordination.exceptions import (
 )
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
-from coordination.locks.client.lock_guard import guarding
-from coordination.locks.client.release import release_grant
+from coordination.locks.client.scopes import guarding, release_after_commit
 from coordination.locks.continuations import repository
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.continuations.types import ContinuationForm, ContinuationState
@@ -223,6 +222,6 @@ def _call(signature: "Signature[Any]", row: Continuation, grant: Grant) -> None:
 
 def _release(grant: Grant) -> None:
     try:
-        release_grant(grant)
+        release_after_commit(grant)
     except CoordinationError as error:
         logger.warning("Could not release %r after its task finished: %s", grant, error)

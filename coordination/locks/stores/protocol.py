@@ -29,8 +29,8 @@ class LockStore(Protocol):
     it.
 
     To avoid overload, a store may set the optional attribute `joins_max`: the maximum number of
-    new lock requests that one process sends to it concurrently. Another, `pinning_database`, is the
-    alias whose transactions can pin the store's leases; see `commit_guards`.
+    new lock requests that one process sends to it concurrently. Another, `pinning_session`, says
+    how a transaction can pin the store's leases; see `commit_guards`.
     """
 
     alias: str

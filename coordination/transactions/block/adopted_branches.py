@@ -4,12 +4,7 @@ from collections.abc import Sequence
 
 import django.db
 
-from coordination.connections.django_db import (
-    commit_guards,
-    lost_sessions,
-    patches,
-    transaction_events,
-)
+from coordination.connections.django_db import lost_sessions, patches
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import is_connection_error
@@ -41,6 +36,8 @@ _MARK_MESSAGES = f", pg_advisory_xact_lock(hashtextextended(%(gid)s, {MESSAGES_M
 class AdoptedAttempt(XaAttempt):
     """The only attempt at an XA branch that has a block's writes."""
 
+    _is_written = True
+
     def __init__(self, work: BranchWork, member: BlockDatabase) -> None:
         super().__init__(work, lookup(work.participant))
         self._member = member
@@ -60,9 +57,7 @@ class AdoptedAttempt(XaAttempt):
         self.ran = True
 
     def _before_seal(self) -> Sequence[Statement]:
-        commit_guards.require_held(self._member.guards)
         self._member.may_be_durable = True
-        pins = [Statement(pin)] if (pin := self._member.pin_sql()) else []
         limit, idle = self._timeouts()
         params = {
             "gid": self.branch_gid,
@@ -71,8 +66,8 @@ class AdoptedAttempt(XaAttempt):
             "idle": idle,
         }
         if self._member.has_messages:
-            return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, params), *pins]
-        return [Statement(_LOCK_BRANCH, params), *pins]
+            return [Statement(_LOCK_BRANCH + _MARK_MESSAGES, params)]
+        return [Statement(_LOCK_BRANCH, params)]
 
     def _handle_failure(self, error: Exception) -> None:
         # A tombstone shows that the transaction was aborted, for a reason of its own.
@@ -113,9 +108,8 @@ def _commit_with_barrier(work: BranchWork, member: BlockDatabase) -> BranchBallo
                 raise MustRollBack("the deadline passed before the block could commit")
             rows.insert(CONFIRM, CONFIRM)  # shows the outcome if the coordinator loses its rows
             hit("branch.commit.before")
-            with transaction_events.pinning(member.connection, member.guards):
-                member.may_be_durable = True
-                member.end_transaction()
+            member.may_be_durable = True
+            member.end_transaction()
     except django.db.Error as error:
         member.discard()
         if not isinstance(error, MustRollBack) and not is_connection_error(error):

@@ -76,7 +76,10 @@ VOTE_POLL_MAX_S = 0.1
 
 
 class BlockTransaction:
-    """The distributed transaction behind a block."""
+    """The distributed transaction behind a block. It implements `ending.SharedCommit`."""
+
+    records_checks = False
+    idle_database: BlockDatabase | None = None
 
     def __init__(self, name: str, databases: Mapping[str, BlockDatabase]) -> None:
         self.name = names.validate_name(name, what="transaction name")

@@ -29,5 +29,6 @@ def plan(written: Written) -> dict[BlockDatabase, CommitMember]:
 
 
 def is_reluctant(database: BlockDatabase) -> bool:
-    """Return whether a database that may decide would probably refuse to prepare."""
-    return not database.has_messages and database.inspector.is_reluctant()
+    """Return whether a database that may decide would rather not prepare, as it may refuse to."""
+    inspector = database.inspector
+    return not database.has_messages and (inspector.is_sole_writer or inspector.is_reluctant())

@@ -1,6 +1,6 @@
 """One database of an open block: its `atomic()` levels, and whether it was written."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from functools import cached_property, partial
 from typing import Any, Protocol
@@ -12,14 +12,12 @@ from coordination.connections import sqlstates
 from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
 from coordination.connections.django_db import (
     atomic_blocks,
-    commit_guards,
     database,
     early_connections,
     patches,
     testcase,
     transaction_events,
 )
-from coordination.connections.django_db.commit_guards import CommitGuard
 from coordination.connections.django_db.connection_state import LevelsLayer
 from coordination.connections.django_db.deadlines import (
     clear_block_limit,
@@ -71,7 +69,7 @@ class BlockDatabase:
         self.connection = connection
         self.state: DatabaseState = UNUSED
         self._layers = patches.state_of(connection)
-        self.events = self._layers.events or transaction_events.of(connection)
+        self.events = transaction_events.of(connection)
         self.is_listed = is_listed
         """Whether ATOMIC_DATABASES has the database."""
         self.is_follower = is_follower
@@ -85,8 +83,6 @@ class BlockDatabase:
         """Whether a level of the block has named the database."""
         self.stage = 0
         """Its place in Django's order of commits: the count of exits up to its own last one."""
-        self.guards: Sequence[CommitGuard] = ()
-        """The locks that the commit needs, if it writes here. Known only when the block ends."""
         self.may_be_durable = False
         """Whether PREPARE or COMMIT may have been sent."""
         self.refusal: Exception | None = None
@@ -358,10 +354,6 @@ class BlockDatabase:
             clear_block_limit(self.connection)
 
     # The real transaction
-
-    def pin_sql(self) -> str:
-        """Return the statement that must precede PREPARE or COMMIT in a shared commit, if any."""
-        return commit_guards.pin_sql(self.guards, self.alias, is_written=True)
 
     def end_transaction(
         self, _kind: object = None, error: BaseException | None = None, *_: object

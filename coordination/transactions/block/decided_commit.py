@@ -12,13 +12,9 @@ from functools import partial
 import django.db
 
 from coordination import conf
-from coordination.connections.database_errors import (
-    DATABASE_ERRORS,
-    ErrorKind,
-    classify,
-    sqlstate_of,
-)
-from coordination.connections.django_db import commit_guards, held_session
+from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
+from coordination.connections.django_db import held_session
+from coordination.connections.django_db.commit_guards import CommitSql, commit_sql
 from coordination.connections.django_db.errors import DatabaseUnavailable
 from coordination.connections.django_db.pending_query import ascii_literal
 from coordination.connections.django_db.transaction_events import DetachedCallbacks
@@ -55,19 +51,21 @@ def limit_ms(due: float) -> int:
 
 
 class DecidedCommit:
-    """One such commit. `ending` uses it as it uses a `BlockTransaction`."""
+    """One such commit. It implements `ending.SharedCommit`."""
+
+    records_checks = True
 
     def __init__(self, gid: str, name: str, *, has_readers: bool, started: float) -> None:
         self.gid = gid
         self.name = name
-        self.is_clean = False
-        """Whether every database has committed on the block's own session, which is idle now."""
+        self.idle_database: BlockDatabase | None = None
         self._has_readers = has_readers
         self._started = started
         self._has_abort_record = False
         self._written: Mapping[BlockDatabase, WriteStatus] = {}
         self._databases: dict[int, BlockDatabase] = {}
         self._names: dict[int, str] = {}
+        self._sql: dict[int, CommitSql] = {}
         self._details: CommitDetails
         self._due = 0.0
         self._may_have_sent_commit = False
@@ -152,21 +150,22 @@ class DecidedCommit:
         hit("branch.prepare.before")
         statements = {}
         for seq, name in self._names.items():
+            sql = self._commit_sql(seq, prepare_as=name)
             # Other blocks wait for this lock; see `visibility`.
-            statements[seq] = self._pinned(
-                seq,
+            record = (
                 f"{records.insert_sql(self.gid, seq, details)} "
-                f"RETURNING pg_advisory_xact_lock(hashtextextended('{name}', 0)); "
-                f"PREPARE TRANSACTION '{name}'",
+                f"RETURNING pg_advisory_xact_lock(hashtextextended('{name}', 0))"
             )
+            statements[seq] = "; ".join([*sql.pin, record, sql.command])
             if self._written[self._databases[seq]].session_pid is None:
                 statements[seq] += f"; {held_session.HOLD}"
         statements[DECIDER_SEQ] = records.insert_sql(self.gid, DECIDER_SEQ, details)
         return self._run("concord.prepare", statements, until=self._due)
 
-    def _pinned(self, seq: int, sql: str) -> str:
-        pin = self._databases[seq].pin_sql()
-        return f"{pin}; {sql}" if pin else sql
+    def _commit_sql(self, seq: int, *, prepare_as: str | None = None) -> CommitSql:
+        connection = self._databases[seq].connection
+        self._sql[seq] = commit_sql(connection, prepare_as=prepare_as, is_written=True)
+        return self._sql[seq]
 
     def _decide(self, *, unprepared: Mapping[int, Exception]) -> None:
         if not unprepared:
@@ -177,8 +176,7 @@ class DecidedCommit:
         if not deciding.may_decide_commit(unprepared=len(unprepared), is_late=is_late):
             self._raise_first(unprepared)
             raise django.db.OperationalError(self._late_reason())
-        commit_guards.require_held(self.decider.guards)
-        statements = {DECIDER_SEQ: self._pinned(DECIDER_SEQ, "COMMIT")}
+        statements = {DECIDER_SEQ: self._commit_sql(DECIDER_SEQ).text}
         self._may_have_sent_commit = True
         self._raise_first(self._run("concord.finish", statements, until=self._due))
         self._progress.states = dict.fromkeys(self._names, BranchState.PREPARED)
@@ -205,8 +203,9 @@ class DecidedCommit:
         prune = partial(pruning.prune_if_due, own)
         deadlines.run(prune, until=clock.monotonic() + LATE_S)
         hit("branch.ack.after")
-        self.is_clean = all(map(held_session.is_idle, own))
-        if not self.is_clean:
+        if all(map(held_session.is_idle, own)):
+            self.idle_database = self.decider
+        else:
             self._end_transactions()
 
     def _is_due(self, seq: int) -> bool:
@@ -247,7 +246,8 @@ class DecidedCommit:
     def _raise_first(self, errors: Mapping[int, Exception]) -> None:
         for seq, error in errors.items():
             self._failed_alias = self._databases[seq].alias
-            raise error
+            refusal = self._sql[seq].refusal_in(error) if seq in self._sql else None
+            raise refusal or error
 
     # After a failure
 
@@ -309,7 +309,7 @@ class DecidedCommit:
         return f"{reason} in database {self._failed_alias!r}" if self._failed_alias else reason
 
     def _reason_of(self, error: Exception) -> str:
-        if isinstance(error, LockLost) or sqlstate_of(error) == commit_guards.LEASE_IS_GONE:
+        if isinstance(error, LockLost):
             return "a lock that it ran under was lost"
         first_line = str(error).partition("\n")[0]
         return f"database {self._failed_alias!r} failed: {first_line}"
@@ -317,10 +317,10 @@ class DecidedCommit:
     def _require_committed(self, error: Exception, reason: str, *, is_late: bool) -> None:
         if self._progress.outcome is Outcome.COMMITTED:
             return
+        if isinstance(error, LockLost):  # no COMMIT has run, even if recovery could not confirm it
+            raise error
         if self._progress.outcome is None:
             raise unknown_outcome_error(self.name, self.gid, reason) from error
-        if isinstance(error, LockLost):
-            raise error
         if is_late:
             raise aborted_error(self.name, reason, gid=self.gid) from error
         if classify(error) is not ErrorKind.UNREACHABLE:
@@ -339,6 +339,13 @@ class DecidedCommit:
         if not self._may_have_sent_commit or self._lost_database() is not None:
             return Outcome.ABORTED
         return None if self.pending_databases else self._progress.outcome
+
+    def wait_until_recorded(self) -> None:
+        """Do nothing, because the decider's commit has included the record."""
+
+    def take_callbacks(self) -> DetachedCallbacks:
+        """Return no callbacks, because this commit has no participants."""
+        return DetachedCallbacks()
 
     def defer(self, callbacks: DetachedCallbacks) -> None:
         """Leave the commit and the block's callbacks to the background thread."""

@@ -11,26 +11,30 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from operator import attrgetter
+from typing import Protocol
 
 import django.db
 from django.db.transaction import TransactionManagementError
 
 from coordination import conf
-from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import commit_guards, database, patches, transaction_events
 from coordination.connections.django_db.commit_guards import CommitGuard
 from coordination.connections.django_db.deadlines import clear_block_limit
-from coordination.connections.django_db.errors import DatabaseOutcomeUnknown, is_connection_error
+from coordination.connections.django_db.errors import (
+    CommitRefused,
+    DatabaseOutcomeUnknown,
+    is_connection_error,
+)
 from coordination.connections.django_db.transaction_events import (
     CommitHook,
     DetachedCallbacks,
     WriteTracker,
 )
-from coordination.exceptions import OutcomeUnknown
+from coordination.exceptions import OutcomeUnknown, TransactionAborted
 from coordination.kernel import callables
 from coordination.kernel.transaction_ids import GID_RANDOM_BYTES, make_gid
 from coordination.runtime import clock, deadlines
-from coordination.transactions.block import decided_commit, refusals
+from coordination.transactions.block import block_guards, decided_commit, refusals
 from coordination.transactions.block.commit import BlockTransaction
 from coordination.transactions.block.databases import BlockDatabase
 from coordination.transactions.block.decided_commit import DecidedCommit
@@ -57,6 +61,30 @@ def cleanup_due(due: float) -> float:
     return max(due, clock.monotonic()) + deadlines.CLEANUP_S / 2
 
 
+class SharedCommit(Protocol):
+    """A commit that spans databases or participants: `DecidedCommit` or `BlockTransaction`."""
+
+    records_checks: bool
+    """Whether its record's duration is that of the checks before `commit`, or that of `commit`."""
+    idle_database: BlockDatabase | None
+    """The database to leave first, if `commit` has succeeded and left every session idle."""
+
+    @property
+    def is_recorded(self) -> bool: ...
+
+    def commit(self, written: Written, *, due: float) -> None: ...
+
+    def wait_until_visible(self) -> Outcome | None: ...
+
+    def wait_until_recorded(self) -> None: ...
+
+    def take_callbacks(self) -> DetachedCallbacks: ...
+
+    def defer(self, callbacks: DetachedCallbacks) -> None: ...
+
+    def require_whole(self) -> None: ...
+
+
 class BlockEnding:
     """The end of one block: `commit` if its code asks for that, and then always `close`."""
 
@@ -74,10 +102,8 @@ class BlockEnding:
         self._hooks: list[CommitHook] = []
         self._callbacks = DetachedCallbacks()
         self._trackers: list[WriteTracker] = []
-        self._shared: BlockTransaction | None = None
+        self._shared: SharedCommit | None = None
         self._failed_reader: tuple[str, django.db.Error] | None = None
-        self._decided: DecidedCommit | None = None
-        self._guards: list[CommitGuard] = []
         self._started = clock.monotonic()
         self.is_committed = False
         self.is_shared: bool | None = None
@@ -90,55 +116,49 @@ class BlockEnding:
     @property
     def is_recorded(self) -> bool:
         """Return whether the block has become a transaction, which the observer counts."""
-        transaction = self._decided or self._shared
-        return transaction is not None and transaction.is_recorded
+        return self._shared is not None and self._shared.is_recorded
 
     def commit(
         self, enlistments: Callable[[], Enlistments], created: BlockTransaction | None
     ) -> None:
         """Commit and run the hooks. `enlistments` is called only for a shared commit."""
         if self._is_in_test_case:
+            for member in self._members:
+                commit_guards.rehearse(member.connection)
             return  # `close` releases the savepoints
         if {member.depth for member in self._members} != {1}:
             raise TransactionManagementError(
                 "The block was rolled back, because an inner atomic() was interrupted while it "
                 "began or ended. Do not catch a signal handler's exception inside the block."
             )
-        self._guards = commit_guards.of_context()
-        for member in self._members:
-            if member.events.end_callbacks:
-                self._guards += transaction_events.guards_among(member.events.end_callbacks)
-        if not self._guards:
-            if len(self._members) == 1 and created is None:
-                self._commit_only_database(self._members[0])
-            else:
-                self._commit(enlistments, created)
+        if len(self._members) == 1 and created is None:
+            self._commit_only_database(self._members[0])
             return
-        commit_guards.require_held(self._guards)
+        guards = [
+            each for member in self._members for each in commit_guards.take(member.connection)
+        ]
         try:
-            self._commit(enlistments, created)
-        except DATABASE_ERRORS as error:
-            for member in self._members:
-                if refusal := commit_guards.refusal_in(error, member.guards, member.alias):
-                    raise refusal from None
+            self._commit(enlistments, created, guards)
+        except TransactionAborted as aborted:
+            _raise_if_refused(aborted, guards)
             raise
 
     def _commit(
-        self, enlistments: Callable[[], Enlistments], created: BlockTransaction | None
+        self,
+        enlistments: Callable[[], Enlistments],
+        created: BlockTransaction | None,
+        guards: Sequence[CommitGuard],
     ) -> None:
         has_branches = created is not None and created.has_branches
         used = [member for member in self._members if member.state is JOINED and member.is_used]
         announced = self._announcement(created) if len(used) > 1 and not has_branches else None
         self.is_shared = len(used) > 1 or has_branches  # in case a deferred constraint fails
-        stores = [member for member in used if self._guards and self._stores_a_lock(member)]
-        inspects_all = has_branches or (bool(stores) and len(used) > 1)
-        statuses = _inspect(used, announced, inspects_all=inspects_all)
+        stores = [member for member in used if block_guards.stores_a_lock(member, guards)]
+        statuses = _inspect(used, announced, has_branches=has_branches, stores=stores)
         written = {member: status for member, status in statuses.items() if status.is_written}
-        if inspects_all and (written or has_branches):
+        if written or has_branches:
             for member in stores:
-                written = _with_lock_store(written, member, statuses[member])
-        for member in written:
-            member.guards = self._guards
+                written = block_guards.with_lock_store(written, member, statuses)
         kind = choose_commit(
             written=len(written),
             has_branches=has_branches,
@@ -146,7 +166,7 @@ class BlockEnding:
             can_record=announced is not None and all(each.identity for each in written.values()),
         )
         self.is_shared = kind.is_shared
-        commit_guards.require_held(self._guards)  # deferred triggers may have taken long
+        block_guards.distribute(guards, written)
         if kind is not CommitKind.PLAIN:
             self._messages.gather(written)
         for member in written:
@@ -164,8 +184,7 @@ class BlockEnding:
                 has_readers = len(used) > len(written) or bool(stores)
                 self._commit_decided(enlistments(), announced, written, has_readers=has_readers)
             case CommitKind.COORDINATED:
-                self._shared = enlistments().transaction()
-                self._commit_shared(self._shared, written)
+                self._commit_shared(enlistments().transaction(), written)
         self._require_readers_committed(has_writes=kind is not CommitKind.PLAIN or bool(written))
 
     def close(self, error: BaseException | None) -> None:
@@ -180,11 +199,10 @@ class BlockEnding:
             if error is not None and self._shared is not None:
                 database.drain()  # a signal handler may have raised before `wait_until_recorded`
             self._finish_trackers()
+            for member in () if self._is_in_test_case else self._members:
+                commit_guards.take(member.connection)  # which a failed commit has not reached
             # No lock may be released before every database has rolled back.
             self._callbacks.run(committed=False)
-
-    def _stores_a_lock(self, member: BlockDatabase) -> bool:
-        return any(guard.lease_in(member.alias) for guard in self._guards)
 
     def _announcement(self, created: BlockTransaction | None) -> Announcement | None:
         settings = conf.current()
@@ -243,23 +261,21 @@ class BlockEnding:
         self, block: Enlistments, announced: Announcement, written: Written, *, has_readers: bool
     ) -> None:
         refusals.require_shareable(block.name, written)
-        self._decided = DecidedCommit(
+        block.decided = DecidedCommit(
             announced.gid, block.name, has_readers=has_readers, started=self._started
         )
-        block.decided = self._decided
-        self._commit_shared(self._decided, self._in_listed_order(written))
+        self._commit_shared(block.decided, self._in_listed_order(written))
 
-    def _commit_shared(
-        self, transaction: BlockTransaction | DecidedCommit, written: Written
-    ) -> None:
+    def _commit_shared(self, transaction: SharedCommit, written: Written) -> None:
+        self._shared = transaction
         self._clear_limits()
         checks_s = clock.monotonic() - self._started
         try:
             transaction.commit(written, due=self._due)
             self.is_committed = True
             self.duration_s = clock.monotonic() - self._started
-            # A decider's record is written before PREPARE, and the coordinator's after the checks.
-            self.unrecorded_s = self.duration_s - checks_s if self._decided else checks_s
+            commit_s = self.duration_s - checks_s
+            self.unrecorded_s = commit_s if transaction.records_checks else checks_s
         except BaseException as error:
             outcome = self._settle(transaction)
             if outcome is not Outcome.ABORTED:  # an ORM cache must assume that the rows changed
@@ -267,14 +283,13 @@ class BlockEnding:
             if outcome is not Outcome.COMMITTED or not isinstance(error, OutcomeUnknown):
                 raise
         else:
-            if isinstance(transaction, DecidedCommit) and transaction.is_clean:
-                transaction.decider.guards = ()
-                self._leave(transaction.decider)  # Django's commit of an idle session sends nothing
+            if transaction.idle_database is not None:
+                self._leave(transaction.idle_database)  # Django's commit then sends nothing
             else:
                 self._settle(transaction)
                 self._leave(self._members[0])
 
-    def _settle(self, transaction: BlockTransaction | DecidedCommit) -> Outcome | None:
+    def _settle(self, transaction: SharedCommit) -> Outcome | None:
         """Wait until every database shows the outcome, or leave the hooks to the background."""
         outcome = None
         try:
@@ -287,8 +302,8 @@ class BlockEnding:
         finally:
             if outcome is None:
                 transaction.defer(self._take_callbacks())
-            elif self._shared is not None:
-                of_participants = self._shared.take_callbacks()
+            else:
+                of_participants = transaction.take_callbacks()
                 self._hooks += of_participants.hooks
                 self._callbacks.end_callbacks += of_participants.end_callbacks
             self._finish_trackers()
@@ -408,6 +423,7 @@ class BlockEnding:
     def _leave_test_case(self, error: BaseException | None) -> None:
         with ExitStack() as stack:
             for member in self._members:
+                stack.callback(transaction_events.end_in_test_case, member.connection)
                 stack.callback(member.release)
             while self._levels.depth:
                 self._levels.exit(error)
@@ -422,13 +438,23 @@ class BlockEnding:
 
 
 def _inspect(
-    members: Sequence[BlockDatabase], announced: Announcement | None, *, inspects_all: bool
+    members: Sequence[BlockDatabase],
+    announced: Announcement | None,
+    *,
+    has_branches: bool,
+    stores: Sequence[BlockDatabase],
 ) -> dict[BlockDatabase, WriteStatus]:
-    """Return the status of the used databases. The only possible writer needs no inspection."""
+    """Return the status of the used databases. The only possible writer needs no inspection.
+
+    It does need one if it may share its commit with `stores`, the databases of the block's locks.
+    """
     used = sorted(members, key=attrgetter("has_seen_write"))
     statuses: dict[BlockDatabase, WriteStatus] = {}
     has_one_writer = len(used) <= 1 or (used[-1].has_seen_write and not used[-2].has_seen_write)
-    inspects_all = inspects_all or not has_one_writer
+    inspects_all = has_branches or not has_one_writer
+    if not inspects_all and any(store is not used[-1] for store in stores):
+        inspects_all = True
+        used[-1].inspector.is_sole_writer = True
     try:
         for member in used if inspects_all else used[:-1]:
             member.statement_started = clock.monotonic()  # its idle timeout may change
@@ -442,33 +468,26 @@ def _inspect(
         # Only the time for clean-up, also in a block that has no deadline.
         deadlines.run(partial(_stop_inspections, used), until=clock.monotonic())
         raise
+    if any(statuses[member].is_written for member in used[:-1]):  # in a function, for example
+        used[-1].inspector.is_sole_writer = False
     return statuses
 
 
-def _with_lock_store(
-    written: dict[BlockDatabase, WriteStatus], store: BlockDatabase, status: WriteStatus
-) -> dict[BlockDatabase, WriteStatus]:
-    """Let a database that was only read take part, so that its pin lasts as long as the commit."""
-    if store in written or not status.is_read_committed or status.is_read_only:
-        return written
-    widened = {**written, store: status}
-    has_records = all(each.has_tables for each in widened.values())
-    if has_records and refusals.can_share_commit(widened) and not store.inspector.is_reluctant():
-        return widened
-    return written
+def _raise_if_refused(aborted: TransactionAborted, guards: Sequence[CommitGuard]) -> None:
+    """Report the loss of a block's lock alike, whether a participant or the block has met it."""
+    if isinstance(aborted.__cause__, CommitRefused):
+        for guard in guards:
+            if guard.lost is not None:
+                raise aborted.__cause__ from None
 
 
 def _exit_with_commit(member: BlockDatabase, instead_of_hooks: Callable[[], None]) -> None:
-    guards = () if member.was_ended else member.guards
     member.reopen()
     connection = member.connection
-    events = transaction_events.of(connection)
     try:
-        events.next_guards = guards
         patches.intercept_commit_hooks(connection, instead_of_hooks)
         member.exit(None)
     finally:
-        events.next_guards = None
         patches.restore_commit_hooks(connection)
 
 
@@ -491,6 +510,7 @@ def _commit_in_sequence(written: list[BlockDatabase]) -> None:
     """Commit one database after the other, for UNSAFE_SEQUENTIAL_COMMIT."""
     first, *others = sorted(written, key=attrgetter("has_messages", "stage"))
     for member in others:
+        commit_guards.pin_early(member.connection)
         if member.connection.vendor == "sqlite":  # which would check foreign keys at its commit
             member.connection.check_constraints()
     first.end_transaction()

@@ -29,8 +29,14 @@ STATEMENT_LENGTH_MAX = 100_000
 _SETS_ROLE = re.compile(r"\s*(SET\s+(LOCAL\s+)?ROLE|SELECT\s+set_config)", re.IGNORECASE)
 # Deferred triggers belong to the project, so they run before its settings are reset. A setting is
 # reset, for this transaction, only if it would hide Concord's tables or weaken the commit.
+_CHECK_DEFERRED = "SET CONSTRAINTS ALL IMMEDIATE"
+_CHECK_DEFERRED_IF_RESET = """
+DO $$ BEGIN
+    IF has_table_privilege(to_regclass('concord_witness'), 'INSERT') IS NOT TRUE THEN
+        SET CONSTRAINTS ALL IMMEDIATE;
+    END IF;
+END $$"""
 _INSPECT = f"""
-SET CONSTRAINTS ALL IMMEDIATE;
 SELECT pg_current_xact_id_if_assigned() IS NOT NULL,
     current_setting('max_prepared_transactions') <> '0',
     current_setting('transaction_isolation') IN ('read committed', 'read uncommitted'),
@@ -104,6 +110,11 @@ class Inspector:
         self._query: PendingQuery | None = None
         self._statements: set[str] = set()
         self._has_special_tables = False
+        self.is_sole_writer = False
+        """Whether the database would commit by itself, if no other had to pin a lock.
+
+        It then decides, and its COMMIT runs its deferred triggers as that of a plain `atomic()`.
+        """
         self._catalog_version = ""
         self._evidence = prepare_obstacles.Evidence(connection)
 
@@ -125,7 +136,10 @@ class Inspector:
         """Send the statements of `inspect`, unless they are running. This does not wait."""
         if self._query is None and self._connection.vendor == "postgresql":
             role = self._first_role or self._connection.settings_dict["OPTIONS"].get("assume_role")
-            sql = _inspect_sql(role, resets_role=self._first_role is not None)
+            resets_role = self._first_role is not None
+            defers = self.is_sole_writer and not resets_role
+            check = _CHECK_DEFERRED_IF_RESET if defers else _CHECK_DEFERRED
+            sql = f"{check}; {_inspect_sql(role, resets_role=resets_role)}"
             if announced is not None:
                 lock = records.caller_lock(announced.gid, self._connection.alias)
                 sql += _ANNOUNCE.format(

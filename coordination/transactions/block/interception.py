@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING, Any
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from coordination import conf
-from coordination.connections.django_db import commit_guards, patches, transaction_events
+from coordination.connections.django_db import (
+    commit_guards,
+    guard_scopes,
+    patches,
+    testcase,
+    transaction_events,
+)
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.django_db.patches import AtomicMethods
 from coordination.transactions.block import listed_databases
@@ -21,6 +27,7 @@ if TYPE_CHECKING:
 def install() -> None:
     """Wrap `Atomic`. The other patches wait until the project has the setting."""
     patches.wrap_atomic(_enter, _exit)
+    guard_scopes.install()
     listed_databases.apply_settings()
     conf.when_changed(listed_databases.apply_settings)
 
@@ -36,8 +43,25 @@ def _enter(inner: AtomicMethods, atomic: Any) -> None:
     if listed:
         block = _block_class()(origin=sys._getframe(2))
         block.begin_atomic(atomic, listed, inner)
-    else:
+    elif atomic._from_testcase or not _is_outside_transaction(connection):
         inner.enter(atomic)
+    else:
+        _begin_transaction(inner, atomic, connection)
+
+
+def _begin_transaction(inner: AtomicMethods, atomic: Any, connection: Any) -> None:
+    inner.enter(atomic)
+    try:
+        guard_scopes.begin_transaction(connection)
+        if not isinstance(atomic, OwnAtomic):  # the record of a failure must be saved
+            guard_scopes.attach(connection)
+    except BaseException as error:  # from a signal handler
+        _exit(inner, atomic, type(error), error, error.__traceback__)
+        raise
+
+
+def _is_outside_transaction(connection: Any) -> bool:
+    return not connection.in_atomic_block or testcase.wraps_directly(connection)
 
 
 def _exit(
@@ -50,24 +74,32 @@ def _exit(
     connection = connections[atomic.using or DEFAULT_DB_ALIAS]
     block: Any = transaction_events.group_of(connection)
     if block is None:
-        if commit_guards.of_context():
-            _exit_under_lock(inner, atomic, connection, kind, error, trace)
-        else:
-            inner.exit(atomic, kind, error, trace)
+        blocks: list[Any] = connection.atomic_blocks
+        if len(blocks) == 1:
+            guard_scopes.end_transaction(connection)
+        elif len(blocks) > 1 and blocks[-2]._from_testcase and not atomic._from_testcase:
+            _exit_in_test_case(inner, atomic, connection, kind, error, trace)
+            return
+        inner.exit(atomic, kind, error, trace)
         return
     if kind is not None and not isinstance(error, BaseException):
         error = Exception(kind)  # Django reads only the class, so some callers pass no instance
     block.exit_atomic(atomic, connection, inner, error)
 
 
-def _exit_under_lock(inner: AtomicMethods, atomic: Any, connection: Any, *exception: Any) -> None:
-    events = transaction_events.of(connection)  # whose hook applies the guards
+def _exit_in_test_case(inner: AtomicMethods, atomic: Any, connection: Any, *exception: Any) -> None:
+    """Leave the `atomic()` that would commit if no `TestCase` were around it."""
+    guard_scopes.end_transaction(connection)
     try:
-        if isinstance(atomic, OwnAtomic):  # the record of a failure must be saved
-            events.next_guards = transaction_events.guards_among(events.end_callbacks)
+        if exception[0] is None and not connection.needs_rollback:
+            commit_guards.rehearse(connection)
+    except BaseException as error:
+        inner.exit(atomic, type(error), error, error.__traceback__)
+        raise
+    else:
         inner.exit(atomic, *exception)
     finally:
-        events.next_guards = None
+        transaction_events.end_in_test_case(connection)
 
 
 @cache

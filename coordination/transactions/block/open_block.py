@@ -21,7 +21,13 @@ from django.utils.asyncio import async_unsafe
 
 from coordination import runtime
 from coordination.connections.database_errors import is_transient
-from coordination.connections.django_db import atomic_blocks, patches, testcase, transaction_events
+from coordination.connections.django_db import (
+    atomic_blocks,
+    guard_scopes,
+    patches,
+    testcase,
+    transaction_events,
+)
 from coordination.connections.django_db.deadlines import set_block_limit
 from coordination.connections.django_db.errors import DeadlockDetected, as_database_error
 from coordination.connections.django_db.patches import AtomicMethods
@@ -191,9 +197,15 @@ class OpenBlock:
             if aliases := listed_databases.take_request_aliases():
                 self._request_aliases = list(filter(levels.covers, aliases))
             self.enter_atomic(atomic, listed[0], inner)
+            self._begin_under_locks(listed[0])
         except BaseException as error:
             self.abandon(error)
             raise
+
+    def _begin_under_locks(self, connection: Any) -> None:
+        """Attach the guards to one database. The commit gives each to the one that judges it."""
+        guard_scopes.begin_transaction(self)
+        guard_scopes.attach(connection)
 
     def enter_atomic(self, atomic: Any, connection: Any, inner: AtomicMethods) -> None:
         """Open one level for Django's `atomic`, which names `connection`."""
@@ -239,6 +251,7 @@ class OpenBlock:
         is_outermost = not self._levels.depth
         if is_outermost:
             self._levels.enter(savepoint=True, named=aliases)
+            self._begin_under_locks(named[0])
         for connection in named:
             self.databases[connection.alias].expect_use()
         if not is_outermost:
@@ -394,6 +407,7 @@ class OpenBlock:
 
     def _ending(self) -> BlockEnding:
         self._is_open = False
+        guard_scopes.end_transaction(self)
         self._levels.dormant.close()
         if self._handle is not None:
             enlistments_of(self._handle).is_open = False

@@ -39,7 +39,7 @@ def require_shareable(name: str, written: Written) -> None:
                 name,
                 member.alias,
                 f"database {member.alias!r} has stopped preparing transactions, so its "
-                "messages would start before the other databases commit. Repeat the work.",
+                "messages would start before the other databases commit. Try again.",
             )
 
 

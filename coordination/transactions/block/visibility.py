@@ -10,7 +10,7 @@ import math
 from functools import partial
 
 from coordination import conf
-from coordination.connections.django_db import atomic_blocks, commit_guards, held_session, patches
+from coordination.connections.django_db import atomic_blocks, guard_scopes, held_session, patches
 from coordination.connections.django_db.connection_state import OWN_SQL
 from coordination.kernel import sql_write_detection
 from coordination.runtime import clock
@@ -143,7 +143,7 @@ class Visibility:
                 branch.is_hearsay = True
 
     def _is_under_lock(self) -> bool:
-        return self._has_acquired or bool(commit_guards.of_context())
+        return self._has_acquired or guard_scopes.is_under_lock()
 
     def _wait_for_recovery(
         self, waiter: Waiter, branches: list[OtherBranch], started: float

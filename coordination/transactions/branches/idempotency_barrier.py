@@ -18,6 +18,7 @@ from django.utils import timezone
 from coordination.connections.database_errors import ErrorKind, classify, sqlstate_of
 from coordination.connections.django_db import (
     atomic_blocks,
+    commit_guards,
     database,
     deadlines,
     lost_sessions,
@@ -179,17 +180,20 @@ class BarrierRows:
             return
         check_can_commit(connection)
         check = Statement(REQUIRE_ROW, (self.gid, self.gid))
-        batch = [*session_state.restore(self.saved_state), check, *writes, Statement("COMMIT")]
+        batch = [*session_state.restore(self.saved_state), check, *writes]
 
         def commit() -> None:
             patches.restore_commit(connection)  # the `on_commit` hooks may use the connection
-            sql = ";".join(statement.sql for statement in batch)
+            ending = commit_guards.commit_sql(connection)
+            sql = ";".join([*(each.sql for each in batch), ending.text.replace("%", "%%")])
             params = [param for statement in batch for param in statement.params]
             try:
                 atomic_blocks.run_unobserved(connection, sql, *params)
             except DatabaseError as error:
                 if sqlstate_of(error) == ENDED_ITSELF:
                     raise MustRollBack(ENDED_REASON) from error
+                if refusal := ending.refusal_in(error):
+                    raise refusal from None
                 raise
             except BaseException:
                 # A signal may cancel the batch before its COMMIT. Django would not roll back.

@@ -7,10 +7,9 @@ atomically. This saves the PREPARE, a separate write of the decision and the COM
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement, StatementBatch
+from coordination.connections.django_db.database import StatementBatch
 from coordination.failpoints import hit
 from coordination.transactions.branches.xa_attempt import XaAttempt
 from coordination.transactions.core.results import Returned
@@ -21,22 +20,8 @@ from coordination.transactions.core.types import (
     TransactionStatus,
     Vote,
 )
-from coordination.transactions.errors import NoVoteReason
 from coordination.transactions.stores.backends import identity, store
 from coordination.transactions.stores.postgresql.rows import status_of
-
-COMMIT = Statement("COMMIT")
-
-
-class LastAgentCommit(NamedTuple):
-    """An in-flight COMMIT of the branch whose commit decides the transaction (the last agent).
-
-    `vote` is the SQL statement that records the votes of all branches. It was sent in the same
-    `request` as the COMMIT.
-    """
-
-    request: StatementBatch
-    vote: Statement
 
 
 def committed_by_vote(
@@ -53,7 +38,7 @@ def committed_by_vote(
     )
 
 
-def start_commit(attempt: XaAttempt, others: Sequence[BranchBallot]) -> LastAgentCommit:
+def start_commit(attempt: XaAttempt, others: Sequence[BranchBallot]) -> StatementBatch:
     """Start the commit that decides the transaction, without waiting for the reply.
 
     One round trip inserts the row that proves this branch's commit (its witness row), records all
@@ -68,22 +53,17 @@ def start_commit(attempt: XaAttempt, others: Sequence[BranchBallot]) -> LastAgen
         attempt.work.gid, (*others, ballot), must_decide=True, by=identity()
     )
     hit("branch.commit.before")
-    return LastAgentCommit(attempt.start_seal(vote, COMMIT), vote)
+    return attempt.start_seal(before=[vote])
 
 
-def finish_commit(attempt: XaAttempt, commit: LastAgentCommit) -> TransactionStatus | None:
+def finish_commit(attempt: XaAttempt, request: StatementBatch) -> TransactionStatus | None:
     """Wait for the reply to `start_commit`, leave `atomic()` and return the transaction's status.
 
     Return None if the commit did not succeed. Either `attempt.refusal` then holds the reason for
     the branch's no vote, or `attempt.error` holds the reason why it cannot vote. The database
     rejects the commit if the transaction was already decided.
     """
-    replies = attempt.finish_seal(database.wait_for(commit.request), commit.vote, COMMIT)
-    if replies and replies[1].status != COMMIT.sql:
-        attempt.persisted = False
-        attempt.refusal = NoVoteReason(
-            f"PostgreSQL answered COMMIT with the status {replies[1].status}"
-        )
+    replies = attempt.finish_seal(database.wait_for(request))
     attempt.close()
     hit("branch.commit.after")
     if attempt.persisted:

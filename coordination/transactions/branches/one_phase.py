@@ -7,13 +7,11 @@ that time, and the sweeper has to query the branch.
 """
 
 from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement
 from coordination.failpoints import hit
 from coordination.transactions.branches import result_rows, witness_rows, xa
-from coordination.transactions.branches.last_agent import COMMIT, committed_by_vote
+from coordination.transactions.branches.last_agent import committed_by_vote
 from coordination.transactions.branches.xa_attempt import PREPARED, XaAttempt
 from coordination.transactions.core.types import ActualOutcome, BranchBallot, BranchWork, Vote
-from coordination.transactions.errors import NoVoteReason
 from coordination.transactions.participants.registry import Participant
 
 DEADLINE_REASON = "the deadline passed before the participant could commit"
@@ -40,7 +38,9 @@ def _commit_and_vote(attempt: XaAttempt) -> BranchBallot:
     if attempt.context.joined is not None or attempt.prior_state == PREPARED:
         return xa.prepare_and_vote(attempt)  # the body enlisted more branches, which may vote no
     if attempt.can_persist:
-        _commit(attempt, COMMIT)
+        hit("branch.commit.before")
+        attempt.finish_seal(database.wait_for(attempt.start_seal()))
+        hit("branch.commit.after")
     attempt.close()
     if attempt.persisted:
         attempt.participant.notify_committed(work.args)
@@ -68,17 +68,6 @@ def abort_unless_committed(work: BranchWork, reason: str) -> BranchBallot:
     return _vote_from_witness(
         work, witness_rows.write_tombstone(work.using, work.branch_gid), reason
     )
-
-
-def _commit(attempt: XaAttempt, commit: Statement) -> None:
-    hit("branch.commit.before")
-    replies = attempt.finish_seal(database.wait_for(attempt.start_seal(commit)), commit)
-    if replies and replies[0].status != commit.sql:
-        attempt.persisted = False
-        attempt.refusal = NoVoteReason(
-            f"PostgreSQL answered COMMIT with the status {replies[0].status}"
-        )
-    hit("branch.commit.after")
 
 
 def _vote_from_witness(work: BranchWork, kind: str, reason: str) -> BranchBallot:

@@ -54,6 +54,7 @@ from coordination.transactions.branches.xa_attempt import (
     DECIDED_IDLE_MS,
     DECIDED_STATEMENT_MS,
     MustRollBack,
+    attach_callers_locks,
     capture_failure,
     cause_of,
     decided_timeout_ms,
@@ -201,6 +202,7 @@ def reserve(
     with _transaction(work, context, limit_ms, idle_ms=idle_ms, reserves=True) as rows:
         if not rows.is_new:
             return False
+        attach_callers_locks(work, participant)
         hit("branch.prepare.before")
         cross_database_guard.run(participant, work, context)
         if context.refusal is not None:

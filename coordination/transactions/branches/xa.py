@@ -22,7 +22,7 @@ from coordination.connections.django_db.database import (
 from coordination.connections.django_db.pipeline import REACH_TABLES
 from coordination.failpoints import hit
 from coordination.transactions.branches import result_rows, role_ownership, witness_rows
-from coordination.transactions.branches.xa_attempt import PREPARED, PREPARED_TAG, XaAttempt
+from coordination.transactions.branches.xa_attempt import PREPARED, XaAttempt
 from coordination.transactions.core.types import (
     DEADLINE_REASON,
     ActualOutcome,
@@ -73,7 +73,10 @@ def start_prepare(attempt: XaAttempt) -> StatementBatch:
     PREPARE TRANSACTION.
     """
     hit("branch.prepare.before")
-    return attempt.start_seal(*_prepare_statements(attempt))
+    copies = []
+    if "value" in (returned := attempt.context._returned):
+        copies.append(result_rows.save(attempt.work, returned, op=result_rows.COPY))
+    return attempt.start_seal(prepare_as=attempt.branch_gid, after=copies)
 
 
 def read_prepare_reply(attempt: XaAttempt, request: StatementBatch) -> None:
@@ -82,22 +85,9 @@ def read_prepare_reply(attempt: XaAttempt, request: StatementBatch) -> None:
     The result is stored on `attempt`. If PostgreSQL rolled back instead of preparing, the branch
     votes no.
     """
-    replies = attempt.finish_seal(request, *_prepare_statements(attempt))
-    if replies and replies[0].status != PREPARED_TAG:
-        # PostgreSQL turns PREPARE of a failed transaction into ROLLBACK and reports success.
-        attempt.persisted = False
-        attempt.refusal = NoVoteReason(
-            f"PostgreSQL answered PREPARE TRANSACTION with the status {replies[0].status}"
-        )
+    attempt.finish_seal(request)
     if attempt.persisted:
         hit("branch.prepare.after")
-
-
-def _prepare_statements(attempt: XaAttempt) -> list[Statement]:
-    statements = [Statement(f"PREPARE TRANSACTION {literal(attempt.branch_gid)}")]
-    if "value" in (returned := attempt.context._returned):
-        statements.append(result_rows.save(attempt.work, returned, op=result_rows.COPY))
-    return statements
 
 
 def vote_of(attempt: XaAttempt) -> BranchBallot:
@@ -252,10 +242,7 @@ def _result_from_witness(work: BranchWork, gid: str, outcome: Outcome) -> Branch
 
 
 def literal(gid: str) -> str:
-    """Quote a branch's id as an SQL literal, because PREPARE TRANSACTION takes no parameters.
-
-    The same applies to COMMIT PREPARED and ROLLBACK PREPARED.
-    """
+    """Quote a branch's id as an SQL literal, because COMMIT PREPARED takes no parameters."""
     if LITERAL.fullmatch(gid) is None:
         raise ValueError(f"{gid!r} is not the id of a transaction's branch")
     return f"'{gid}'"

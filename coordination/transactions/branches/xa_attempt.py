@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import django.db
 from django.db import DatabaseError, NotSupportedError, connections
@@ -27,11 +27,13 @@ from coordination.connections.django_db import (
     atomic_blocks,
     commit_guards,
     database,
+    guard_scopes,
     isolation,
     patches,
     tenants,
     transaction_events,
 )
+from coordination.connections.django_db.commit_guards import PREPARE_TAG, CommitSql
 from coordination.connections.django_db.database import (
     UNREACHABLE,
     Statement,
@@ -39,6 +41,7 @@ from coordination.connections.django_db.database import (
     StatementError,
 )
 from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.errors import CommitRefused
 from coordination.connections.django_db.lost_sessions import MARK_TRANSACTION
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.exceptions import CoordinationError, InvalidArgument
@@ -100,7 +103,6 @@ SELECT CASE WHEN NOT pg_try_advisory_xact_lock(hashtextextended(%(gid)s, 0)) THE
 SEAL = "SELECT concord_seal(%s, %s, %s::jsonb, %s)"
 COMMITTED_ITSELF = "SELECT current_setting('concord.committed', true) = %s"
 
-PREPARED_TAG = "PREPARE TRANSACTION"
 WROTE_NOTHING = "CC004"
 WROTE_FOREIGN_TABLE = "CC005"
 PREPARED, BUSY = "P", "B"
@@ -144,6 +146,17 @@ class MustRollBack(DatabaseError):
     """
 
 
+class _Seal(NamedTuple):
+    """What `start_seal` has sent."""
+
+    sql: CommitSql
+    first_count: int
+    """The number of statements before the insert of the witness row."""
+    final: Sequence[Statement]
+    command_index: int
+    """The position of PREPARE or COMMIT in `final`."""
+
+
 class XaAttempt:
     """One run of a participant's function (its body) inside a PostgreSQL transaction.
 
@@ -155,6 +168,9 @@ class XaAttempt:
         error: why the branch cannot vote at all (BranchBusy or InDoubt).
         wrote: False if the body wrote nothing.
     """
+
+    _is_written = False
+    """Whether to pin a lock even if the transaction has only read."""
 
     def __init__(
         self,
@@ -189,7 +205,7 @@ class XaAttempt:
         self._enter_request: StatementBatch | None = None
         self._checks_witness_first = False
         self._session_state: Sequence[str] = ()
-        self._seal_index = 0
+        self._seal: _Seal | CommitRefused | None = None
         self._notify_detector = notifications.NotifyDetector()
         self._retries = BodyRetries(work, participant)
         # Queues and counters have `on_committed` instead, which also runs in a worker.
@@ -222,6 +238,7 @@ class XaAttempt:
                 self._stack.enter_context(atomic_blocks.close_if_left_open(using))
                 self._block_commit()
                 self._stack.enter_context(OwnAtomic(using, durable=True))
+                attach_callers_locks(self.work, self.participant)
         except (DatabaseError, *UNREACHABLE) as error:
             self._mark_in_doubt(error)
             return False
@@ -324,16 +341,23 @@ class XaAttempt:
         self.begin()
         self.run()
 
-    def start_seal(self, *final_statements: Statement) -> StatementBatch:
-        """Start making the participant's work durable, without waiting for the reply.
+    def start_seal(
+        self,
+        *,
+        prepare_as: str | None = None,
+        before: Sequence[Statement] = (),
+        after: Sequence[Statement] = (),
+    ) -> StatementBatch:
+        """Start to commit the participant's work, or to prepare it, without waiting for the reply.
 
         Normally, this sends two things together: the insert of the row that proves the branch's
-        commit (its witness row), and `final_statements` (PREPARE or COMMIT). If the participant
-        wrote nothing, the insert fails on purpose, so that `final_statements` are skipped.
+        commit (its witness row), and the final statements, which are `before`, PREPARE or COMMIT,
+        and `after`. If the participant wrote nothing, the insert fails on purpose, so that the
+        final statements are skipped.
 
         PostgreSQL logs each such failure as an error. To keep the log quiet, this process remembers
         which participants wrote nothing the last time they ran. For those, this call only checks
-        for writes and inserts the row. `finish_seal` then sends `final_statements` if there were
+        for writes and inserts the row. `finish_seal` then sends the final statements if there were
         writes.
         """
         if not self.can_persist:
@@ -341,45 +365,57 @@ class XaAttempt:
                 f"branch {self.branch_gid} cannot be prepared, because its participant has not "
                 "run successfully"
             )
-        restore_statements = [*self._before_seal(), *self._save_result()]
-        self._seal_index = len(restore_statements)
-        if self.participant.name in _read_only_participants:
-            return database.start(
-                self.work.using, *restore_statements, self._seal_statement(require_writes=False)
+        using = self.work.using
+        try:
+            sql = commit_guards.commit_sql(
+                connections[using], prepare_as=prepare_as, is_written=self._is_written
             )
-        return database.start(
-            self.work.using,
-            *restore_statements,
-            self._seal_statement(require_writes=True),
-            *final_statements,
-        )
+        except CommitRefused as refusal:
+            self._seal = refusal
+            return database.start(using, Statement("SELECT 1"))  # the caller expects a request
+        first = [*self._before_seal(), *self._save_result(), *map(Statement, sql.pin)]
+        final = [*before, Statement(sql.command), *after]
+        self._seal = _Seal(sql, first_count=len(first), final=final, command_index=len(before))
+        if self.participant.name in _read_only_participants:
+            return database.start(using, *first, self._seal_statement(require_writes=False))
+        return database.start(using, *first, self._seal_statement(require_writes=True), *final)
 
-    def finish_seal(
-        self, seal_request: StatementBatch, *final_statements: Statement
-    ) -> list[database.StatementResult]:
+    def finish_seal(self, seal_request: StatementBatch) -> list[database.StatementResult]:
         """Read the reply to the PREPARE or COMMIT that `start_seal` began, and store the result.
 
         The result is stored in `persisted`, `wrote`, `refusal` or `error`. Return the replies to
-        `final_statements`, or an empty list if nothing was prepared or committed.
+        the final statements, or an empty list if nothing was prepared or committed.
         """
+        seal = self._seal
+        assert seal is not None
+        if isinstance(seal, CommitRefused):
+            self._handle_failure(seal)
+            return []
         try:
-            replies = _replies(seal_request)[self._seal_index :]
+            replies = _replies(seal_request)[seal.first_count :]
             if len(replies) == 1:
                 if not replies[0].rows[0][0]:
                     return self._wrote_nothing()
                 _read_only_participants.discard(self.participant.name)
-                request = database.start(self.work.using, *final_statements)
+                request = database.start(self.work.using, *seal.final)
                 replies += _replies(database.wait_for(request))
         except StatementError as error:
             if error.sqlstate == WROTE_NOTHING:
                 return self._wrote_nothing()
-            self._handle_failure(error)
+            self._handle_failure(seal.sql.refusal_in(error) or error)
             return []
         except UNREACHABLE as error:
             self._mark_in_doubt(error)  # the work may or may not be durable
             return []
+        _, *final_replies = replies
+        status = final_replies[seal.command_index].status
+        if status != seal.sql.tag:
+            self.refusal = NoVoteReason(
+                f"PostgreSQL answered {seal.sql.tag} with the status {status}"
+            )
+            return []
         self.persisted = True
-        return replies[1:]
+        return final_replies
 
     def close(self) -> None:
         """Exit this attempt's `atomic()`, rolling back work that was not prepared or committed."""
@@ -462,8 +498,6 @@ class XaAttempt:
 
     def _before_seal(self) -> Sequence[Statement]:
         """Take over the body's hooks, and return the statements that precede the seal."""
-        events = transaction_events.of(connections[self.work.using])
-        commit_guards.require_held(transaction_events.guards_among(events.end_callbacks))
         if self._hooks is not None:
             callbacks = transaction_events.DetachedCallbacks()
             callbacks.take_from(connections[self.work.using])
@@ -507,7 +541,7 @@ class XaAttempt:
             raise MustRollBack(
                 "the participant used transaction.on_commit(), perhaps through a lock or "
                 "queue.publish(), which works only in the process of the caller; use "
-                "ctx.after_commit(), tx.publish(), or a lock around the whole transaction"
+                "ctx.after_commit() or tx.publish(), and select_for_update() instead of a lock"
             )
 
     def _seal_statement(self, *, require_writes: bool) -> Statement:
@@ -572,7 +606,7 @@ class XaAttempt:
 
 def _replies(request: StatementBatch) -> list[database.StatementResult]:
     """Return a seal's replies. A branch is prepared even if the copy of its result has failed."""
-    is_prepared = PREPARED_TAG in [result.status for result in request.results]
+    is_prepared = PREPARE_TAG in [result.status for result in request.results]
     if is_prepared and isinstance(request.error, StatementError):
         return request.results
     return request.replies()
@@ -604,6 +638,16 @@ def _limit_if_connecting(using: str) -> AbstractContextManager[None]:
     if raw is None or raw.closed or needs_check or using in tenants.aliases():
         return statement_deadline(using)
     return nullcontext()
+
+
+def attach_callers_locks(work: BranchWork, participant: Participant) -> None:
+    """Guard a step's open transaction with the locks around its distributed transaction.
+
+    That is possible only in the caller's process. A step after the decision must commit regardless.
+    """
+    is_inline = participant.route is None and commit_hooks.of(work.gid) is not None
+    if is_inline and work.form is not Form.FORWARD:
+        guard_scopes.attach(connections[work.using])
 
 
 def check_can_commit(connection: BaseDatabaseWrapper) -> None:

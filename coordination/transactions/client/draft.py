@@ -133,6 +133,11 @@ class Draft:
         return bool(self._enlisted)
 
     @property
+    def has_only_inline_participants(self) -> bool:
+        """Return whether `enlist` has added branches, all of which run in the caller's process."""
+        return self.has_participants and all(each.inline for each in self._enlisted)
+
+    @property
     def has_branches(self) -> bool:
         """Return whether any participant, queue or counter has joined."""
         return bool(self._enlisted or self._effects)

@@ -19,7 +19,7 @@ from functools import partial
 from typing import TypeVar
 
 from coordination import conf
-from coordination.connections.django_db import atomic_blocks, commit_guards, database
+from coordination.connections.django_db import atomic_blocks, database, guard_scopes
 from coordination.connections.django_db.database import StatementError
 from coordination.connections.django_db.transaction_events import DetachedCallbacks
 from coordination.connections.thread_pools import require_no_event_loop
@@ -374,7 +374,8 @@ class TransactionDriver:
     def _send(self) -> None:
         require_no_event_loop("submit()", "`async with`, or await asubmit(),")
         self.check_can_begin()
-        commit_guards.require_held(commit_guards.of_context())
+        # The commit of an inline participant judges the locks itself, and more exactly.
+        guard_scopes.require_held(may_have_lapsed=self.draft.has_only_inline_participants)
         if not self.draft.has_branches:
             raise InvalidArgument(
                 f"transaction {self.options.name!r} is empty: enlist participants first."

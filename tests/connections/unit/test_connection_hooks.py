@@ -10,25 +10,10 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.postgresql.base import DatabaseWrapper
 
 from coordination.connections.django_db import patches
-from coordination.connections.django_db.cancelling import CancelRequest
-from coordination.connections.django_db.commit_guards import PinnedCommit
 from coordination.connections.django_db.connection_state import HOOKS, ConnectionState
-from coordination.connections.django_db.deadlines import Limit
-from coordination.connections.django_db.lazy_transaction import LazyTransaction
-from coordination.connections.django_db.pipeline import Pipeline
-from coordination.connections.django_db.transaction_events import TransactionEvents
 
 LAYERS = [field.name for field in fields(ConnectionState)]
-ONLY_FOR_MYPY = (
-    BaseDatabaseWrapper,
-    CancelRequest,
-    LazyTransaction,
-    Limit,
-    PinnedCommit,
-    Pipeline,
-    TransactionEvents,
-)
-FIELD_TYPES = get_type_hints(ConnectionState, localns={cls.__name__: cls for cls in ONLY_FOR_MYPY})
+FIELD_TYPES = get_type_hints(ConnectionState)
 
 
 def function_of(hook):

@@ -256,6 +256,6 @@ def test_no_update_is_lost_under_pauses_and_forced_releases(
 @pytest.mark.parametrize("aliases", [("default",), BOTH], ids=["one", "two"])
 def test_updates_are_lost_without_the_pin(aliases, made, settings, monkeypatch):
     list_databases(settings, *(aliases if len(aliases) > 1 else ()))
-    monkeypatch.setattr(commit_guards, "pin_sql", lambda *_, **__: "")
+    monkeypatch.setattr(commit_guards, "_pin", lambda *_, **__: ())
 
     assert count_lost_updates(made, aliases, is_lock_first=True, seconds=8) > 0

@@ -15,6 +15,7 @@ from types import MappingProxyType
 from typing import Any
 
 from coordination.connections.django_db import slow_waits
+from coordination.connections.django_db.commit_guards import StoreSession
 from coordination.connections.django_db.errors import StatementError
 from coordination.connections.postgresql import listener
 from coordination.connections.postgresql.pool import (
@@ -61,19 +62,23 @@ EXPIRED_RETRY_MS = 50
 NO_LISTEN_POLL_MS = 500
 """The time between heartbeats while LISTEN is not delivering notifications."""
 
-# A project may run `migrate` under a lock, so the function that pins may not exist yet.
-ACQUIRE = """
-SELECT to_regproc('concord_lock_pin') IS NOT NULL, *
+# Each reply that can start a grant says how to pin it. A project may run `migrate` under a lock, so
+# the function that pins may not exist yet.
+_PINNING = """
+to_regproc('concord_lock_pin') IS NOT NULL, current_setting('role'),
+current_setting('search_path')"""
+ACQUIRE = f"""
+SELECT {_PINNING}, *
 FROM concord_lock_acquire(
     p_kind => %(kind)s, p_name => %(name)s, p_call => %(call)s, p_mode => %(mode)s,
     p_capacity => %(limit)s, p_ttl_ms => %(ttl_ms)s, p_stay_ms => %(waiter_ttl_ms)s,
     p_patience_ms => %(deadline_ms)s, p_owner => %(owner)s, p_context => %(context)s,
-    p_metadata => %(metadata)s, p_channel => %(channel)s, p_node => %(node)s)"""
+    p_metadata => %(metadata)s, p_channel => %(channel)s, p_node => %(node)s)"""  # noqa: S608
 RELEASE = """
 SELECT concord_lock_release(
     p_kind => %(kind)s, p_name => %(name)s, p_call => %(call)s, p_kept_ms => %(result_ttl_ms)s,
     p_said => %(details)s, p_node => %(node)s)"""
-RENEW = "SELECT * FROM concord_lock_renew(%s,%s)"
+RENEW = f"SELECT {_PINNING}, * FROM concord_lock_renew(%s,%s)"  # noqa: S608
 HEARTBEAT = "SELECT * FROM concord_lock_heartbeat(%s,%s)"
 SERVE = "SELECT concord_lock_expire(%s,%s)"
 FORCE = """
@@ -117,7 +122,7 @@ class PostgresLocks:
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self._node = f"{self.alias} {node}"
         self._using = settings.using
-        self.pinning_database: str | None = settings.using
+        self.pinning_session: StoreSession | None = None
         self._wakeups = WakeupRegistry()
         self._pool = PostgreSQLPool(
             settings.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
@@ -157,8 +162,7 @@ class PostgresLocks:
                 name=request.name,
                 store=self.alias,
             ) from error
-        can_pin, status, *rest, position = row
-        self.pinning_database = self._using if can_pin else None
+        status, *rest, position = self._without_pinning(row)
         if status == "held":
             return _parse_lease((*rest, position))
         _, _, until, now, _ = rest
@@ -167,6 +171,12 @@ class PostgresLocks:
         return Blocked(
             position=1 if status == "waiting" else None, retry_after_ms=self._retry_ms(until, now)
         )
+
+    def _without_pinning(self, row: Row) -> Row:
+        """Note the columns of `_PINNING`, and return the others."""
+        can_pin, role, search_path = row[:3]
+        self.pinning_session = StoreSession(self._using, role, search_path) if can_pin else None
+        return row[3:]
 
     def _report_pin(self) -> None:
         """Have an abandoned commit finished, in case that is what keeps an expired lease."""
@@ -231,7 +241,7 @@ class PostgresLocks:
         rows = self._run(
             RENEW, (json.dumps(renewals), self._node), deadline_ms=deadline_ms, urgent=True
         )
-        held = {row[0]: _parse_lease(row[1:]) for row in rows}
+        held = {row[0]: _parse_lease(row[1:]) for row in map(self._without_pinning, rows)}
         return [held.get(number) for number in range(len(requests))]
 
     def force_release(

@@ -17,9 +17,9 @@ from django.db.transaction import TransactionManagementError, atomic
 from coordination.connections.django_db import (
     atomic_blocks,
     dormant,
+    guard_scopes,
     lazy_transaction,
     patches,
-    transaction_events,
 )
 from coordination.transactions.block import databases, levels, open_block
 from tests.support.runtime.forked_child import fork, succeeded
@@ -83,7 +83,7 @@ def test_concords_own_questions_wake_no_database():
     bank = connections["bank_a"]
     with atomic():
         assert atomic_blocks.open_aliases() == list(LISTED)
-        assert transaction_events.with_open_blocks() == [connections["default"]]
+        assert guard_scopes.open_transactions() == [connections["default"]]
         assert not transaction.get_rollback()
         assert patches.trapped_alias(bank) == "bank_a"
 

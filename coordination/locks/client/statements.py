@@ -1,0 +1,185 @@
+"""The `with` and `async with` statements of locks, semaphores and multilocks.
+
+An object holds one caller's grant. While that caller uses it, each other thread or asyncio task
+that enters the object gets a copy of it, so that one object can serve a whole process.
+"""
+
+from collections.abc import Sequence
+from types import TracebackType
+from typing import Generic, NamedTuple, Self, TypeVar
+
+from coordination.connections.django_db import guard_scopes
+from coordination.locks.client import caller_context, reuse
+from coordination.locks.client.grant import Grant
+from coordination.locks.client.holds import Hold
+from coordination.locks.client.scopes import LockScope
+
+G = TypeVar("G")
+"""What `as` gives."""
+
+
+class Statement(NamedTuple):
+    """An open `with` statement."""
+
+    scope: LockScope
+    holds: Sequence[Hold]
+
+
+class WithStatements(Generic[G]):
+    """Base class of the objects that a `with` statement acquires and releases."""
+
+    def __init__(self, *, guard_commits: bool) -> None:
+        self._guard_commits = guard_commits
+        self._statements: list[Statement] = []
+        """Innermost last. They nest only if the lock is reentrant."""
+        self._user: dict[None, str] = {}
+        """The caller whose statements use this object. `setdefault()` claims it atomically."""
+        self._copies: dict[str, Self] = {}
+
+    # What a subclass provides
+
+    def _copy(self) -> Self:
+        """Return a new object with the same names and options."""
+        raise NotImplementedError
+
+    def _is_acquired_by_other(self, caller: str) -> bool:
+        """Return whether the object holds what another caller has got from `acquire()`."""
+        raise NotImplementedError
+
+    def _acquire_block(self) -> G:
+        raise NotImplementedError
+
+    async def _aacquire_block(self) -> G:
+        raise NotImplementedError
+
+    def _grants_of(self, acquired: G) -> Sequence[Grant]:
+        raise NotImplementedError
+
+    def _release_block(self, *, has_failed: bool) -> None:
+        raise NotImplementedError
+
+    async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
+        raise NotImplementedError
+
+    # The statements
+
+    def __enter__(self) -> G:
+        own = self._claim()
+        try:
+            acquired = own._acquire_block()
+            try:
+                own._open(acquired)
+            except BaseException:  # from a signal handler
+                own._release_block(has_failed=True)
+                raise
+        except BaseException:
+            self._retire(own)
+            raise
+        return acquired
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        own = self._of_caller() if self._copies else self
+        try:
+            try:
+                if own._statements:
+                    statement = own._statements[-1]  # which keeps the holds alive
+                    del own._statements[-1]
+                    statement.scope.exit(has_failed=kind is not None)
+            except BaseException:
+                own._release_block(has_failed=True)
+                raise
+            own._release_block(has_failed=kind is not None)
+        finally:
+            self._retire(own)
+
+    async def __aenter__(self) -> G:
+        own = self._claim()
+        try:
+            acquired = await own._aacquire_block()
+            scope = own._open(acquired)
+        except BaseException:
+            self._retire(own)
+            raise
+        if reuse.is_in_transaction():
+            try:
+                await reuse.run_in_transaction(scope.join_transactions)
+            except BaseException as error:
+                await self.__aexit__(type(error), error, error.__traceback__)
+                raise
+        return acquired
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        own = self._of_caller()
+        is_in_transaction = False
+        if own._statements:
+            statement = own._statements.pop()
+            statement.scope.close(kind)
+            is_in_transaction = statement.scope.is_in_transaction
+        try:
+            await own._arelease_block(
+                has_failed=kind is not None, is_in_transaction=is_in_transaction
+            )
+        finally:
+            self._retire(own)
+
+    def _open(self, acquired: G) -> LockScope:
+        holds = [Hold.of(grant) for grant in self._grants_of(acquired)]
+        scope = LockScope(holds, is_enforced=self._guard_commits)
+        statement = Statement(scope, holds)
+        try:
+            scope.resume()
+        except BaseException:
+            scope.close(None)
+            raise
+        self._statements += [statement]
+        return scope
+
+    # One object for many callers
+
+    def _claim(self) -> Self:
+        """Return the object that holds this caller's grant: this one, unless another uses it."""
+        caller = caller_context.current()
+        if caller in self._copies:
+            return self._copies[caller]
+        if not self._is_acquired_by_other(caller) and self._user.setdefault(None, caller) == caller:
+            return self
+        copy = self._copy()
+        copy._user[None] = caller
+        self._copies[caller] = copy
+        return copy
+
+    def _retire(self, own: Self) -> None:
+        """Undo `_claim`, after the caller's outermost statement."""
+        if not own._statements and (caller := own._user.pop(None, None)) and own is not self:
+            del self._copies[caller]
+
+    def _for_acquire(self) -> Self:
+        """Return the object on which the caller's `acquire()` nests in its statements, if any."""
+        return self._copies.get(caller_context.current(), self) if self._copies else self
+
+    def _of_caller(self) -> Self:
+        """Return the object with the statement that the current code runs in, or else this one."""
+        if not self._copies:
+            return self
+        caller = caller_context.current()
+        if caller in self._copies:
+            return self._copies[caller]
+        if self._user.get(None) == caller:
+            return self
+        # The statement's code has moved to another thread or task, as with `sync_to_async`.
+        users = [self, *list(self._copies.values())]
+        by_scope = {each.scope: user for user in users for each in list(user._statements)}
+        for scope in reversed(guard_scopes.current()):
+            if isinstance(scope, LockScope) and scope in by_scope:
+                return by_scope[scope]
+        return self if self._is_acquired_by_other("") else next(iter(by_scope.values()), self)

@@ -1,0 +1,54 @@
+"""Locks around and inside transactions leave no objects behind, in any context of one process."""
+
+import gc
+from collections import Counter
+from itertools import count
+
+import pytest
+
+from tests.support.contexts.catalog import CONTEXTS
+from tests.support.contexts.fixtures import context_servers, contexts
+from tests.support.locks.numbering import BriefHolder
+
+__all__ = ["context_servers", "contexts"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
+
+CALLS = 200
+ROUNDS = 3
+CORE = [("async_to_sync", "outside"), ("long_lived_loop", "outside")]
+CASES = [
+    pytest.param(name, placement, marks=[pytest.mark.core] if (name, placement) in CORE else [])
+    for name, context in CONTEXTS.items()
+    for placement in ("outside", "inside")
+    if context.start_worker is None
+]
+
+
+def live_objects():
+    gc.collect()
+    return Counter(type(each).__qualname__ for each in gc.get_objects())
+
+
+@pytest.mark.sample(3)
+@pytest.mark.parametrize(("name", "placement"), CASES)
+def test_objects_level_off(name, placement, contexts, tmp_path):
+    journals = (str(tmp_path / str(number)) for number in count())
+
+    def growth(calls):
+        before = live_objects()
+        for _ in range(calls):
+            holder = BriefHolder(journal=next(journals), name="test:memory", placement=placement)
+            outcome = contexts.run(name, holder)
+        if not CONTEXTS[name].begins_late:
+            assert outcome.transactions == [None]
+        after = live_objects()
+        after.subtract(before)
+        return after
+
+    growth(20)  # fills pools and caches
+    # A leak adds at least one object for each call, in every round.
+    for _ in range(ROUNDS):
+        grown = growth(CALLS)
+        if grown.total() < CALLS / 2:
+            return
+    pytest.fail(f"{CALLS} more calls left {grown.total()} objects: {grown.most_common(8)}")

@@ -19,9 +19,7 @@ from itertools import product
 
 import pytest
 
-import coordination
-from coordination import LockLost, TransactionAborted, distributed_transaction, lock
-from coordination.connections.django_db.errors import DatabaseLockLost
+from coordination import CommitRefused, LockLost, TransactionAborted, distributed_transaction, lock
 from tests.support.contexts.catalog import CONTEXTS
 from tests.support.contexts.fixtures import context_servers, contexts
 from tests.support.contexts.steps import IN_WORKER
@@ -32,8 +30,6 @@ from tests.support.waiting import until
 
 __all__ = ["context_servers", "contexts"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
-
-CommitRefused = getattr(coordination, "CommitRefused", DatabaseLockLost)
 
 FACTORS = {
     "name": list(CONTEXTS),
@@ -239,6 +235,7 @@ def holder_for(cell, site, folder):
     )
 
 
+@pytest.mark.guarantee(name="guarded-commit")
 @pytest.mark.sample(100)
 @pytest.mark.parametrize("cell", CASES)
 def test_lock_guards_the_commit(cell, contexts, tickets, tmp_path):

@@ -18,6 +18,7 @@ from coordination.connections.django_db import slow_waits
 from coordination.connections.postgresql import listener, pool
 from coordination.health.api import reset_health
 from coordination.management import value_locations
+from coordination.runtime import upcalls
 from coordination.runtime.attempt_identity import current_attempt, exit_attempt
 from coordination.transactions.deciding import healing
 from coordination.transactions.participants import breakers
@@ -106,6 +107,12 @@ def _end_attempts() -> Iterator[None]:
 def _stop_renewing_leases() -> Iterator[None]:
     with scoped_leases():
         yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _register_builtin_participants() -> None:
+    """They register only once, which must not happen in a test's own copy of the registry."""
+    upcalls.load_builtin_participants()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -158,6 +158,12 @@ class MultiLock(WithStatements[MultiGrant]):
         await _arelease_unused(grants, None)
         return None
 
+    def __enter__(self) -> MultiGrant:
+        return self._enter()
+
+    async def __aenter__(self) -> MultiGrant:
+        return await self._aenter()
+
     def _copy(self) -> Self:
         return type(self)(*self._arguments)
 

@@ -220,6 +220,12 @@ class BaseLock(WithStatements[Grant]):
             fix = f"Use @locked({self.name!r}), which takes the same options."
         raise InvalidArgument(f"{self.resource} is not a decorator. {fix}", name=self.name)
 
+    def __enter__(self) -> Grant:
+        return self._enter()
+
+    async def __aenter__(self) -> Grant:
+        return await self._aenter()
+
     def _copy(self) -> Self:
         return type(self)(self.resource, self._options)
 

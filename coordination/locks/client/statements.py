@@ -61,9 +61,9 @@ class WithStatements(Generic[G]):
     async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         raise NotImplementedError
 
-    # The statements
+    # The statements. A subclass calls `_enter` and `_aenter`, and so names the type that they give.
 
-    def __enter__(self) -> G:
+    def _enter(self) -> G:
         own = self._claim()
         try:
             acquired = own._acquire_block()
@@ -97,7 +97,7 @@ class WithStatements(Generic[G]):
         finally:
             self._retire(own)
 
-    async def __aenter__(self) -> G:
+    async def _aenter(self) -> G:
         own = self._claim()
         try:
             acquired = await own._aacquire_block()

@@ -159,10 +159,10 @@ class MultiLock(WithStatements[MultiGrant]):
         return None
 
     def __enter__(self) -> MultiGrant:
-        return self._enter()
+        return self._begin_statement()
 
     async def __aenter__(self) -> MultiGrant:
-        return await self._aenter()
+        return await self._abegin_statement()
 
     def _copy(self) -> Self:
         return type(self)(*self._arguments)

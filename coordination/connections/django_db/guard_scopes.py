@@ -2,14 +2,15 @@
 
 A lock's `with` statement is a *scope* in the context of its code, and so also in the threads and
 asyncio tasks that copy that context. Its guards attach to each transaction that begins in the
-scope, and to those that are open when it begins or ends.
+scope, and to those that are open when it begins or ends. A generator takes its scopes along to
+whichever context resumes it.
 
 Async code cannot see the transaction of its synchronous caller, which belongs to another thread.
 The context therefore has a note of each open transaction too.
 """
 
-from asyncio import CancelledError
-from collections.abc import Awaitable, Callable, Hashable
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -17,6 +18,8 @@ from typing import Any, Protocol
 from django.db import connections
 
 from coordination.connections.django_db import atomic_blocks, patches, transaction_events
+from coordination.runtime import anchors
+from coordination.runtime.anchors import Anchor
 
 
 class Scope(Protocol):
@@ -24,6 +27,10 @@ class Scope(Protocol):
 
     is_abandoned: bool
     """Whether it was cancelled or has timed out, so that its work may go on without the lock."""
+    has_failed: bool
+    """Whether it is an `async with` that has ended with any exception."""
+    anchors: Sequence[Anchor]
+    """The generators and exit stacks in which it has begun, innermost first."""
 
     @property
     def is_open(self) -> bool: ...
@@ -50,43 +57,68 @@ class OpenTransaction:
     """State for the asyncio tasks that run inside the transaction."""
 
 
+@dataclass(slots=True)
+class _Call:
+    """A `sync_to_async` call, as its thread sees it."""
+
+    around: Sequence[Scope]
+    """The scopes that were open when it began."""
+    is_cancelled: bool = False
+
+
 _scopes: ContextVar[tuple[Scope, ...]] = ContextVar("concord_lock_scopes", default=())
 _transactions: ContextVar[tuple[OpenTransaction, ...]] = ContextVar(
     "concord_open_transactions", default=()
 )
-_abandoned_by_caller: ContextVar[list[Scope] | None] = ContextVar(
-    "concord_abandoned_scopes", default=None
-)
-"""In the thread of a `sync_to_async` call that was cancelled, the scopes around that call."""
+_calls: ContextVar[tuple[_Call, ...]] = ContextVar("concord_calls_in_scopes", default=())
+_anchored: dict[Anchor, tuple[Scope, ...]] = {}
 
 
 # Scopes
 
 
 def enter(scope: Scope) -> None:
-    """Put the current context into a scope."""
+    """Put the current code into a scope."""
     patches.before_each_statement(_attach_if_manual)
-    _scopes.set((*_without(scope), scope))
+    _scopes.set((*_not_outlived(_without(scope)), scope))
+    _remove_anchors(scope)
+    scope.anchors = anchors.current()
+    for anchor in scope.anchors:
+        _anchored[anchor] = (*_anchored.get(anchor, ()), scope)
 
 
 def leave(scope: Scope) -> None:
     """Undo `enter`. The copies of the context stay in the scope."""
     _scopes.set(_without(scope))
+    _remove_anchors(scope)
 
 
 def current() -> tuple[Scope, ...]:
-    """Return the scopes of the context, outermost first. Some may have ended."""
-    return _scopes.get()
+    """Return the scopes around the current code, outermost first. Some may have ended."""
+    scopes = _scopes.get()
+    if not _anchored:
+        return scopes
+    return tuple(dict.fromkeys([*scopes, *reversed(anchored())]))
+
+
+def anchored() -> list[Scope]:
+    """Return the scopes of the generators and exit stacks that have called, innermost first."""
+    found: list[Scope] = []
+    for anchor in anchors.current() if _anchored else ():
+        scopes = _anchored.get(anchor, ())[::-1]
+        found += [each for each in scopes if anchor in each.anchors[:1]]
+        found += scopes  # also those of the generators that it has started
+    return list(dict.fromkeys(found))
 
 
 def is_under_lock() -> bool:
     """Return whether a lock's `with` statement is open around the current code."""
-    return any(scope.is_open for scope in _scopes.get())
+    return any(scope.is_open for scope in current())
 
 
 def attach(connection: Any) -> None:
     """Attach the guards of the current scopes to the connection's open transaction."""
-    for scope in _scopes.get():
+    for scope in current():
         if scope.is_open or _is_abandoned(scope):  # a background task may outlive the others
             scope.attach(connection)
         if _is_abandoned(scope):  # which another thread may have just caused
@@ -98,7 +130,7 @@ def require_held(*, may_have_lapsed: bool) -> None:
 
     With `may_have_lapsed`, a lease that has merely run out is left to the commit.
     """
-    for scope in _scopes.get():
+    for scope in current():
         if scope.is_open or _is_abandoned(scope):
             scope.require_held(may_have_lapsed=may_have_lapsed)
 
@@ -111,31 +143,56 @@ def install() -> None:
 
 async def _call_in_thread(call: Callable[[], Awaitable[Any]]) -> Any:
     """Await a `sync_to_async` call. Notice if it is cancelled, or leaves a transaction open."""
-    scopes = _scopes.get()
+    scopes = current()
+    adopted = scopes[len(_scopes.get()) :]  # from generators, which the thread cannot see
     transactions = _transactions.get()
-    around = [scope for scope in scopes if scope.is_open]
-    abandoned: list[Scope] = []
-    outer = _abandoned_by_caller.get()
-    if around:
-        _abandoned_by_caller.set(abandoned)
+    outer = _calls.get()
+    this = _Call([scope for scope in scopes if scope.is_open])
+    if scopes:
+        _scopes.set(scopes)
+        _calls.set((*outer, this))
     try:
         result = await call()
-    except CancelledError:
+    except asyncio.CancelledError:
         # The thread runs on, and asgiref has copied its half-done changes into this context.
-        abandoned += around
+        this.is_cancelled = True
         _scopes.set(scopes)
         _transactions.set(transactions)
         raise
     finally:
-        if around:
-            _abandoned_by_caller.set(outer)
+        if scopes:
+            _calls.set(outer)
+        if adopted:
+            _scopes.set(tuple(each for each in _scopes.get() if each not in adopted))
     for each in _transactions.get():
         each.has_async_owner |= each not in transactions
     return result
 
 
 def _is_abandoned(scope: Scope) -> bool:
-    return scope.is_abandoned or scope in (_abandoned_by_caller.get() or ())
+    """Return whether the current code is work of the scope for which nothing waits any more."""
+    calls = [call for call in _calls.get() if scope in call.around]
+    return scope.is_abandoned or any(call.is_cancelled or scope.has_failed for call in calls)
+
+
+def _not_outlived(scopes: Sequence[Scope]) -> Sequence[Scope]:
+    """Drop the scopes that had ended before an asyncio task began the current code.
+
+    If such code takes a lock of its own, then the task has a life of its own too.
+    """
+    calls = _calls.get()
+    if not calls and asyncio._get_running_loop() is None:
+        return scopes
+    return [each for each in scopes if each.is_open or any(each in call.around for call in calls)]
+
+
+def _remove_anchors(scope: Scope) -> None:
+    for anchor in scope.anchors:
+        if others := tuple(each for each in _anchored.get(anchor, ()) if each is not scope):
+            _anchored[anchor] = others
+        else:
+            _anchored.pop(anchor, None)
+    scope.anchors = ()
 
 
 def _without(scope: Scope) -> tuple[Scope, ...]:
@@ -197,5 +254,5 @@ def _is_manual(connection: Any) -> bool:
 
 def _attach_if_manual(connection: Any, _sql: object) -> None:
     # With autocommit off, the first statement begins a transaction.
-    if _scopes.get() and _is_manual(connection):
+    if (_scopes.get() or _anchored) and _is_manual(connection):
         attach(connection)

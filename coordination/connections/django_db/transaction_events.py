@@ -77,6 +77,10 @@ class EndCallback:
             self._call()
             self._call = None
 
+    def ends_with(self, sid: str) -> bool:
+        """Return whether the rollback of this savepoint runs the callback."""
+        return sid in self.savepoints
+
     def end_in_test_case(self) -> None:
         """React to the end of an `atomic()` that would commit if no `TestCase` were around it."""
 
@@ -186,8 +190,8 @@ class TransactionEvents:
             self.tracker.roll_back_to(sid)
         proceed(sid)
         callbacks = self.end_callbacks
-        _run([callback for callback in callbacks if sid in callback.savepoints])
-        callbacks[:] = [callback for callback in callbacks if sid not in callback.savepoints]
+        _run([callback for callback in callbacks if callback.ends_with(sid)])
+        callbacks[:] = [callback for callback in callbacks if not callback.ends_with(sid)]
 
     def _end_if_manual(self, connection: Any) -> None:
         # If autocommit is off, no call of `set_autocommit` follows.

@@ -221,10 +221,10 @@ class BaseLock(WithStatements[Grant]):
         raise InvalidArgument(f"{self.resource} is not a decorator. {fix}", name=self.name)
 
     def __enter__(self) -> Grant:
-        return self._enter()
+        return self._begin_statement()
 
     async def __aenter__(self) -> Grant:
-        return await self._aenter()
+        return await self._abegin_statement()
 
     def _copy(self) -> Self:
         return type(self)(self.resource, self._options)

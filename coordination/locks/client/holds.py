@@ -34,7 +34,7 @@ class _Statement:
 
 STATEMENT: Final = _Statement()
 """Among the users of a hold, this stands for the code that has acquired the lock."""
-LATE_REASON: Final = "it was released when its `async with` statement was cancelled or timed out"
+LATE_REASON: Final = "it was released when its `async with` statement was cancelled or failed"
 
 
 class Hold:
@@ -67,6 +67,11 @@ class Hold:
     def has_ended(self) -> bool:
         """Return whether the last user has left, so that the lock is or will be released."""
         return self._last_user is not None
+
+    @property
+    def has_statement(self) -> bool:
+        """Return whether the code that has acquired the lock still uses it."""
+        return STATEMENT in self._users
 
     def attach(self, connection: Any, *, is_enforced: bool) -> "LockGuard | None":
         """Keep the lock for the connection's transaction. Return None if that is too late."""
@@ -118,7 +123,8 @@ class Hold:
         upcalls.record_refused_commit(grant)
         return CommitRefused(
             f"{grant.resource} was lost, so the transaction that ran under it cannot commit: "
-            f"{reason}. Repeat the work, or pass guard_commits=False to commit regardless.",
+            f"{reason}. Repeat the work under a new lock, or pass guard_commits=False to commit "
+            "regardless.",
             name=grant.name,
             store=grant.store,
             reason=reason,
@@ -168,6 +174,10 @@ class LockGuard(EndCallback):
     def _run_hook(self, number: int) -> None:
         if number == self._hooks:  # otherwise the lock was entered again
             self()
+
+    def ends_with(self, sid: str) -> bool:
+        # An exit stack can keep the statement open, and the work after the rollback needs the lock.
+        return super().ends_with(sid) and (self.has_ended or not self.hold.has_statement)
 
     def end_in_test_case(self) -> None:
         """Detach, unless that is left to a hook, which the test may run."""

@@ -12,6 +12,7 @@ from coordination.locks.client.grant import Grant
 from coordination.locks.client.holds import LATE_REASON, STATEMENT, Hold
 from coordination.locks.client.release import arelease_grants, lost_error, release_grant
 from coordination.runtime import clock
+from coordination.runtime.anchors import Anchor
 
 _ABANDONING = (asyncio.CancelledError, TimeoutError, BaseExceptionGroup)
 """The exceptions with which async code stops waiting for work that may go on in a thread."""
@@ -22,6 +23,8 @@ class LockScope:
 
     def __init__(self, holds: Sequence[Hold], *, is_enforced: bool) -> None:
         self.is_abandoned = False
+        self.has_failed = False
+        self.anchors: Sequence[Anchor] = ()
         self.is_in_transaction = False
         """Whether async code has entered the statement inside its caller's transaction."""
         self._is_enforced = is_enforced
@@ -93,6 +96,7 @@ class LockScope:
 
     def close(self, kind: type[BaseException] | None) -> None:
         """Stop attaching. `kind` is the class of the exception that ends an `async with`."""
+        self.has_failed = kind is not None
         if kind is not None and not issubclass(kind, CoordinationError):  # such as LockTimeout
             self.is_abandoned = issubclass(kind, _ABANDONING)
         self._ended_holds = self._holds

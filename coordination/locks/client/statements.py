@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Generic, NamedTuple, Self, TypeVar
 
 from coordination.connections.django_db import guard_scopes
+from coordination.exceptions import InvalidArgument, LockLost
 from coordination.locks.client import caller_context, reuse
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.holds import Hold
@@ -61,9 +62,9 @@ class WithStatements(Generic[G]):
     async def _arelease_block(self, *, has_failed: bool, is_in_transaction: bool) -> None:
         raise NotImplementedError
 
-    # The statements. A subclass calls `_enter` and `_aenter`, and so names the type that they give.
+    # The statements. A subclass begins them in its own methods, which name the type that they give.
 
-    def _enter(self) -> G:
+    def _begin_statement(self) -> G:
         own = self._claim()
         try:
             acquired = own._acquire_block()
@@ -83,7 +84,7 @@ class WithStatements(Generic[G]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        own = self._of_caller() if self._copies else self
+        own = self._ending() if self._copies else self
         try:
             try:
                 if own._statements:
@@ -97,7 +98,7 @@ class WithStatements(Generic[G]):
         finally:
             self._retire(own)
 
-    async def _aenter(self) -> G:
+    async def _abegin_statement(self) -> G:
         own = self._claim()
         try:
             acquired = await own._aacquire_block()
@@ -119,16 +120,19 @@ class WithStatements(Generic[G]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        own = self._of_caller()
-        is_in_transaction = False
-        if own._statements:
-            statement = own._statements.pop()
+        own = self._ending()
+        statement = own._statements.pop() if own._statements else None
+        if statement is not None:
             statement.scope.close(kind)
-            is_in_transaction = statement.scope.is_in_transaction
         try:
             await own._arelease_block(
-                has_failed=kind is not None, is_in_transaction=is_in_transaction
+                has_failed=kind is not None,
+                is_in_transaction=statement is not None and statement.scope.is_in_transaction,
             )
+        except LockLost:
+            if statement is not None:
+                statement.scope.has_failed = True
+            raise
         finally:
             self._retire(own)
 
@@ -168,18 +172,37 @@ class WithStatements(Generic[G]):
         return self._copies.get(caller_context.current(), self) if self._copies else self
 
     def _of_caller(self) -> Self:
-        """Return the object with the statement that the current code runs in, or else this one."""
-        if not self._copies:
-            return self
+        """Return the object with the caller's grant. It has none if the caller is a stranger."""
+        return (self._find_caller() or self._copy()) if self._copies else self
+
+    def _ending(self) -> Self:
+        """Return the object whose statement the caller ends."""
+        own = self._find_caller() if self._copies else self
+        if own is None:
+            raise InvalidArgument(
+                "Several callers are inside this lock or semaphore object, and this thread or task "
+                "is none of them, so nothing was released. Leave the object where it was entered, "
+                "or create an object for each caller."
+            )
+        return own
+
+    def _find_caller(self) -> Self | None:
+        users = [self, *list(self._copies.values())]
+        by_scope: dict[object, Self] = {
+            each.scope: user for user in users for each in list(user._statements)
+        }
+        for scope in guard_scopes.anchored():  # whichever thread or task runs it now
+            if scope in by_scope:
+                return by_scope[scope]
         caller = caller_context.current()
         if caller in self._copies:
             return self._copies[caller]
         if self._user.get(None) == caller:
             return self
-        # The statement's code has moved to another thread or task, as with `sync_to_async`.
-        users = [self, *list(self._copies.values())]
-        by_scope = {each.scope: user for user in users for each in list(user._statements)}
-        for scope in reversed(guard_scopes.current()):
-            if isinstance(scope, LockScope) and scope in by_scope:
+        for scope in reversed(guard_scopes.current()):  # as in a `sync_to_async` call
+            if scope in by_scope:
                 return by_scope[scope]
-        return self if self._is_acquired_by_other("") else next(iter(by_scope.values()), self)
+        if self._is_acquired_by_other(""):
+            return self
+        inside = set(by_scope.values())
+        return None if len(inside) > 1 else next(iter(inside), self)

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
@@ -10,7 +10,7 @@ from django.contrib.auth.models import Group
 from django.db import connections
 from django.db.transaction import atomic
 
-from coordination import CommitRefused, LockTimeout, multilock, semaphore
+from coordination import CommitRefused, LockLost, LockTimeout, lock, multilock, semaphore
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -38,6 +38,7 @@ def test_tasks_of_one_transaction_take_turns(kind, made, name, using):
     async def allocate_all():
         await asyncio.gather(*(allocate() for _ in range(20)))
 
+    Group.objects.all().delete()  # `migrate` creates Concord's own
     with atomic():
         async_to_sync(allocate_all)()
         assert make().acquire(wait=0) is None
@@ -152,25 +153,81 @@ class SlowWriter:
     ("ending", "result"),
     [
         ("normal", "committed"),
-        (ZeroDivisionError, "committed"),
-        (LockTimeout, "committed"),
+        (ZeroDivisionError, "refused"),
+        ("lost", "refused"),
         ("caught", "refused"),
         (TimeoutError, "refused"),
     ],
 )
-async def test_transaction_that_begins_after_the_release(ending, result, made):
+async def test_transaction_that_begins_after_the_release(ending, result, made, name, using):
     writer = SlowWriter(begins_late=True)
 
-    with suppress(TimeoutError, ZeroDivisionError):
+    with suppress(TimeoutError, ZeroDivisionError, LockLost):
         async with made():
             task = await writer.start()
             if ending == "caught":
                 with suppress(TimeoutError):
                     await asyncio.wait_for(task, 0)
+            elif ending == "lost":
+                await sync_to_async(lock.force_release)(name, using=using, actor="ada", reason="-")
             elif ending != "normal":
                 raise ending
 
     assert await writer.finish() == result
+
+
+@pytest.mark.one_store
+@pytest.mark.every_case
+@pytest.mark.parametrize(
+    ("ending", "own_lock", "result"),
+    [
+        (ZeroDivisionError, None, "committed"),
+        (TimeoutError, None, "refused"),
+        (TimeoutError, "in_task", "committed"),
+        (TimeoutError, "in_thread", "committed"),
+    ],
+)
+async def test_background_task_that_begins_its_work_later(ending, own_lock, result, made):
+    writer = SlowWriter(begins_late=True)
+    writer.may_go_on.set()
+
+    def write():
+        with made() if own_lock == "in_thread" else nullcontext():
+            writer()
+
+    async def work():
+        await is_released.wait()
+        async with made() if own_lock == "in_task" else nullcontext():
+            await sync_to_async(write, thread_sensitive=False)()
+
+    is_released = asyncio.Event()
+    with suppress(ending):
+        async with made():
+            task = asyncio.create_task(work())
+            raise ending
+    is_released.set()
+    await task
+
+    assert writer.result == result
+
+
+@pytest.mark.one_store
+async def test_abandoned_thread_is_refused_under_another_lock(made, name, using):
+    writer = SlowWriter(begins_late=True)
+
+    def write():
+        writer._pause(is_due=True)
+        with lock(f"{name}:other", using=using):
+            writer()
+
+    with suppress(TimeoutError):
+        async with made():
+            task = asyncio.create_task(sync_to_async(write, thread_sensitive=False)())
+            await asyncio.to_thread(writer.is_waiting.wait, 60)
+            raise TimeoutError
+
+    assert await writer.finish() == "refused"
+    await task
 
 
 @pytest.mark.one_store

@@ -2,11 +2,12 @@
 
 import asyncio
 import threading
+from contextlib import AsyncExitStack, ExitStack
 
 import pytest
 from asgiref.sync import sync_to_async
 
-from coordination import InvalidArgument, lock, multilock, semaphore
+from coordination import InvalidArgument, NotOwner, lock, multilock, semaphore
 from tests.support.locks.store_requests import held
 from tests.support.waiting import until
 
@@ -117,3 +118,71 @@ def test_statement_waits_for_another_threads_acquire(made, threads):
     shared.release()
 
     assert future.result() > grant.token
+
+
+# Statements that end in another thread or task than they began in
+
+
+@pytest.mark.one_store
+@pytest.mark.every_case
+@pytest.mark.parametrize("through", ["generator", "exit_stack"])
+def test_statement_that_has_moved_releases_its_own_permit(through, name, using, threads):
+    partner = semaphore(name, 2, using=using)
+
+    def stream():
+        with partner as grant:
+            yield grant
+
+    moving = stream() if through == "generator" else ExitStack()
+    enter = next if through == "generator" else lambda stack: stack.enter_context(partner)
+    with partner as own:
+        other = threads.submit(enter, moving).result()
+        moving.close()
+
+        assert (own.released, other.released) == (False, True)
+        assert partner.grant is own
+    assert not partner.info().holders
+
+
+@pytest.mark.one_store
+@pytest.mark.every_case
+@pytest.mark.parametrize("through", ["generator", "exit_stack"])
+async def test_async_statement_that_has_moved_releases_its_own_permit(through, name, using):
+    partner = semaphore(name, 2, using=using)
+
+    async def stream():
+        async with partner as grant:
+            yield grant
+
+    moving = stream() if through == "generator" else AsyncExitStack()
+    entry = anext(moving) if through == "generator" else moving.enter_async_context(partner)
+    async with partner as own:
+        (other,) = await asyncio.gather(entry)
+        await asyncio.gather(moving.aclose())
+
+        assert (own.released, other.released) == (False, True)
+    assert own.released
+
+
+@pytest.mark.one_store
+async def test_stranger_gets_no_callers_permit(name, using):
+    partner = semaphore(name, 2, using=using)
+    together = asyncio.Barrier(3)
+
+    async def work():
+        async with partner as grant:
+            await together.wait()
+            await together.wait()
+            grant.ensure_held()
+
+    workers = asyncio.gather(work(), work())
+    await together.wait()
+    try:
+        assert partner.grant is None
+        with pytest.raises(NotOwner):
+            await partner.arelease()
+        with pytest.raises(InvalidArgument, match="nothing was released"):
+            await partner.__aexit__(None, None, None)
+    finally:
+        await together.wait()
+        await workers

@@ -13,6 +13,7 @@ as soon as it can get the lock. A cell's id is `CONTEXT-PLACEMENT-SITUATION-FORM
 | lapsed | no longer renewed and expires, but no other caller asks for it |
 """
 
+import asyncio
 import random
 from dataclasses import dataclass
 from itertools import product
@@ -306,7 +307,7 @@ def check_callers_error(cell, outcome, has_committed):
     context = cell.context
     error = outcome.error
     if context.abandoned_by:
-        assert error is None or not issubclass(error.kind, Exception), error
+        assert error is None or error.kind in (asyncio.CancelledError, ZeroDivisionError), error
     elif not has_committed and not context.is_in_hook:
         assert error is not None
         assert error.kind is outcome.transactions[-1].kind, error

@@ -1,17 +1,20 @@
 """A lock decides whether a transaction commits, and changes nothing else about its commit."""
 
+import asyncio
 import secrets
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
+from contextvars import Context
 from functools import partial
 
 import pytest
+from asgiref.sync import async_to_sync, sync_to_async
 from django.db import DatabaseError, IntegrityError, connections, transaction
 from django.db.transaction import atomic
 
 from coordination import CommitRefused, LockLost, distributed_transaction, lock
 from coordination.locks.stores.backends import lock_store
 from tests.support.testing.case_transactions import as_test_case
-from tests.support.threads import at_once
+from tests.support.threads import at_once, disconnected
 from tests.support.transactions.block.writes import add, four_ledgers, list_databases, visible
 from tests.support.transactions.ledger import ALIASES, amount, execute
 from tests.support.waiting import until
@@ -210,6 +213,87 @@ def test_lock_is_released_at_once_if_no_manual_transaction_has_begun(made, manua
         transaction.commit()
 
     assert not made().info().holders
+
+
+# Generators and exit stacks
+
+
+def write_and_lose(made):
+    with atomic():
+        add("default")
+        force(made)
+
+
+def test_generator_is_guarded_in_each_context_that_resumes_it(made):
+    def stream():
+        with made():
+            yield
+            write_and_lose(made)
+
+    steps = stream()
+    Context().run(next, steps)
+    with pytest.raises(CommitRefused):
+        Context().run(next, steps)
+
+    assert amount("default") == 100
+
+
+def test_async_generator_is_guarded_in_each_task_that_resumes_it(made):
+    @asynccontextmanager
+    async def helper():
+        async with made():
+            yield
+
+    async def stream():
+        async with helper():
+            yield
+            await sync_to_async(write_and_lose)(made)
+
+    async def read():
+        steps = stream()
+        await asyncio.gather(anext(steps))
+        await asyncio.gather(anext(steps))
+
+    with pytest.raises(CommitRefused):
+        async_to_sync(read)()
+
+    assert amount("default") == 100
+
+
+def test_tasks_share_no_lock_through_a_generator_that_runs_their_loop(made):
+    async def hold(is_held, has_written):
+        with suppress(LockLost):
+            async with made():
+                is_held.set()
+                await has_written.wait()
+
+    async def work():
+        is_held, has_written = asyncio.Event(), asyncio.Event()
+        holder = asyncio.create_task(hold(is_held, has_written))
+        await is_held.wait()
+        try:
+            await sync_to_async(disconnected)(partial(write_and_lose, made))
+        finally:
+            has_written.set()
+            await holder
+
+    def serve():
+        yield asyncio.run(work())
+
+    next(serve())
+
+    assert amount("default") == 101
+
+
+def test_open_statement_outlasts_the_rollback_of_its_savepoint(made):
+    with pytest.raises(CommitRefused), ExitStack() as stack, atomic():
+        with suppress(ZeroDivisionError), atomic():
+            stack.enter_context(made())
+            raise ZeroDivisionError
+        add("default")
+        force(made)
+
+    assert amount("default") == 100
 
 
 # TestCase

@@ -154,6 +154,17 @@ async def catch_timeout(program, work, thread):
     await acall(program, transaction)
 
 
+async def fail_sibling(program, work, thread):
+    """Let another branch of `gather()` raise, which does not cancel the thread's branch."""
+
+    async def fail():
+        await thread.has_started.wait()
+        raise ZeroDivisionError
+
+    with suppress(ZeroDivisionError):
+        await acall(program, lambda _: asyncio.gather(work(), fail()))
+
+
 async def leave_task(program, work, thread):
     """Start a background task, and return without waiting for it."""
 

@@ -8,6 +8,7 @@ from tests.support.contexts import asynchronous, jobs, steps, synchronous
 from tests.support.contexts.asynchronous import (
     cancel,
     catch_timeout,
+    fail_sibling,
     leave_task,
     time_out,
     to_thread,
@@ -41,7 +42,7 @@ class Context:
     holds: str | None = None
     """The kind of the resource `Site.resource`, if Concord holds it around the program."""
     abandoned_by: str | None = None
-    """How `aoutside` ends before the transaction does: by "cancellation" or by "return"."""
+    """How `aoutside` ends before the transaction does: by "exception" or by "return"."""
     begins_late: bool = False
     """Whether the transaction begins only after `aoutside` has ended."""
     step: str | None = None
@@ -52,7 +53,7 @@ class Context:
 def _abandoned(ending, *, begins_late=False, **options):
     return Context(
         run=partial(asynchronous.abandoned, ending=ending, begins_late=begins_late, **options),
-        abandoned_by="return" if ending is leave_task else "cancellation",
+        abandoned_by="return" if ending is leave_task else "exception",
         begins_late=begins_late,
     )
 
@@ -141,6 +142,8 @@ CONTEXTS = {
     "timed_out_view_late": _abandoned(time_out, begins_late=True),
     "caught_timeout": _abandoned(catch_timeout),
     "caught_timeout_late": _abandoned(catch_timeout, begins_late=True),
+    "failed_sibling": _abandoned(fail_sibling),
+    "failed_sibling_late": _abandoned(fail_sibling, begins_late=True),
     "background_task": _abandoned(leave_task),
     "background_task_late": _abandoned(leave_task, begins_late=True),
     # Workers

@@ -147,6 +147,8 @@ def test_early_connection_joins_the_block_through_the_driver(pooling, request):
 def test_block_survives_the_loss_of_a_connection_that_it_only_held(pool):
     held = """SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity
         WHERE query = 'BEGIN READ ONLY' AND state = 'idle in transaction' AND datname = %s"""
+    # One of the pooler's random process ids in a thousand would pass for a direct connection.
+    pool_order._is_behind_pooler.update(dict.fromkeys(BOTH, True))
 
     with atomic():
         add("bank_a")

@@ -206,16 +206,16 @@ class TransactionEvents:
 def of(connection: BaseDatabaseWrapper) -> TransactionEvents:
     """Return the connection's subscribers, and start listening if this is the first call."""
     state = patches.state_of(connection)
-    if not isinstance(state.events, TransactionEvents):
+    if state.events is None:
         state.events = TransactionEvents()
-    return state.events
+    return state.events  # type: ignore[return-value]  # no other class implements this layer
 
 
 def group_of(connection: BaseDatabaseWrapper) -> CommitGroup | None:
     """Return the block that has the connection, or None."""
     state = patches.existing_state(connection)
-    events = None if state is None else state.events
-    return events.group if isinstance(events, TransactionEvents) else None
+    events: Any = None if state is None else state.events
+    return None if events is None else events.group
 
 
 def on_transaction_end(connection: BaseDatabaseWrapper, call: Callable[[], object]) -> EndCallback:

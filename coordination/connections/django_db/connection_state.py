@@ -221,7 +221,7 @@ class WatchedStatement(Protocol):
     def text(self) -> str: ...
 
 
-class Cancellation(Protocol):
+class CancelInProgress(Protocol):
     """A request to cancel the running statement."""
 
     @property
@@ -267,7 +267,7 @@ class ConnectionState:
     member: BlockMember | None = None
     statement: WatchedStatement | None = None
     """The project's statement that is running, if `waiting_statements` looks after it."""
-    cancellation: Cancellation | None = None
+    cancellation: CancelInProgress | None = None
     call_limit: LimitLayer | None = None
     block_limit: LimitLayer | None = None
     pipeline: PendingLayer | None = None

@@ -28,11 +28,11 @@ from coordination.runtime import upcalls
 logger = logging.getLogger(__name__)
 
 
-class _Statement:
+class _StatementUser:
     pass
 
 
-STATEMENT: Final = _Statement()
+STATEMENT: Final = _StatementUser()
 """Among the users of a hold, this stands for the code that has acquired the lock."""
 LATE_REASON: Final = "it was released when its `async with` statement was cancelled or failed"
 

@@ -19,7 +19,7 @@ G = TypeVar("G")
 """What `as` gives."""
 
 
-class Statement(NamedTuple):
+class OpenStatement(NamedTuple):
     """An open `with` statement."""
 
     scope: LockScope
@@ -31,7 +31,7 @@ class WithStatements(Generic[G]):
 
     def __init__(self, *, guard_commits: bool) -> None:
         self._guard_commits = guard_commits
-        self._statements: list[Statement] = []
+        self._statements: list[OpenStatement] = []
         """Innermost last. They nest only if the lock is reentrant."""
         self._user: dict[None, str] = {}
         """The caller whose statements use this object. `setdefault()` claims it atomically."""
@@ -139,7 +139,7 @@ class WithStatements(Generic[G]):
     def _open(self, acquired: G) -> LockScope:
         holds = [Hold.of(grant) for grant in self._grants_of(acquired)]
         scope = LockScope(holds, is_enforced=self._guard_commits)
-        statement = Statement(scope, holds)
+        statement = OpenStatement(scope, holds)
         try:
             scope.resume()
         except BaseException:

@@ -1,10 +1,10 @@
 """The guards of a transaction, and the one function that makes its COMMIT or PREPARE TRANSACTION.
 
 A *guard* is a lock that a transaction needs. It attaches to the transaction, as `guard_scopes`
-describes, and `commit_sql` consumes it. So each guard is judged once, before the commit.
+describes, and `commit_sql` consumes it. So each guard is checked once, before the commit.
 
 If the lock is stored in the transaction's own PostgreSQL database, the commit *pins* it: a row lock
-keeps the lock from being handed on until the transaction has ended. This process judges the other
+keeps other callers from getting it until the transaction has ended. This process checks the other
 guards, without I/O.
 """
 
@@ -109,7 +109,7 @@ def take(connection: Any) -> list[CommitGuard]:
 
 
 def give(connection: Any, guards: Iterable[CommitGuard]) -> None:
-    """Let the commit of this connection judge guards that `take` has returned."""
+    """Let the commit of this connection check guards that `take` has returned."""
     of(connection).update({guard: guard for guard in guards})
 
 
@@ -181,14 +181,14 @@ def commit_sql(
 
 
 def pin_early(connection: Any) -> None:
-    """Judge the guards now, for a commit that follows another database's and must not fail."""
+    """Check the guards now, for a commit that follows another database's and must not fail."""
     sql = commit_sql(connection, is_written=True)
     if sql.pin:
         sql.send(connection, "; ".join(sql.pin))
 
 
 def rehearse(connection: Any) -> None:
-    """Judge the guards as a commit would, in the transaction of a `TestCase`, which goes on."""
+    """Check the guards as a commit would, in the transaction of a `TestCase`, which goes on."""
     sql = commit_sql(connection)
     if sql.pin:
         try:

@@ -107,7 +107,7 @@ def release_after_commit(grant: Grant) -> None:
     """Release the grant now, or after the last transaction that is attached to it.
 
     Raises LockLost if the lock was lost, unless a transaction of this thread is still open. Its
-    commit judges the lock.
+    commit checks the lock.
     """
     hold = Hold.of(grant)
     connections = guard_scopes.open_transactions()

@@ -1,4 +1,4 @@
-"""Decides which database of a block judges each lock that the block has run under."""
+"""Decides which database of a block checks each lock that the block has run under."""
 
 from collections.abc import Mapping, Sequence
 

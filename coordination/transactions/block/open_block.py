@@ -203,7 +203,7 @@ class OpenBlock:
             raise
 
     def _begin_under_locks(self, connection: Any) -> None:
-        """Attach the guards to one database. The commit gives each to the one that judges it."""
+        """Attach the guards to one database. The commit gives each to the one that checks it."""
         guard_scopes.begin_transaction(self)
         guard_scopes.attach(connection)
 

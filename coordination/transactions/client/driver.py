@@ -374,7 +374,7 @@ class TransactionDriver:
     def _send(self) -> None:
         require_no_event_loop("submit()", "`async with`, or await asubmit(),")
         self.check_can_begin()
-        # The commit of an inline participant judges the locks itself, and more exactly.
+        # The commit of an inline participant checks the locks itself, and more exactly.
         guard_scopes.require_held(may_have_lapsed=self.draft.has_only_inline_participants)
         if not self.draft.has_branches:
             raise InvalidArgument(

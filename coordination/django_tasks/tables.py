@@ -21,6 +21,8 @@ from coordination.runtime.datetimes import for_database
 
 SKIPPED: Final = "skipped"
 """The key in a row's `call` behind `was_skipped`."""
+REPLACED: Final = "replaced"
+"""The key in a row's `call` that tells a run that its schedule has cancelled from other tasks."""
 IS_OPEN: Final = models.Q(finished_at=None) | models.Q(has_obsolete_message=True)
 """The rows that the sweeper compares with the queues."""
 

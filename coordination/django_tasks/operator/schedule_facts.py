@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from django.db import connections
+from django.db.models import Q
 
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
@@ -16,7 +17,7 @@ from coordination.django_tasks.schedule import repository
 from coordination.django_tasks.schedule.declarations import periodic_tasks
 from coordination.django_tasks.schedule.status import OVERDUE_US
 from coordination.django_tasks.schedule.tables import ScheduleRow
-from coordination.django_tasks.tables import SKIPPED, TaskRow
+from coordination.django_tasks.tables import REPLACED, SKIPPED, TaskRow
 from coordination.health.rules.schedule_problems import FAILING_RUNS, RunFacts, ScheduleFacts
 from coordination.kernel.handler_signals import Reject
 from coordination.kernel.http_statuses import with_http_status
@@ -31,7 +32,9 @@ SEARCHED_TASKS_MAX: Final = 500
 
 _LATEST_RUNS: Final = f"""
 SELECT run.id FROM unnest(%s::text[]) AS name,
-    unnest(ARRAY[{TaskStage.RETRYING}, {TaskStage.FAILED}, {TaskStage.SUCCESSFUL}]) AS stage,
+    unnest(ARRAY[
+        {TaskStage.RETRYING}, {TaskStage.FAILED}, {TaskStage.CANCELLED}, {TaskStage.SUCCESSFUL}
+    ]) AS stage,
 LATERAL (
     SELECT id FROM concord_task
     WHERE {NAME_KEY} = hashtextextended(name, stage) AND {IS_NOT_RUNNING}
@@ -77,14 +80,17 @@ def _read_runs(
     ids = _latest_ids([row.name for row in rows], using)
     for row in rows:
         ids += [row.last_result_id, *(row.unfinished_ids or ())[:FAILING_RUNS]]
-    tasks = TaskRow.objects.using(using).filter(pk__in=ids, is_cancelled=False)
-    columns = tasks.values_list(
-        "call__task", "status", "enqueued_at", "finished_at", "errors", f"call__{SKIPPED}"
+    was_replaced = Q(call__has_key=REPLACED, retries=0)
+    tasks = TaskRow.objects.using(using).filter(Q(is_cancelled=False) | was_replaced, pk__in=ids)
+    columns = tasks.order_by("-enqueued_at").values_list(
+        *("call__task", "status", "enqueued_at", "finished_at", "errors"),
+        *(f"call__{SKIPPED}", "is_cancelled"),
     )
     rejections = set(_paths_of_subclasses(Reject))
     runs: dict[str, list[RunFacts]] = defaultdict(list)
-    for name, status, enqueued_at, finished_at, errors, skipped in columns.order_by("-enqueued_at"):
+    for name, status, enqueued_at, finished_at, all_errors, skipped, is_cancelled in columns:
         at = instants(finished_at or enqueued_at)[0]
+        errors = all_errors[:-1] if is_cancelled else all_errors  # without `TaskCancelled`
         path = errors[-1]["exception_class_path"] if errors else ""
         line = error_line(errors[-1]) if errors else ""
         run = RunFacts(

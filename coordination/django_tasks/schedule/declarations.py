@@ -47,8 +47,8 @@ def periodic(
     """Enqueue the decorated task on a schedule. Put it above `@task`, in an app's `tasks.py`.
 
     However many copies of `concord run` there are, each run is enqueued once. After downtime, one
-    missed run is made up. A run is skipped while an earlier one has not started. The task stays
-    as it is, and must need no arguments.
+    missed run is made up. A run is skipped while an earlier one has not started, and cancels the
+    earlier runs that wait for a retry. The task stays as it is, and must need no arguments.
 
     Args:
         cron: five fields, such as `"0 4 * * *"`, or a nickname, such as "@daily".

@@ -47,7 +47,7 @@ def earlier_runs(row: ScheduleRow, now_us: int) -> list[str]:
     # A queue withholds a message from before a correction until the clock has caught up.
     if row.last_run_us is None or row.last_run_us - now_us > SMALL_STEP_US:
         return []
-    return [*(row.unfinished_ids or ()), row.last_result_id]
+    return row.run_ids
 
 
 def _is_abandoned(row: ScheduleRow, now_us: int) -> bool:

@@ -13,6 +13,7 @@ from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks.results import is_unstarted
 from coordination.django_tasks.schedule import planning
 from coordination.django_tasks.schedule.declarations import PeriodicTask
+from coordination.django_tasks.schedule.replacement import replace_runs
 from coordination.django_tasks.schedule.tables import NEVER_US, ScheduleRow
 from coordination.django_tasks.tables import TaskRow
 from coordination.failpoints import hit
@@ -176,10 +177,12 @@ def _advance(
 
 
 def _enqueue(row: ScheduleRow, periodic: PeriodicTask, at_us: int, using: str) -> str:
-    # A run that is working now may still be postponed.
-    earlier = TaskRow.objects.using(using).filter(pk__in=planning.earlier_runs(row, at_us))
-    unfinished_ids = list(earlier.filter(finished_at=None).values_list("pk", flat=True))
     result = periodic.task.enqueue()
+    replace_runs(row.run_ids, newer_id=result.id, using=using)
+    # A run that is working now may still fail, or be postponed.
+    earlier = TaskRow.objects.using(using).filter(pk__in=planning.earlier_runs(row, at_us))
+    unfinished = earlier.filter(finished_at=None).exclude(pk=result.id)  # it may have been joined
+    unfinished_ids = list(unfinished.values_list("pk", flat=True))
     ScheduleRow.objects.using(using).filter(pk=row.pk).update(
         last_run_us=at_us, last_result_id=result.id, unfinished_ids=unfinished_ids, error=""
     )

@@ -11,7 +11,7 @@ from django.db import connections
 
 from coordination.connections.database_errors import is_transient
 from coordination.django_tasks.backend import QueueBackend
-from coordination.django_tasks.schedule import planning, repository
+from coordination.django_tasks.schedule import planning, replacement, repository
 from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
 from coordination.django_tasks.schedule.tables import NEVER_US, ScheduleRow
 from coordination.kernel.text_sanitizer import storable
@@ -26,6 +26,8 @@ PAUSE_MAX_S: Final = 30.0
 RECHECK_S: Final = 0.25
 """How soon a row is read again after this or another process has changed it."""
 RETRY_S: Final = 5.0
+OVERLAP_POLL_S: Final = 1.0
+"""How often the runs that have a newer one beside them are checked for a failed attempt."""
 CONFIRM_US: Final = 25_000_000
 
 
@@ -63,6 +65,11 @@ class TaskScheduler:
         now_us = repository.now_us(self._using)
         started = clock.monotonic()
         pauses = [self._visit(task, rows.get(name), now_us) for name, task in self._tasks.items()]
+        has_overlap = False
+        for row in rows.values():
+            has_overlap |= replacement.replace_late_failures(row, using=self._using)
+        if has_overlap:
+            pauses.append(OVERLAP_POLL_S)
         own = [
             row
             for name, row in rows.items()
@@ -136,7 +143,8 @@ class TaskScheduler:
         if result_id is None:
             return RECHECK_S
         logger.info("Enqueued periodic task %s as %s.", row.pk, result_id)
-        return _seconds_to_next_run(periodic, now_us)
+        # The next step reads whether an earlier run is still working.
+        return min(OVERLAP_POLL_S, _seconds_to_next_run(periodic, now_us))
 
 
 class _ScheduleRetirer:

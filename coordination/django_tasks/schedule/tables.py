@@ -50,6 +50,11 @@ class ScheduleRow(models.Model):
         return self.retired_us is not None and self.retired_us > self.confirmed_us
 
     @property
+    def run_ids(self) -> list[str]:
+        """The result ids of the runs that may not have finished."""
+        return [*(self.unfinished_ids or ()), self.last_result_id]
+
+    @property
     def last_run_at(self) -> datetime | None:
         """When the last run was enqueued."""
         return from_us(self.last_run_us) if self.last_run_us else None

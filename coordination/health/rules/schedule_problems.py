@@ -21,7 +21,7 @@ FAILING_RUNS: Final = 3
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunFacts:
-    """One run of a periodic task that was not cancelled."""
+    """One run of a periodic task. It counts as FAILED if a newer run has replaced it."""
 
     status: str
     """A `TaskResultStatus`."""

@@ -2,7 +2,7 @@
 
 import warnings
 
-PACKAGES = r"(concord_dashboard|config|coordination|dashboard|examples)(\.|$)"
+PACKAGES = r"(concord_dashboard|concord_pytest|config|coordination|dashboard|examples)(\.|$)"
 
 for category in (DeprecationWarning, PendingDeprecationWarning):
     warnings.filterwarnings("error", category=category, module=PACKAGES)

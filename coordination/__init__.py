@@ -8,7 +8,7 @@ import os
 from typing import TYPE_CHECKING
 
 from coordination import exceptions
-from coordination.kernel.exports import lazy_exports
+from coordination.kernel.exports import lazy_exports, listed_names
 
 if os.getpid() == 1:  # at once, because the kernel drops stop signals until then
     from coordination.supervisor import container_init
@@ -152,7 +152,4 @@ _MODULES = {
 _ERRORS = {name: "exceptions" for name in __all__ if hasattr(exceptions, name)}
 if not TYPE_CHECKING:  # a type checker would accept any name
     __getattr__ = lazy_exports(__name__, _ERRORS | _MODULES)
-
-
-def __dir__() -> list[str]:
-    return sorted(__all__)
+    __dir__ = listed_names(__name__)

@@ -5,7 +5,7 @@ Names are loaded on first use, so that `ring` can be imported without Django.
 
 from typing import TYPE_CHECKING
 
-from coordination.kernel.exports import lazy_exports
+from coordination.kernel.exports import lazy_exports, listed_names
 
 if TYPE_CHECKING:
     from coordination.membership.api import Membership
@@ -23,7 +23,4 @@ _MODULES = {
 }
 if not TYPE_CHECKING:  # a type checker would accept any name
     __getattr__ = lazy_exports(__name__, _MODULES)
-
-
-def __dir__() -> list[str]:
-    return sorted(__all__)
+    __dir__ = listed_names(__name__)

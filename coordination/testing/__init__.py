@@ -33,7 +33,3 @@ _MODULES = {
 }
 if not TYPE_CHECKING:  # a type checker would accept any name
     __getattr__ = lazy_exports(__name__, _MODULES)
-
-
-def __dir__() -> list[str]:
-    return sorted(__all__)

@@ -8,7 +8,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
-CODE = ("concord_dashboard", "config", "coordination", "dashboard", "examples", "bench", "tests")
+CODE = (
+    *("concord_dashboard", "concord_pytest", "config", "coordination", "dashboard"),
+    *("examples", "bench", "tests"),
+)
 LONGEST_FUNCTION = 70
 LONGEST_TEMPLATE_LINE = 300
 VAGUE_NAMES = {"utils", "util", "helpers", "common", "misc", "manager", "base", "core"}

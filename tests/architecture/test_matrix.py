@@ -87,7 +87,9 @@ def test_newest_servers_are_optional(tmp_path):
 
 
 @in_matrix
-@pytest.mark.parametrize("package", ["concord_dashboard", "coordination", "dashboard"])
+@pytest.mark.parametrize(
+    "package", ["concord_dashboard", "concord_pytest", "coordination", "dashboard"]
+)
 def test_only_the_wheel_can_be_imported(package):
     installed = Path(sysconfig.get_path("purelib"), package)
 

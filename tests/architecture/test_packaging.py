@@ -12,7 +12,7 @@ from packaging.requirements import Requirement
 from coordination import optional_packages
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("concord_dashboard", "coordination", "dashboard")
+PACKAGES = ("concord_dashboard", "concord_pytest", "coordination", "dashboard")
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 

@@ -33,6 +33,7 @@ from coordination.checks.encryption import check_cipher, check_encryption_is_on
 from coordination.checks.external_steps import check_external_steps
 from coordination.checks.jobs import check_consumers, check_schedule_backends, check_schedules
 from coordination.checks.libraries import (
+    check_backport_imports,
     check_beat_versions,
     check_broker_client,
     check_optional_packages,
@@ -63,6 +64,7 @@ __all__ = [
     "check_alerts",
     "check_ambiguous_values",
     "check_atomic_databases",
+    "check_backport_imports",
     "check_beat_versions",
     "check_broker_client",
     "check_caches",

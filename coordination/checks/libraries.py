@@ -4,6 +4,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib import metadata
+from importlib.util import find_spec
 from urllib.parse import urlsplit
 
 from django.conf import settings as django_settings
@@ -11,12 +12,15 @@ from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A
 
 from coordination import optional_packages
 from coordination.checks.registration import TAG, with_settings
+from coordination.connections.backend_settings import task_entries
 from coordination.connections.django_db import tenants
 from coordination.kernel.settings.values import RABBITMQ, ZOOKEEPER, Settings
 from coordination.kernel.settings.zookeeper import SASL
 from coordination.kernel.urls import is_well_formed
 
 _LOGIN_BACKEND = "concord_dashboard.login_backend.LoginThrottleBackend"
+_BACKPORT = "django_tasks"
+_NAMED_MODULES_MAX = 10
 
 
 @register(TAG)
@@ -27,6 +31,41 @@ def check_tasks_framework(_: Settings) -> Iterator[CheckMessage]:
 
     for message in framework_errors():
         yield Error(message, hint="Until then, no task can be enqueued or run.", id="concord.E274")
+
+
+@register(TAG)
+@with_settings
+def check_backport_imports(_: Settings) -> Iterator[CheckMessage]:
+    """Warn (W276) if Django has its own tasks, but the project imports from their backport."""
+    if not (find_spec("django.tasks") and find_spec(_BACKPORT) and task_entries()):
+        return
+    modules = _modules_importing_backport()
+    if not modules:
+        return
+    names = ", ".join(modules[:_NAMED_MODULES_MAX])
+    if len(modules) > _NAMED_MODULES_MAX:
+        names += f" and {len(modules) - _NAMED_MODULES_MAX} more"
+    yield Warning(
+        f"These modules import from the backport django_tasks: {names}. On this version of Django, "
+        "QueueBackend uses django.tasks, so the backport's signals are never sent and its "
+        "exceptions are never raised.",
+        hint="Import from django.tasks instead. Then remove 'django_tasks' from INSTALLED_APPS, "
+        "unless another package needs it.",
+        id="concord.W276",
+    )
+
+
+def _modules_importing_backport() -> list[str]:
+    """Read the sources: `sys.modules` lacks late imports, and has those of third parties."""
+    from coordination.kernel.module_imports import imports_backport
+    from coordination.supervisor.project_sources import read_own_sources
+
+    return sorted(
+        source.name
+        for source in read_own_sources()
+        if source.name.partition(".")[0] != _BACKPORT
+        and imports_backport(source.text, backport=_BACKPORT, successor="django.tasks")
+    )
 
 
 @register(TAG)

@@ -1,12 +1,14 @@
 """Reads the source of the project's modules, without importing them."""
 
 import os
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from django.apps import apps
+from django.apps import AppConfig, apps
+from django.conf import settings
 
 from coordination.kernel.decorator_uses import ModuleSource
 
@@ -21,9 +23,39 @@ _OTHER_CODE: Final = ("apps.py", "models.py", "manage.py")
 
 def read_sources() -> list[ModuleSource]:
     """Return the modules of the installed apps, and of the project's packages beside them."""
+    return _read(_files_of(apps.get_app_configs()))
+
+
+def read_own_sources() -> list[ModuleSource]:
+    """Return the project's modules and management commands, without those of third-party apps."""
+    settings_module = settings.SETTINGS_MODULE or ""
+    own_package = settings_module.partition(".")[0]
+    own_apps = [app for app in apps.get_app_configs() if _is_own(app, own_package)]
+    files = _files_of(own_apps)
+    for app in own_apps:
+        package = (*app.name.split("."), "management")
+        files.update(_walk(Path(app.path, "management"), package, is_in_app=True))
+    # The package of the settings need not lie beside an app.
+    for folder in getattr(sys.modules.get(own_package), "__path__", ()):
+        files = dict(_walk(Path(folder), (own_package,), is_in_app=False)) | files
+    return _read(files)
+
+
+def _is_own(app: AppConfig, own_package: str) -> bool:
+    package = app.name.partition(".")[0]
+    if package == own_package:
+        return True
+    if package in _LIBRARIES or getattr(app, "is_concord_dashboard", False):
+        return False
+    folder = Path(app.path)
+    is_in_pip_target = any(folder.parent.glob("*.dist-info"))
+    return not is_in_pip_target and _INSTALL_FOLDERS.isdisjoint(folder.parts)
+
+
+def _files_of(app_configs: Iterable[AppConfig]) -> dict[Path, str]:
     files: dict[Path, str] = {}
     roots = set()
-    for app in apps.get_app_configs():
+    for app in app_configs:
         parts = tuple(app.name.split("."))
         folder = Path(app.path)
         if parts[0] in _LIBRARIES:
@@ -34,6 +66,10 @@ def read_sources() -> list[ModuleSource]:
     for root in sorted(roots):
         for path, name in _walk(root, (), is_in_app=False):
             files.setdefault(path, name)
+    return files
+
+
+def _read(files: dict[Path, str]) -> list[ModuleSource]:
     sources = []
     for path, name in files.items():
         with suppress(OSError):

@@ -95,11 +95,12 @@ class _GatedReservation(Reservation):
         self._consumer = consumer
 
     def poll(self) -> ReservedBatch:
-        gate.begin_reserve(self._consumer)
+        if self._consumer.is_gated:
+            gate.begin_reserve(self._consumer)
         self.store = self._consumer.prepare_reserve()
         batch = super().poll()
-        if batch.is_empty:
-            gate.end_reserve(self._consumer, self.declared)
+        if batch.is_empty and self._consumer.is_gated:
+            gate.end_reserve(self._consumer)
         return batch
 
 
@@ -118,6 +119,8 @@ class QueueConsumer:
         stop: threading.Event,
     ) -> None:
         self._queue, self._handler, self._stop = queue, handler, stop
+        self.is_gated = server is None
+        """Whether a handler's crash would end this process, and not only a child."""
         self._renewer = MessageLeaseRenewer(queue)
         self._inbox = None if handler.atomic is None else InboxRetention(handler.atomic)
         self._settler = MessageSettler(queue, handler, self._renewer, self._inbox, stop)
@@ -244,9 +247,6 @@ class QueueConsumer:
         declared = self._declared = self._workers.declared = queue.declared
         share_options_in_code(queue.store, declared, is_starting=self._is_starting)
         self._is_starting = False
-        if gate.suspect is not None and is_last_attempt(declared, 1):
-            self._stop.wait(HOLD_S)  # every message would be postponed
-            return []
         self._recover()
         if self._stop.is_set():
             return []
@@ -272,27 +272,21 @@ class QueueConsumer:
             self._op_reused = True
             raise  # a retry with the same op id, however late, finds any reserved messages
         finally:
-            gate.end_reserve(self, declared, deliveries)
+            if self.is_gated:
+                gate.end_reserve(self, deliveries)
         self._op, self._op_reused = op_ids.new(), False
         return deliveries
 
     def _admit(self, attempts: Sequence[HandlerAttempt]) -> list[HandlerAttempt]:
         """Return the messages that may start now, and put the others back in the queue."""
         suspect = next((attempt for attempt in attempts if attempt.delivery.suspect), None)
-        if suspect is not None:
-            self._settler.release([each for each in attempts if each is not suspect])
-            postponed = [] if gate.isolate(suspect.delivery) else [suspect]
-            attempts = [suspect]
-        elif gate.suspect is not None:
-            postponed = [
-                attempt
-                for attempt in attempts
-                if is_last_attempt(self._declared, attempt.delivery.attempts)
-            ]
-        else:
+        if suspect is None or not self.is_gated:
             return list(attempts)
-        self._settler.release(postponed, delay_ms=POSTPONE_MS)
-        return [each for each in attempts if each not in postponed]
+        self._settler.release([attempt for attempt in attempts if attempt is not suspect])
+        if gate.isolate(suspect.delivery):
+            return [suspect]
+        self._settler.release([suspect], delay_ms=POSTPONE_MS)
+        return []
 
     def _adapt_prefetch(self) -> None:
         timings = self._buffer.take_timings()

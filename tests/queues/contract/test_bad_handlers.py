@@ -384,3 +384,50 @@ def test_suspect_uses_up_no_attempts_in_another_queue_of_the_process(made, using
     finally:
         agent.kill()
     assert healthy.stats().dead == 0
+
+
+@pytest.mark.slow
+@pytest.mark.one_store
+def test_last_attempts_and_a_suspect_do_not_wait_for_each_other(made, using):
+    retried = made(visibility=3, max_attempts=3)
+    single = queue(f"{retried.name}:single", using=using, max_attempts=1)
+    make_suspects(retried, "suspect")
+    go_on, begun = threading.Event(), []
+
+    def handle(message):
+        begun.append(message.body)
+        if message.body in ("long", "suspect"):
+            assert go_on.wait(3 * DEADLINE_S)
+
+    with running(single, handle):
+        single.publish("long")
+        until(lambda: begun)
+        with running(retried, handle):
+            try:
+                until(lambda: "suspect" in begun, within_s=DEADLINE_S)
+                single.publish_many(range(10))
+                until(lambda: len(begun) == 12, within_s=DEADLINE_S)
+            finally:
+                go_on.set()
+
+
+@pytest.mark.slow
+@pytest.mark.one_store
+def test_suspects_run_side_by_side_in_child_processes(made, tmp_path):
+    q = made(visibility=3, max_attempts=3)
+    make_suspects(q, 1, 2, 3)
+
+    def work(log):
+        def handle(message):
+            log.line("begun", message.suspect)
+            pass_time(600)
+
+        q.run(handle, pool="processes")
+
+    connections.close_all()
+    agent = agents.start(tmp_path / "log", work)
+    try:
+        until(lambda: len(agent.logged("begun")) == 3, within_s=DEADLINE_S)
+    finally:
+        agent.kill()
+    assert {str(line) for line in agent.logged("begun")} == {"True"}

@@ -5,30 +5,26 @@ A crash costs every message that the process holds an attempt, whichever message
 - A message is *held* from the time a consumer reserves it until it is settled or released.
 - A *suspect* is a message whose last lease expired, so it may have caused a crash. After a crash,
   every message that was held is a suspect.
-- A *fragile* message must not lose an attempt to another message's crash. It is either a suspect
-  itself or on its last attempt.
 
-All consumers of a process share one gate, and follow two rules:
+The consumers that run their handlers in this process's threads share one gate, with two rules:
 
 1. A suspect starts once the other messages are settled, and the gate is *closed* while it runs: no
    consumer reserves messages. Neither wait applies to a handler that has already run for
    `ALONE_S`, so a slow handler cannot stall the process.
-2. The process never holds a fragile message while a suspect runs. The consumer postpones one of the
-   two instead, which costs no attempt.
+2. One suspect runs at a time. The consumer postpones any other, which costs no attempt.
 
-Suspects together therefore cost a healthy message one attempt at most, and never its last. The
-first crash of a message is not covered, because the message is no suspect yet.
+A message that crashes at once therefore costs a healthy one an attempt at most. One that crashes
+later, or beside a slow handler, costs its neighbours an attempt each time, as its first crash did.
+
+A pool of processes needs no gate, because a crash ends only one child.
 """
 
-import math
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from coordination import runtime
 from coordination.queues.client.delivery import Delivery
-from coordination.queues.core.retry_rules import is_last_attempt
-from coordination.queues.core.types import Declaration
 from coordination.runtime import clock
 
 ALONE_S: Final = 1.0
@@ -39,7 +35,6 @@ class _Batch(NamedTuple):
     """The reserve call that returned a held message. Its time is in monotonic seconds."""
 
     consumer: object
-    declared: Declaration
     reserved_at: float
 
 
@@ -57,7 +52,7 @@ class SuspectGate:
         self._reserving: set[object] = set()
         """The consumers that have a reserve call in progress."""
         self._closed_until = 0.0
-        self.suspect: Delivery | None = None
+        self._suspect: Delivery | None = None
         """The suspect that is running or about to."""
 
     def begin_reserve(self, consumer: object) -> None:
@@ -66,11 +61,9 @@ class SuspectGate:
             self._wait_until(lambda: self._closed_until)
             self._reserving.add(consumer)
 
-    def end_reserve(
-        self, consumer: object, declared: Declaration, deliveries: Iterable[Delivery] = ()
-    ) -> None:
+    def end_reserve(self, consumer: object, deliveries: Iterable[Delivery] = ()) -> None:
         """Record the messages that the consumer has reserved."""
-        batch = _Batch(consumer=consumer, declared=declared, reserved_at=clock.monotonic())
+        batch = _Batch(consumer=consumer, reserved_at=clock.monotonic())
         with self._mutex:
             self._reserving.discard(consumer)
             self._held |= dict.fromkeys(deliveries, batch)
@@ -81,10 +74,10 @@ class SuspectGate:
         with self._mutex:
             for delivery in deliveries:
                 self._held.pop(delivery, None)
-            if self.suspect is None:
+            if self._suspect is None:
                 return  # no thread is waiting
-            if self.suspect not in self._held:
-                self.suspect = None
+            if self._suspect not in self._held:
+                self._suspect = None
                 self._closed_until = 0.0
             self._changed.notify_all()
 
@@ -105,21 +98,19 @@ class SuspectGate:
         """
         with self._mutex:
             started = clock.monotonic()
-            if self.suspect is not None:
+            if self._suspect is not None:
                 return False
-            if self._holds_fragile(besides=suspect, reserved_before=started - ALONE_S):
-                return False  # that message's handler is slow, so waiting would not help
 
             # One `ALONE_S` for reserve calls in progress, and one for the messages they return.
             give_up_at = started + 2 * ALONE_S
-            self.suspect = suspect
+            self._suspect = suspect
             self._closed_until = give_up_at + ALONE_S
             self._wait_until(lambda: min(self._others_busy_until(suspect, started), give_up_at))
 
             # The suspect's own time begins now, which may open the gate sooner than planned.
             self._closed_until = clock.monotonic() + ALONE_S
             self._changed.notify_all()
-            return not self._holds_fragile(besides=suspect)
+            return True
 
     def _wait_until(self, get_deadline: Callable[[], float]) -> None:
         """Release the mutex and wait for a deadline that other threads may move meanwhile."""
@@ -136,13 +127,6 @@ class SuspectGate:
         if not reserve_times:
             return 0.0
         return max(reserve_times) + ALONE_S
-
-    def _holds_fragile(self, *, besides: Delivery, reserved_before: float = math.inf) -> bool:
-        return any(
-            delivery.suspect or is_last_attempt(batch.declared, delivery.attempts)
-            for delivery, batch in self._held.items()
-            if delivery is not besides and batch.reserved_at < reserved_before
-        )
 
 
 gate: Final = SuspectGate()

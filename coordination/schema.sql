@@ -166,7 +166,7 @@ CREATE INDEX concord_queuerec_rank ON concord_queue_record ((CASE
 
 -- --- Django tasks --------------------------------------------------------------------------------
 
--- django_tasks/operator/indexes.py explains the expressions.
+-- django_tasks/indexes.py explains the expressions.
 CREATE INDEX concord_task_by_stage ON concord_task (
     (CASE WHEN status = 'SUCCESSFUL' THEN 7 WHEN status = 'RUNNING' THEN 4
         WHEN status = 'FAILED' THEN 5 + is_cancelled::int WHEN receipt <> '' THEN 3

@@ -10,7 +10,12 @@ from coordination.kernel.exports import lazy_exports
 if TYPE_CHECKING:
     from coordination.django_tasks.backend import QueueBackend
     from coordination.django_tasks.control import cancel, get_progress, retry, stop
-    from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
+    from coordination.django_tasks.errors import (
+        TaskCancelled,
+        TaskDeadLettered,
+        TaskDiscarded,
+        TaskInterrupted,
+    )
     from coordination.django_tasks.options import task_options
     from coordination.django_tasks.reporting import report_progress
     from coordination.django_tasks.schedule.declarations import periodic
@@ -21,6 +26,7 @@ __all__ = [
     "TaskCancelled",
     "TaskDeadLettered",
     "TaskDiscarded",
+    "TaskInterrupted",
     "cancel",
     "get_progress",
     "pause_schedule",
@@ -37,6 +43,7 @@ _MODULES = {
     "TaskCancelled": "errors",
     "TaskDeadLettered": "errors",
     "TaskDiscarded": "errors",
+    "TaskInterrupted": "errors",
     "cancel": "control",
     "get_progress": "control",
     "pause_schedule": "schedule.operations",

@@ -14,8 +14,9 @@ from functools import partial
 from typing import Any, TypeVar
 
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
-from coordination.django_tasks import remote_results, results
+from coordination.django_tasks import remote_results, result_changes, results
 from coordination.django_tasks.core.free_runs import FreeRun
+from coordination.django_tasks.database_retry import retry_during_outage
 from coordination.django_tasks.framework import InvalidTask, TaskResult, task_finished
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import task_of
@@ -58,6 +59,11 @@ class AttemptRecorder:
         receipt = self._delivery.receipt
         return self._persist(partial(results.running_row, id_, receipt=receipt, using=self._using))
 
+    def stored_row(self) -> TaskRow | None:
+        """Return the task's row, in whatever state."""
+        rows = TaskRow.objects.using(self._using).filter(pk=original_of(self._delivery.id))
+        return self._persist(partial(retry_during_outage, rows.first, using=self._using))
+
     def succeed(self, row: TaskRow) -> bool:
         """Save `row.value`. Return False if another attempt has succeeded first.
 
@@ -99,6 +105,15 @@ class AttemptRecorder:
             with suppress(InvalidTask):  # the consumer then logs the error
                 self._announce_failure(results.to_task_result(row, task_of(row.call)), error)
         return is_recorded
+
+    def stop(self, why: str, *, has_run: bool) -> None:
+        """Cancel the task. The attempt counts only if it `has_run`."""
+        id_ = original_of(self._delivery.id)
+        receipt = self._delivery.receipt
+        write = partial(
+            result_changes.end_stopped, id_, receipt, why, has_run=has_run, using=self._using
+        )
+        self._persist(partial(retry_during_outage, write, using=self._using))
 
     def announce(self, result: TaskResult[..., Any]) -> None:
         """Send `task_finished`. A receiver's error is logged, and changes no outcome."""

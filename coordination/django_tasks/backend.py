@@ -26,8 +26,10 @@ from coordination.connections.django_db.deadlines import (
 from coordination.django_tasks import batched_results, results
 from coordination.django_tasks.backend_options import (
     OPTIONS,
+    PREFIX,
     options_by_queue,
     queue_options,
+    retried_errors,
     worker_options,
 )
 from coordination.django_tasks.framework import (
@@ -80,12 +82,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
-
-PREFIX: Final = "tasks."
-"""The prefix that turns a task's `queue_name` into the name of a Concord queue.
-
-It keeps task queues apart from the project's other queues, so task workers receive only tasks.
-"""
 
 DEFAULT_MESSAGE_PRIORITY: Final = 4
 """The message priority of a task with the default priority."""
@@ -197,10 +193,12 @@ class QueueBackend(BaseTaskBackend):
         try:
             self.accepted_nodes()
             worker_options(self)
+            retried_errors(self)
             names = self.queues or [DEFAULT_TASK_QUEUE_NAME]
             for name in sorted({*names, *options_by_queue(self.options, self.queues)}):
                 self.queue(name)
                 worker_options(self, name)
+                retried_errors(self, name)
                 self._require_same_options(name)
         except (CoordinationError, ImproperlyConfigured) as error:
             yield Error(f"{where}: {error}", id="concord.E070")

@@ -3,6 +3,9 @@
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
+from django.utils.module_loading import import_string
+
+from coordination.django_tasks.core.attempt_rules import ErrorClasses
 from coordination.django_tasks.framework import BaseTaskBackend
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
@@ -10,10 +13,16 @@ from coordination.kernel.suggestions import unknown_message
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.options import DECLARATION_OPTIONS
 
+PREFIX: Final = "tasks."
+"""The prefix that turns a task's `queue_name` into the name of a Concord queue.
+
+It keeps task queues apart from the project's other queues, so task workers receive only tasks.
+"""
+
 QUEUE_OPTIONS: Final = tuple(option.upper() for option in DECLARATION_OPTIONS)
 _INTEGER_OPTIONS: Final = ("max_attempts", "max_length")
 CONSUMER_OPTIONS: Final = ("ATOMIC", "TIMEOUT", "POOL")
-PER_QUEUE_OPTIONS: Final = (*CONSUMER_OPTIONS, *QUEUE_OPTIONS)
+PER_QUEUE_OPTIONS: Final = (*CONSUMER_OPTIONS, *QUEUE_OPTIONS, "RETRY_ON")
 OPTIONS: Final = ("USING", "ACCEPT_FROM", "QUEUES", *PER_QUEUE_OPTIONS)
 
 
@@ -61,6 +70,42 @@ def worker_options(backend: BaseTaskBackend, name: str | None = None) -> Consume
         return _with_consumer_options(shared, own)
     except InvalidArgument as error:
         raise InvalidArgument(f"OPTIONS['QUEUES'][{name!r}]: {error}") from None
+
+
+def retried_errors(backend: BaseTaskBackend, name: str | None = None) -> ErrorClasses | None:
+    """Return the backend's or one queue's RETRY_ON, or None for all errors.
+
+    Raises InvalidArgument.
+    """
+    own = options_by_queue(backend.options, backend.queues).get(name or "", {})
+    if "RETRY_ON" in own:
+        where = f"OPTIONS['QUEUES'][{name!r}]['RETRY_ON']"
+        given = own["RETRY_ON"]
+    else:
+        where = "OPTIONS['RETRY_ON']"
+        given = backend.options.get("RETRY_ON")
+    if given is None:
+        return None
+    items = given if isinstance(given, tuple | list | set | frozenset) else [given]
+    return tuple(_error_class(item, where) for item in items)
+
+
+def _error_class(item: object, where: str) -> type[BaseException]:
+    found = item
+    cause = ""
+    if isinstance(item, str):
+        path = item.strip()
+        try:
+            found = import_string(path if "." in path else f"builtins.{path}")
+        except (ImportError, ValueError, TypeError) as error:
+            cause = f" ({error})"
+    if isinstance(found, type) and issubclass(found, BaseException):
+        return found
+    raise InvalidArgument(
+        f"{where} must list exception classes or their dotted paths, not {short_repr(item)}"
+        f"{cause}. Write it as [ConnectionError, 'smtplib.SMTPException'], or as [] to retry only "
+        "after a crash."
+    )
 
 
 def _with_consumer_options(base: ConsumerOptions, options: Mapping[str, Any]) -> ConsumerOptions:

@@ -8,7 +8,7 @@ the queue's own statement. `functions.sql` describes the functions.
 import json
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from coordination import conf
 from coordination.connections.postgresql.pool import PostgreSQLPool
@@ -26,13 +26,17 @@ DEADLINE_MS: Final = 5_000
 
 _START: Final = "SELECT concord_task_start(%s, %s)"
 # A join with the argument could make PostgreSQL scan the table.
+# The caller of `stop()` may keep a row locked, which must not delay the other heartbeats.
 # A task that was reserved within the last second may still be waiting for a thread.
 _RENEW_HEARTBEATS: Final = """
 UPDATE concord_task SET heard_until = now() + make_interval(secs => %(timeout_s)s),
     is_prefetched = is_prefetched IS TRUE
         AND heard_until > now() + make_interval(secs => %(timeout_s)s - 1)
-WHERE id = ANY (ARRAY(SELECT value FROM jsonb_each_text(%(receipts)s::jsonb)))
-    AND status = 'RUNNING' AND %(receipts)s::jsonb ? receipt"""
+WHERE id = ANY (ARRAY(
+    SELECT id FROM concord_task
+    WHERE id = ANY (ARRAY(SELECT value FROM jsonb_each_text(%(receipts)s::jsonb)))
+        AND status = 'RUNNING' AND %(receipts)s::jsonb ? receipt
+    FOR NO KEY UPDATE SKIP LOCKED))"""
 _SAVE_VALUE: Final = """
 UPDATE concord_task SET value = nullif(%s::jsonb, 'null')
 WHERE id = %s AND receipt = %s AND status = 'RUNNING' RETURNING 1"""
@@ -45,10 +49,19 @@ DELETE FROM concord_task WHERE ctid = ANY (ARRAY(
     ORDER BY forget_at LIMIT %s FOR UPDATE SKIP LOCKED))
 RETURNING 1"""
 
-Start = tuple[datetime, str]
-"""When and for which worker a task was marked as running."""
-Success = tuple[Any, str]
-"""A task's return value as it is stored, and the time at which it finished."""
+
+class BatchStart(NamedTuple):
+    """When and for which worker a task was marked as running."""
+
+    at: datetime
+    worker: str
+
+
+class BatchSuccess(NamedTuple):
+    """A task's return value as it is stored, and the time at which it finished."""
+
+    value: Any
+    finished_at: str
 
 
 def insertion(id_: str, call: TaskCall) -> Companion:
@@ -72,14 +85,14 @@ def start_with_reserve(*, sender: str, is_last: bool, idle_workers: int | None) 
     return Companion("reserve", "concord_task_start_reserved", json.dumps(attempt))
 
 
-def started_by(companion: Companion) -> dict[str, Start]:
+def started_by(companion: Companion) -> dict[str, BatchStart]:
     """Return the tasks that a call from `start_with_reserve` has marked as running, by id."""
     return _starts(companion.result, json.loads(companion.argument))
 
 
 def start(
     receipts: Mapping[str, str], *, is_last: bool, using: str, prefetched: Sequence[str] = ()
-) -> dict[str, Start]:
+) -> dict[str, BatchStart]:
     """Mark those tasks as running that have never started. Both mappings have task ids as keys."""
     attempt = _first_attempt(is_last=is_last) | {"prefetched": prefetched}
     params = (json.dumps(receipts), json.dumps(attempt))
@@ -87,14 +100,14 @@ def start(
     return _starts(ids, attempt)
 
 
-def success_of(row: TaskRow) -> Success:
+def success_of(row: TaskRow) -> BatchSuccess:
     """Return the argument of `finish_with_settle` for a row that has succeeded in memory."""
     assert row.finished_at is not None
-    return converted(row, "value", with_current_key), _text(row.finished_at)
+    return BatchSuccess(converted(row, "value", with_current_key), _text(row.finished_at))
 
 
 def finish_with_settle(
-    successes: Mapping[str, Success],
+    successes: Mapping[str, BatchSuccess],
     releases: Mapping[str, str],
     free_runs: Mapping[str, FreeRun] | None = None,
 ) -> Companion:
@@ -141,9 +154,9 @@ def _first_attempt(*, is_last: bool) -> dict[str, Any]:
     }
 
 
-def _starts(ids: str | None, attempt: Mapping[str, Any]) -> dict[str, Start]:
+def _starts(ids: str | None, attempt: Mapping[str, Any]) -> dict[str, BatchStart]:
     at = for_orm(datetime.fromisoformat(attempt["at"]))
-    return dict.fromkeys((ids or "").split(), (at, attempt["worker"]))
+    return dict.fromkeys((ids or "").split(), BatchStart(at, attempt["worker"]))
 
 
 def _text(at: datetime) -> str:

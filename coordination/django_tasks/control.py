@@ -13,12 +13,13 @@ from django.db import Error as DjangoError
 from django.db import connections, transaction
 
 from coordination.connections.django_db import transaction_events
+from coordination.connections.django_db.database import in_transaction
 from coordination.connections.django_db.deadlines import (
     statement_deadline,
     translate_connection_errors,
 )
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.django_tasks import progress, result_changes
+from coordination.django_tasks import progress, result_changes, stop_requests
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.core.free_runs import FREE_RUNS
@@ -27,6 +28,7 @@ from coordination.django_tasks.errors import TaskCancelled
 from coordination.django_tasks.message_body import UNIQUE
 from coordination.django_tasks.progress import TaskProgress
 from coordination.django_tasks.reconciliation.redrives import waiting_messages
+from coordination.django_tasks.reporting import current_attempt
 from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.unique.transaction_notes import note_cancelled
@@ -72,7 +74,7 @@ def stop(result_id: str) -> bool:
     A waiting task is cancelled. In a running one, `report_progress()` raises `TaskCancelled` within
     three seconds; in a child process any line may, and an async task is cancelled. The task is not
     retried. It ends like a cancelled one, unless it returns anyway. The call joins an open
-    transaction on the database of the results.
+    transaction on the database of the results. If that rolls back, the task goes on or runs again.
 
     Raises InvalidArgument, StoreUnavailable or OutcomeUnknown.
     """
@@ -134,9 +136,12 @@ def cancel_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) 
 def stop_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -> list[str]:
     """Stop tasks in one transaction on `using`, and return the ids of the waiting and running."""
     why = storable(f"Stopped by {metadata['actor']}: {metadata['reason']}")[:STOP_REQUEST_CHARS_MAX]
+    commits_later = in_transaction(using)
     with translate_connection_errors(using), read_committed(using):
         # This locks the waiting tasks too, so that none starts before it is cancelled.
         running = result_changes.request_stop(ids, why, using=using)
+        if commits_later:
+            stop_requests.announce(_without_caller(running), using=using)
         others = sorted(set(ids).difference(running))
         cancelled = cancel_many(others, using=using, metadata=metadata)
     for id_ in running:
@@ -156,6 +161,13 @@ def retry_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -
         result_changes.reopen(rows, TaskEvent.RETRY, using=using)
         _delete_messages_on_commit(rows, is_retry=True, metadata=metadata, using=using)
     return [row.pk for row in rows]
+
+
+def _without_caller(ids: Sequence[str]) -> list[str]:
+    """Leave out a task that stops itself, because its interruption would roll its stop back."""
+    attempt = current_attempt()
+    own_id = None if attempt is None else progress.task_id(attempt)
+    return [id_ for id_ in ids if id_ != own_id]
 
 
 def _reopen_redriven(ids: set[str], using: str) -> list[str]:

@@ -1,12 +1,23 @@
 """The entries of `TaskResult.errors` for tasks that ended without an exception of their own.
 
-Only `TaskCancelled` is ever raised. Result rows store their dotted paths, so they must not be moved
-or renamed.
+Only `TaskCancelled` and `TaskInterrupted` are ever raised. Result rows store their dotted paths, so
+they must not be moved or renamed.
 """
 
 
 class TaskCancelled(Exception):
     """`cancel()`, `stop()` or an operator has ended the task. A stop raises this inside it."""
+
+    is_provisional = False
+    """Whether the caller of `stop()` has yet to commit. After its rollback, the task runs again."""
+
+
+class TaskInterrupted(Exception):
+    """The task's worker is shutting down, as in a deploy. The task goes back to its queue.
+
+    That also applies if the task catches this and returns. A task with only one attempt fails with
+    this error instead, unless it is `ATOMIC`.
+    """
 
 
 class TaskDiscarded(Exception):

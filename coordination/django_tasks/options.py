@@ -58,7 +58,8 @@ def task_options(
             times as many or the queue's `BACKOFF_MAX` if that is more. Or a function of the
             attempt's number and its error that returns the delay, or None to give up.
         retry_on: the exception classes that lead to a retry. Any other fails the task at once,
-            also `HandlerTimeout`. A crash of the process is retried all the same.
+            also `HandlerTimeout`. A crash of the process is retried all the same. Pass `Exception`
+            to retry every error in a queue that has `RETRY_ON`.
         timeout: the seconds that one attempt may take.
         unique: a key such as `"index:{pk}"`, whose fields are the task's arguments. While a task
             with that key waits for its first start, `enqueue()` returns that task's result.

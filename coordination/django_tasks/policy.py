@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from coordination.django_tasks.backend import QueueBackend
-from coordination.django_tasks.backend_options import worker_options
-from coordination.django_tasks.core.attempt_rules import TaskPolicy, backoff_cap_ms
+from coordination.django_tasks.backend_options import retried_errors, worker_options
+from coordination.django_tasks.core.attempt_rules import ErrorClasses, TaskPolicy, backoff_cap_ms
 from coordination.django_tasks.options import TaskOptions, options_of
 from coordination.exceptions import InvalidArgument
 from coordination.queues.core.types import Declaration
@@ -26,12 +26,22 @@ def policy_of(task: Task[..., Any]) -> TaskPolicy:
             f"Task {task.module_path} has no policy, because TASKS[{task.backend!r}] is not a "
             "QueueBackend. Set its BACKEND to coordination.django_tasks.QueueBackend."
         )
-    timeout_ms = worker_options(backend, task.queue_name).timeout_ms
-    return merge(options_of(task), backend.queue(task.queue_name).declared, timeout_ms=timeout_ms)
+    return merge(
+        options_of(task),
+        backend.queue(task.queue_name).declared,
+        retry_on=retried_errors(backend, task.queue_name),
+        timeout_ms=worker_options(backend, task.queue_name).timeout_ms,
+    )
 
 
-def merge(own: TaskOptions, queue: Declaration, *, timeout_ms: int | None = None) -> TaskPolicy:
-    """Return the policy of a task with `own` options, in a queue with that timeout."""
+def merge(
+    own: TaskOptions,
+    queue: Declaration,
+    *,
+    retry_on: ErrorClasses | None = None,
+    timeout_ms: int | None = None,
+) -> TaskPolicy:
+    """Return the policy of a task with `own` options, in a queue with the other options."""
     queue_limit = None if queue.dead_letter is None else queue.max_attempts
     backoff_ms = queue.backoff_ms
     backoff_max_ms = queue.backoff_max_ms
@@ -44,6 +54,6 @@ def merge(own: TaskOptions, queue: Declaration, *, timeout_ms: int | None = None
         backoff_max_ms=backoff_max_ms,
         has_own_backoff=own.backoff_ms is not None,
         backoff_function=own.backoff_function,
-        retry_on=own.retry_on,
+        retry_on=retry_on if own.retry_on is None else own.retry_on,
         timeout_ms=own.timeout_ms or timeout_ms,
     )

@@ -41,6 +41,7 @@ def report_progress(done: float, total: float | None = None, note: str = "") -> 
 
     Raises:
         TaskCancelled: `stop()` or an operator has stopped the task.
+        TaskInterrupted: the task's worker is shutting down.
         HandlerTimeout: the task has run for longer than its timeout.
         InvalidArgument: an argument is invalid.
     """
@@ -53,6 +54,11 @@ def report_progress(done: float, total: float | None = None, note: str = "") -> 
     if attempt is not None:
         attempt.set_report((next(_serial_numbers), done, total, note[:NOTE_CHARS_MAX]))
         attempt.interruption.check()
+
+
+def current_attempt() -> HandlerAttempt | None:
+    """Return the attempt whose task is calling, if any."""
+    return _attempt.get()
 
 
 @contextmanager

@@ -12,7 +12,14 @@ from django.utils import timezone
 
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import results, row_states
-from coordination.django_tasks.core.transitions import TaskEvent, TaskState, allows
+from coordination.django_tasks.committed_tasks import committed_ids
+from coordination.django_tasks.core.transitions import (
+    QUEUED,
+    TRANSITIONS,
+    TaskEvent,
+    TaskState,
+    allows,
+)
 from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
 from coordination.django_tasks.row_encryption import converted, with_current_key
 from coordination.django_tasks.tables import TaskRow
@@ -28,9 +35,15 @@ _ERRORS: Final[Mapping[TaskEvent, type[Exception]]] = {
 
 
 def lock(ids: Collection[str], event: TaskEvent, *, using: str) -> list[TaskRow]:
-    """Lock and return those of the rows to which `event` applies, in the open transaction."""
+    """Lock and return those of the rows to which `event` applies, in the open transaction.
+
+    An event that ends a task does not apply to one that has committed, which becomes SUCCESSFUL.
+    """
+    locked = _lock(ids, row_states.allowing(event, using=using), using)
+    if TRANSITIONS[event].target not in QUEUED:
+        locked = _record_commits(locked, using)
     rows = []
-    for row in _lock(ids, row_states.allowing(event, using=using), using):
+    for row in locked:
         state = row_states.state_of(row)
         if allows(state, event):
             results.fail_if_worker_lost(row, state)
@@ -45,6 +58,13 @@ def end(rows: Sequence[TaskRow], event: TaskEvent, why: str, *, using: str) -> N
             results.add_error(row, _ERRORS[event], why)
     more = {"has_obsolete_message": True} if event is TaskEvent.CANCEL else {}
     _update(rows, event, more, using)
+
+
+def record_lost_commits(ids: Collection[str], *, using: str) -> None:
+    """Record the success of those tasks whose worker was lost after the last attempt's commit."""
+    is_lost = row_states.in_any({TaskState.LOST_FINALLY}, using=using)
+    with read_committed(using):
+        _record_commits(_lock(ids, is_lost, using), using)
 
 
 def request_stop(ids: Collection[str], why: str, *, using: str) -> list[str]:
@@ -88,6 +108,13 @@ def clear_obsolete(versions: Mapping[str, RowVersion], *, using: str) -> None:
         rows = _lock(list(versions), Q(has_obsolete_message=True), using)
         ids = [row.pk for row in rows if (row.retries, row.is_cancelled) == versions[row.pk]]
         TaskRow.objects.using(using).filter(pk__in=ids).update(has_obsolete_message=False)
+
+
+def _record_commits(rows: Sequence[TaskRow], using: str) -> list[TaskRow]:
+    """Mark those locked rows as successful whose tasks have committed. Return the others."""
+    committed = committed_ids(rows) if rows else set()
+    _update([row for row in rows if row.pk in committed], TaskEvent.SUCCEED, {}, using)
+    return [row for row in rows if row.pk not in committed]
 
 
 def _lock(ids: Collection[str], condition: Q, using: str) -> list[TaskRow]:

@@ -19,6 +19,7 @@ from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
 from coordination.django_tasks import row_states, value_encoding
+from coordination.django_tasks.committed_tasks import committed_ids
 from coordination.django_tasks.core.attempt_rules import was_released
 from coordination.django_tasks.core.free_runs import FREE_RUNS, FreeRun, with_run
 from coordination.django_tasks.core.transitions import (
@@ -268,7 +269,7 @@ def find(id_: str, *, using: str) -> TaskResult[..., Any]:
     row = TaskRow.objects.using(using).filter(pk=storable(str(id_))).first()
     if row is None:
         raise TaskResultDoesNotExist(id_)
-    fail_if_worker_lost(row)
+    end_if_worker_lost(row)
     return to_task_result(row, task_of(row.call))
 
 
@@ -339,9 +340,18 @@ def mark_started(row: TaskRow, *, receipt: str, is_last: bool, at: datetime, wor
     row.workers.append(worker)
 
 
-def fail_if_worker_lost(row: TaskRow, state: TaskState | None = None) -> None:
+def end_if_worker_lost(row: TaskRow) -> None:
+    """End the attempt of a task whose heartbeats have stopped, in memory only."""
+    state = row_states.state_of(row)
+    if state in IMPLIED_FAILURES and row.heard_until is not None and committed_ids([row]):
+        _assign(row, row_states.columns_after(TaskEvent.SUCCEED, row.heard_until))
+    else:
+        fail_if_worker_lost(row, state)
+
+
+def fail_if_worker_lost(row: TaskRow, state: TaskState) -> None:
     """Mark the attempt of a task whose heartbeats have stopped as failed, in memory only."""
-    event = IMPLIED_FAILURES.get(state or row_states.state_of(row))
+    event = IMPLIED_FAILURES.get(state)
     if event is not None and row.heard_until is not None:
         _add_vanished_worker(row)
         _assign(row, row_states.columns_after(event, row.heard_until))

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Callable
 from typing import Any, Final
 
-from django.db.models import BooleanField, Func
+from django.db import connections
+from django.db.models import QuerySet
+from django.db.models.expressions import RawSQL
 
 from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
@@ -18,10 +22,13 @@ from coordination.django_tasks.row_encryption import converted, with_current_key
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.json_values import BODY_SETTING, json_value
 
-_IS_READ_COMMITTED: Final = Func(
-    template="current_setting('transaction_isolation') = 'read committed'",
-    output_field=BooleanField(),
-)
+# The caller of `stop()` locks the row, and may then wait for the task's rows. If the task's own
+# transaction waited too, the database would break that deadlock by failing the caller.
+_IF_FREE: Final = """
+SELECT id FROM concord_task
+WHERE id = %s AND current_setting('transaction_isolation') = 'read committed'
+FOR NO KEY UPDATE SKIP LOCKED"""
+LOCK_POLL_S: Final = 0.05
 
 
 def to_stored(returned: Any, task: Task[..., Any]) -> Any:
@@ -41,9 +48,12 @@ def to_stored(returned: Any, task: Task[..., Any]) -> Any:
     return value if value_encoding.is_plain(value, large_integers=True) else encoded
 
 
-def save_before_commit(row: TaskRow, value: Any, *, using: str) -> bool:
+def save_before_commit(
+    row: TaskRow, value: Any, *, using: str, on_locked: Callable[[], object]
+) -> bool:
     """Save an atomic task's return value before its commit, which no later attempt can repeat.
 
+    `on_locked` may raise to end the wait for a locked row.
     Return False if the attempt must not commit. Raises UnstorableResult, or a database error.
     """
     if value is None and row.value is None:
@@ -53,10 +63,12 @@ def save_before_commit(row: TaskRow, value: Any, *, using: str) -> bool:
     stored = converted(row, "value", with_current_key)
     try:
         if not is_postgresql(using):
+            _wait_for_lock(rows, on_locked)
             rows.update(value=stored)
             return True
+        free = RawSQL(_IF_FREE, [row.pk])  # noqa: S611 - a constant statement
         with statement_deadline(using):
-            is_saved = rows.filter(_IS_READ_COMMITTED).update(value=stored) == 1
+            is_saved = rows.filter(pk__in=free).update(value=stored) == 1
         # At a stricter level, a transaction cannot update a row that a heartbeat has changed.
         return is_saved or batched_results.save_value(row, using=using)
     except DATABASE_ERRORS as error:
@@ -64,6 +76,16 @@ def save_before_commit(row: TaskRow, value: Any, *, using: str) -> bool:
             raise
         row.value = None
         raise UnstorableResult(error) from error
+
+
+def _wait_for_lock(rows: QuerySet[TaskRow], on_locked: Callable[[], object]) -> None:
+    """Lock the row by polling, so that this transaction is never part of a deadlock."""
+    connection = connections[rows.db]
+    if connection.in_atomic_block and connection.features.has_select_for_update_skip_locked:
+        unlocked = rows.select_for_update(skip_locked=True).values_list("pk")
+        while unlocked.first() is None and rows.exists():
+            on_locked()
+            time.sleep(LOCK_POLL_S)
 
 
 def load(row: TaskRow, *, using: str) -> None:

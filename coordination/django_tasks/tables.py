@@ -93,7 +93,7 @@ class TaskRow(models.Model):
         db_table = "concord_task"
         verbose_name = _("task")
         verbose_name_plural = _("tasks")
-        # PostgreSQL also has those of `operator.indexes`.
+        # PostgreSQL also has those of `indexes`.
         indexes = (
             models.Index(fields=("forget_at",), name="concord_task_forget"),
             models.Index(fields=("enqueued_at",), condition=IS_OPEN, name="concord_task_open"),

@@ -7,7 +7,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from typing import Any, Final
@@ -25,14 +25,18 @@ from coordination.django_tasks import (
 )
 from coordination.django_tasks.attempt_control import AttemptControl
 from coordination.django_tasks.attempt_recorder import AttemptRecorder, UnstorableResult
-from coordination.django_tasks.batched_results import Start, Success
+from coordination.django_tasks.batch_state import BatchState, batch_state, is_started_by_batch
+from coordination.django_tasks.batched_results import BatchStart
 from coordination.django_tasks.core.attempt_rules import (
+    ErrorClasses,
     TaskPolicy,
     other_worker_delay_ms,
     retry_delay_ms,
 )
 from coordination.django_tasks.core.free_runs import FreeRun
+from coordination.django_tasks.core.stop_rules import FREE_RESTARTS_MAX
 from coordination.django_tasks.database_retry import retry
+from coordination.django_tasks.errors import TaskCancelled, TaskInterrupted
 from coordination.django_tasks.framework import (
     InvalidTask,
     Task,
@@ -56,8 +60,8 @@ from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.policy import merge
 from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.unique.starting import error_if_remote, postpone_if_held
+from coordination.django_tasks.unsuccessful_attempts import TaskFailure, UnsuccessfulAttempt
 from coordination.exceptions import CoordinationError
-from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.api import Delivery
 from coordination.queues.client import acknowledgements
 from coordination.queues.client.attempt import HandlerAttempt
@@ -67,6 +71,7 @@ from coordination.queues.client.exactly_once import (
     run_once,
 )
 from coordination.queues.client.handler_call import call_eagerly, call_handler
+from coordination.queues.client.handler_failures import capture_failure
 from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
 from coordination.queues.client.postponement import postpone_for
 from coordination.queues.core.attempt_history import AttemptEnding
@@ -76,7 +81,6 @@ from coordination.queues.core.types import Declaration, SettleAction, Settlement
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.expired_leases import log_dead_letters
 from coordination.queues.stores.protocol import QueueStore
-from coordination.queues.stores.result_codes import LEASE_EXPIRED_ERROR
 from coordination.runtime import clock
 from coordination.runtime.retry import RetryPace
 from coordination.runtime.task_names import running_task
@@ -99,15 +103,6 @@ BATCHED_VALUE_CHARS_MAX: Final = 4_000
 """A task with a larger return value saves its result by itself, which keeps a batch small."""
 
 
-@dataclass(slots=True)
-class _BatchState:
-    """What the consumer's batches have done, and must still do, for one task's result."""
-
-    started: Start | None = None
-    success: Success | None = None
-    free_run: FreeRun | None = None
-
-
 class TaskHandler(Handler):
     """Runs the task in each delivered message. All threads of a queue share one instance.
 
@@ -124,10 +119,12 @@ class TaskHandler(Handler):
         accepted_nodes: Sequence[str] = (),
         *,
         atomic: str | None = None,
+        retry_on: ErrorClasses | None = None,
     ) -> None:
         """Create a handler that uses `maintainer` to send the heartbeats of running tasks."""
         self._maintainer, self._using = maintainer, maintainer.using
         self._accepted, self.atomic = accepted_nodes, atomic
+        self._retry_on = retry_on
         self._is_batched = is_postgresql(self._using)
         self._pace = RetryPace()
         """For the tasks that this worker cannot run."""
@@ -157,7 +154,7 @@ class TaskHandler(Handler):
         self._maintainer.add(
             {delivery.receipt: original_of(delivery.id) for delivery in deliveries}
         )
-        self._maintainer.watcher.add(attempts)
+        self._maintainer.watcher.add(attempts, atomic=self.atomic)
         if not self._is_batched:
             return
         started = batched_results.started_by(companion) if companion else {}
@@ -169,7 +166,7 @@ class TaskHandler(Handler):
             except Exception as error:  # noqa: BLE001 - each task then marks its own row
                 logger.warning("Could not mark %s tasks as running: %s", len(unstarted), error)
         for attempt in attempts:
-            attempt.attachment = _BatchState(started.get(attempt.delivery.id))
+            attempt.attachment = BatchState(started.get(attempt.delivery.id))
 
     def before_settle(
         self, attempts: Sequence[HandlerAttempt], outcomes: Sequence[Settlement]
@@ -180,7 +177,7 @@ class TaskHandler(Handler):
         free_runs = {}
         for attempt, outcome in zip(attempts, outcomes, strict=True):
             delivery = attempt.delivery
-            state = attempt.attachment
+            state = batch_state(attempt)
             may_be_started = is_shared or state is not None
             if state is not None and state.success is not None:
                 successes[original_of(delivery.id)] = state.success
@@ -199,7 +196,7 @@ class TaskHandler(Handler):
             # Even a shutdown waits for a short outage, or these tasks would run again.
             patiently = partial(retry, finish, using=self._using)
             outlast_outage(patiently, using=self._using, stop=shutdown)
-        elif any(map(_is_started_by_batch, attempts)):
+        elif any(map(is_started_by_batch, attempts)):
             with suppress(CoordinationError):  # the next attempt then corrects the row
                 outlast_outage(finish, using=self._using, stop=shutdown)
         else:
@@ -213,14 +210,12 @@ class TaskHandler(Handler):
         pairs = zip(attempts, outcomes, strict=True)
         return [self._finish_alone(attempt, outcome) for attempt, outcome in pairs]
 
-    def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> None:
+    def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> bool:
         attempt.progress.label = self.label(attempt.delivery)
         row = None
         with suppress(*DATABASE_ERRORS):
-            if self._control(attempt).end_if_stopped(error):
-                return
             row = self._recorder(attempt).running_row()
-        self._fail(attempt, row, error)
+        return self._handle_error(attempt, row, error, is_aborted=True)
 
     def after_settle(self, attempts: Sequence[HandlerAttempt]) -> None:
         self._maintainer.remove(attempt.delivery.receipt for attempt in attempts)
@@ -245,8 +240,14 @@ class TaskHandler(Handler):
             else:
                 _postpone_unsaved(attempt, error)
             return
-        if row is not None and self._control(attempt).begin(row):
-            self._run_task(attempt, row)
+        if row is None:
+            return
+        if row.stop_request is not None:
+            stop = TaskFailure(error=TaskCancelled(), stop_request=row.stop_request, has_run=False)
+            self._unsuccessful(attempt).fail(row, stop)
+            return
+        self._control(attempt).reset_progress(row)
+        self._run_task(attempt, row)
 
     def call_task(self, attempt: HandlerAttempt, run: Callable[[], bool], *, what: str) -> bool:
         """Call `run`, which has the task and its transaction. `coordination.testing` wraps this."""
@@ -256,14 +257,17 @@ class TaskHandler(Handler):
         return AttemptRecorder(attempt, self._maintainer)
 
     def _control(self, attempt: HandlerAttempt) -> AttemptControl:
-        return AttemptControl(attempt, self._maintainer, atomic=self.atomic)
+        return AttemptControl(attempt, self._maintainer)
+
+    def _unsuccessful(self, attempt: HandlerAttempt) -> UnsuccessfulAttempt:
+        return UnsuccessfulAttempt(attempt, self._maintainer, atomic=self.atomic)
 
     def _shares_statements(self, store: QueueStore) -> bool:
         return self._is_batched and store.database == self._using
 
     def _start_separately(
         self, deliveries: Sequence[Delivery], prefetched: Sequence[Delivery]
-    ) -> dict[str, Start]:
+    ) -> dict[str, BatchStart]:
         """Mark this project's first attempts as running, with one statement."""
         own = own_identity().text()
         receipts = {
@@ -281,7 +285,7 @@ class TaskHandler(Handler):
         """Return the task's row, which is marked as running, or None if the task must not run."""
         delivery = attempt.delivery
         receipt = delivery.receipt
-        state = attempt.attachment
+        state = batch_state(attempt)
         is_last = is_last_attempt(delivery.queue.declared, delivery.attempts)
         if state is not None and state.started is not None and _is_recent(state.started):
             row = results.new_row(delivery.id, delivery.body)
@@ -292,10 +296,10 @@ class TaskHandler(Handler):
         if sender := foreign_sender(delivery, using=self._using, accepted=self._accepted):
             _hand_back(attempt, sender, self._pace)
             return None
-        if delivery.suspect and self._end_after_last_attempt(attempt):
-            return None
         if self.atomic and delivery.suspect and is_running_elsewhere(delivery, using=self.atomic):
             attempt.postpone(RUNNING_ELSEWHERE)
+            return None
+        if delivery.suspect and self._end_after_last_attempt(attempt):
             return None
         if postpone_if_held(attempt, using=self._using):
             return None
@@ -311,7 +315,7 @@ class TaskHandler(Handler):
         return found
 
     def _end_after_last_attempt(self, attempt: HandlerAttempt) -> bool:
-        """Fail the task and return True, if its last attempt was lost with its worker."""
+        """End the task and return True, if its last attempt was lost with its worker."""
         delivery = attempt.delivery
         row = results.after_last_attempt(delivery.id, attempt=delivery.attempts, using=self._using)
         if row is None:
@@ -323,13 +327,10 @@ class TaskHandler(Handler):
             # The row may show the queue's limit. Ask the code only once: its import may crash.
             if delivery.attempts == lost + 1 and not _policy_for(delivery).is_last(lost):
                 return False
-            self._recorder(attempt).fail(row, results.vanished_worker(row), delay_ms=None)
-        attempt.ending = AttemptEnding.FAILED
-        if not attempt.progress.has_logged_error:
+        unsuccessful = self._unsuccessful(attempt)
+        unsuccessful.fail(row, TaskFailure(error=results.vanished_worker(row), has_run=False))
+        if unsuccessful.has_failed and not attempt.progress.has_logged_error:
             log_dead_letters(delivery.queue.name, [delivery.id])
-        if delivery.queue.declared.dead_letter is not None:
-            dead = Settlement(delivery.receipt, SettleAction.DEAD, error=LEASE_EXPIRED_ERROR)
-            attempt.progress.withdraw(dead)
         return True
 
     def _apply_own_limit(self, attempt: HandlerAttempt, row: TaskRow, task: Task[..., Any]) -> bool:
@@ -354,24 +355,21 @@ class TaskHandler(Handler):
         delivery = attempt.delivery
         if (rejection := error_if_remote(row)) is not None:
             self._recorder(attempt).send_rejection(row, rejection)
-            self._reject(attempt, row, rejection)
+            self._fail_without_raising(attempt, row, TaskFailure(error=rejection))
             return
         try:
             task = task_of(delivery.body)
         except InvalidTask as error:
             # The enqueuing process may run newer code than this worker.
             if _leave_to_another_worker(attempt, str(error), self._pace):
-                self._undo_start(attempt, row)
+                self._unsuccessful(attempt).undo_start(row)
                 return
             logger.warning("%r: %s", delivery, error)
-            delay_s = UNKNOWN_TASK_DELAY_S * delivery.attempts
-            self._recorder(attempt).fail(
-                row, error, delay_ms=None if row.is_last else delay_s * 1000
-            )
-            delivery.nack(delay=delay_s, error=error)
+            delay_ms = None if row.is_last else UNKNOWN_TASK_DELAY_S * delivery.attempts * 1000
+            self._fail_without_raising(attempt, row, TaskFailure(error=error, delay_ms=delay_ms))
             return
         if not self._apply_own_limit(attempt, row, task):
-            self._undo_start(attempt, row)
+            self._unsuccessful(attempt).undo_start(row)
             return
         try:
             result = results.to_task_result(row, task)
@@ -380,8 +378,11 @@ class TaskHandler(Handler):
         except BaseException as error:
             if attempt.progress.is_timed_out:
                 raise
-            if not self._control(attempt).end_if_stopped(error):
-                self._handle_error(attempt, row, error)
+            if isinstance(error, UnstorableResult):  # a retry would return the same
+                self._control(attempt).save_progress()
+                self._fail_without_raising(attempt, row, TaskFailure(error=error.reason))
+            elif self._handle_error(attempt, row, error):
+                raise
             return
         if attempt.progress.is_timed_out:
             return
@@ -389,38 +390,57 @@ class TaskHandler(Handler):
             self._control(attempt).save_progress()
             self._succeed(attempt, row, result)
         else:
-            self._undo_start(attempt, row)
+            self._unsuccessful(attempt).undo_start(row)
 
-    def _handle_error(self, attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> None:
-        """Update the row of a task that has raised. Re-raise if the consumer must nack it."""
-        if isinstance(error, UnstorableResult):
-            self._reject(attempt, row, error.reason)  # a retry would return the same
-        elif postpone_for(attempt, error, atomic=self.atomic) is not None:
-            self._undo_start(attempt, row, _free_run(attempt, row, error))
-        elif is_rejection(error):
-            if self._fail_at_once(attempt, row, error):
-                raise error
+    def _handle_error(
+        self,
+        attempt: HandlerAttempt,
+        row: TaskRow | None,
+        error: BaseException,
+        *,
+        is_aborted: bool = False,
+    ) -> bool:
+        """End an attempt that has raised, timed out or crashed. Return whether it has failed."""
+        control = self._control(attempt)
+        unsuccessful = self._unsuccessful(attempt)
+        control.save_progress()
+        if (why := control.stop_request()) is not None:
+            unsuccessful.fail(row, TaskFailure(error=error, stop_request=why))
+        elif row is not None and (cause := self._restart_cause(attempt, row, error)):
+            logger.info("%r was interrupted, and will start again: %s", attempt.delivery, cause)
+            unsuccessful.put_back(row, _free_run(attempt, row, cause))
+        elif (
+            row is not None and not is_aborted and postpone_for(attempt, error, atomic=self.atomic)
+        ):
+            unsuccessful.undo_start(row, _free_run(attempt, row, error))
         else:
-            self._fail(attempt, row, error)
-            raise error
+            delay_ms = _retry_delay_ms(attempt.delivery, error, self._retry_on)
+            unsuccessful.fail(row, TaskFailure(error=error, delay_ms=delay_ms))
+        return unsuccessful.has_failed
 
-    def _fail(self, attempt: HandlerAttempt, row: TaskRow | None, error: BaseException) -> None:
-        """Record a failed attempt, and have the consumer settle it as the task's policy says."""
-        delivery = attempt.delivery
-        receipt = delivery.receipt
-        declared = delivery.queue.declared
-        delay_ms = _retry_delay_ms(delivery, error)
-        is_recorded = row is not None and self._recorder(attempt).fail(
-            row, error, delay_ms=delay_ms
-        )
-        if delay_ms is not None:
-            outcome = acknowledgements.for_retry(declared, receipt, delay_ms=delay_ms, error=error)
-        elif declared.dead_letter is None and is_recorded:
-            attempt.ending = AttemptEnding.FAILED
-            (outcome,) = acknowledgements.for_ack([receipt])  # `retry()` needs only the row
-        else:
-            (outcome,) = acknowledgements.for_reject(declared, [receipt], error=error)
-        attempt.progress.after_failure = outcome
+    def _restart_cause(
+        self, attempt: HandlerAttempt, row: TaskRow, error: BaseException
+    ) -> Exception | None:
+        """Return the interruption after which a task that was not stopped may start again."""
+        interruption = attempt.interruption
+        if isinstance(interruption.error, TaskInterrupted) and isinstance(error, TaskInterrupted):
+            has_one_attempt = _policy_for(attempt.delivery).is_last(1)
+            return None if has_one_attempt and self.atomic is None else error
+        if not attempt_control.has_provisional_stop(attempt):
+            return None
+        # An atomic task gets another error if the watcher has ended its session.
+        is_affected = self.atomic or interruption.is_delivered or isinstance(error, TaskCancelled)
+        restarts = sum(run["exception"] == TaskCancelled.__name__ for run in row.free_runs)
+        return interruption.error if is_affected and restarts < FREE_RESTARTS_MAX else None
+
+    def _fail_without_raising(
+        self, attempt: HandlerAttempt, row: TaskRow, failure: TaskFailure
+    ) -> Settlement:
+        unsuccessful = self._unsuccessful(attempt)
+        settlement = unsuccessful.fail(row, failure)
+        if unsuccessful.has_failed:
+            capture_failure(failure.error, [attempt.delivery])
+        return settlement
 
     def _run_or_skip(
         self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]
@@ -455,10 +475,13 @@ class TaskHandler(Handler):
             has_run = True
             value = run()
             try:
-                if not return_values.save_before_commit(row, value, using=self._using):
+                check = attempt.interruption.check
+                if not return_values.save_before_commit(
+                    row, value, using=self._using, on_locked=check
+                ):
                     attempt.postpone(TAKEN_OVER)
             except DATABASE_ERRORS as error:
-                # A lost session may be the task's own doing, so `postpone_for` judges an outage.
+                # A lost session may be the task's own doing, so `postpone_for` looks for an outage.
                 if classify(error) in (ErrorKind.CONFLICT, ErrorKind.TIMEOUT):
                     _postpone_unsaved(attempt, error)
                 raise
@@ -469,7 +492,7 @@ class TaskHandler(Handler):
         return has_taken_effect
 
     def _succeed(self, attempt: HandlerAttempt, row: TaskRow, result: TaskResult[..., Any]) -> None:
-        state = attempt.attachment
+        state = batch_state(attempt)
         recorder = self._recorder(attempt)
         was_skipped = attempt.ending is AttemptEnding.SKIPPED
         if state is not None and not was_skipped and _may_save_with_batch(attempt, row):
@@ -482,13 +505,13 @@ class TaskHandler(Handler):
             if recorder.succeed(row):
                 recorder.announce(results.to_task_result(row, result.task))
         except UnstorableResult as error:
-            self._reject(attempt, row, error.reason)
+            self._fail_without_raising(attempt, row, TaskFailure(error=error.reason))
         except DATABASE_ERRORS as error:  # the worker is shutting down during an outage
             _postpone_unsaved(attempt, error)
 
     def _finish_alone(self, attempt: HandlerAttempt, outcome: Settlement) -> Settlement:
         """Write one row of a batch that the database has refused. Return the message's outcome."""
-        state = attempt.attachment
+        state = batch_state(attempt)
         recorder = self._recorder(attempt)
         row = recorder.running_row()
         if row is None:
@@ -496,42 +519,12 @@ class TaskHandler(Handler):
         if outcome.action is SettleAction.RELEASE:
             recorder.postpone(row, state.free_run if state else None)
         elif state is not None and state.success is not None:
-            row.value, _ = state.success
+            row.value = state.success.value
             try:
                 recorder.succeed(row)
             except UnstorableResult as error:
-                if self._fail_at_once(attempt, row, error.reason):
-                    declared = attempt.delivery.queue.declared
-                    receipts = [attempt.delivery.receipt]
-                    return acknowledgements.for_reject(declared, receipts, error=error.reason)[0]
+                return self._fail_without_raising(attempt, row, TaskFailure(error=error.reason))
         return outcome
-
-    def _undo_start(
-        self, attempt: HandlerAttempt, row: TaskRow, free_run: FreeRun | None = None
-    ) -> None:
-        self._control(attempt).discard_progress()
-        if _is_started_by_batch(attempt):
-            attempt.attachment.free_run = free_run  # `before_settle` writes the row
-        else:
-            self._recorder(attempt).postpone(row, free_run)
-
-    def _reject(self, attempt: HandlerAttempt, row: TaskRow, error: Exception) -> None:
-        if self._fail_at_once(attempt, row, error):
-            attempt.delivery.reject(error=error)
-
-    def _fail_at_once(self, attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> bool:
-        """Record a final failure. Return whether to reject the message, rather than ack it.
-
-        Without a dead-letter queue, a rejected message would return. `retry()` needs only the row.
-        """
-        attempt.ending = AttemptEnding.REFUSED if is_rejection(error) else AttemptEnding.FAILED
-        is_recorded = self._recorder(attempt).fail(row, error, delay_ms=None)
-        return attempt.delivery.queue.declared.dead_letter is not None or not is_recorded
-
-
-def _is_started_by_batch(attempt: HandlerAttempt) -> bool:
-    state = attempt.attachment
-    return state is not None and state.started is not None
 
 
 def _free_run(attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> FreeRun:
@@ -545,17 +538,19 @@ def _free_run(attempt: HandlerAttempt, row: TaskRow, error: BaseException) -> Fr
     )
 
 
-def _policy_for(delivery: Delivery) -> TaskPolicy:
+def _policy_for(delivery: Delivery, retry_on: ErrorClasses | None = None) -> TaskPolicy:
     """Return the policy of a message's task, or its queue's if the task cannot be imported."""
     own = NO_OPTIONS
     if is_call(delivery.body):
         with suppress(InvalidTask):
             own = options_of(task_of(delivery.body))
-    return merge(own, delivery.queue.declared)
+    return merge(own, delivery.queue.declared, retry_on=retry_on)
 
 
-def _retry_delay_ms(delivery: Delivery, error: BaseException) -> int | None:
-    policy = _policy_for(delivery)
+def _retry_delay_ms(
+    delivery: Delivery, error: BaseException, retry_on: ErrorClasses | None
+) -> int | None:
+    policy = _policy_for(delivery, retry_on)
     uniform = acknowledgements.jitter_of(delivery.receipt)
     decide = partial(retry_delay_ms, attempt=delivery.attempts, error=error, uniform=uniform)
     try:
@@ -605,9 +600,9 @@ def _leave_to_another_worker(attempt: HandlerAttempt, reason: str, pace: RetryPa
     return delay_ms is not None
 
 
-def _is_recent(started: Start) -> bool:
+def _is_recent(started: BatchStart) -> bool:
     """Return False if the worker has stalled so long that the task may have been cancelled."""
-    return time.time() - started[0].timestamp() < BATCH_START_AGE_MAX_S
+    return time.time() - started.at.timestamp() < BATCH_START_AGE_MAX_S
 
 
 def _hand_back(attempt: HandlerAttempt, sender: str, pace: RetryPace) -> None:

@@ -13,11 +13,12 @@ from typing import Final
 
 from coordination import runtime
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
-from coordination.django_tasks import progress
-from coordination.django_tasks.errors import TaskCancelled
+from coordination.django_tasks import progress, stop_requests
+from coordination.django_tasks.core.stop_rules import PendingStop, StopAction, stop_action
+from coordination.django_tasks.errors import TaskCancelled, TaskInterrupted
 from coordination.django_tasks.reporting import Report
-from coordination.django_tasks.tables import TaskRow
 from coordination.observing.polling_loop import PollIntervals, run_loop
+from coordination.queues.client import exactly_once
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.runtime import clock
 from coordination.runtime.shutdown import background_thread
@@ -41,7 +42,11 @@ class TaskWatcher:
         self._using = using
         self._mutex = runtime.mutex()
         self._attempts: dict[str, HandlerAttempt] = {}
+        self._inboxes: dict[str, str | None] = {}
+        """The database of each queue's atomic tasks."""
         self._saved: dict[HandlerAttempt, Report] = {}
+        self._pending_since: dict[HandlerAttempt, float] = {}
+        """When the watcher first saw each uncommitted stop."""
 
     def running(self) -> AbstractContextManager[None]:
         """Watch in a thread, during the `with` block."""
@@ -51,16 +56,25 @@ class TaskWatcher:
         run = partial(run_loop, name, self.step, intervals=intervals, stop=stop)
         return background_thread(run, name="concord-task-watcher", stop=stop)
 
-    def add(self, attempts: Iterable[HandlerAttempt]) -> None:
-        """Start watching these attempts."""
+    def add(self, attempts: Iterable[HandlerAttempt], *, atomic: str | None) -> None:
+        """Start watching these attempts, which run in transactions on the database `atomic`."""
         with self._mutex:
-            self._attempts |= {attempt.delivery.receipt: attempt for attempt in attempts}
+            for attempt in attempts:
+                self._attempts[attempt.delivery.receipt] = attempt
+                self._inboxes[attempt.delivery.queue.name] = atomic
 
     def remove(self, receipts: Iterable[str]) -> None:
         """Stop watching the attempts with these receipts."""
         with self._mutex:
             for receipt in receipts:
                 self._attempts.pop(receipt, None)
+
+    def interrupt_all(self) -> None:
+        """Raise `TaskInterrupted` in the running tasks, because the worker will soon be killed."""
+        with self._mutex:
+            attempts = list(self._attempts.values())
+        for attempt in attempts:
+            attempt.interruption.request(TaskInterrupted("The task's worker is shutting down."))
 
     def step(self) -> int:
         """Pass on new requests and reports once. Return the number of watched attempts."""
@@ -75,15 +89,32 @@ class TaskWatcher:
         ids = {
             attempt: progress.task_id(attempt)
             for attempt in attempts
-            if attempt.reserved_at <= before and attempt.interruption.error is None
+            if attempt.reserved_at <= before
         }
-        if not ids:
-            return
-        rows = TaskRow.objects.using(self._using).filter(pk__in=ids.values())
-        requests = dict(rows.exclude(stop_request=None).values_list("pk", "stop_request"))
+        requests = stop_requests.read(ids.values(), using=self._using) if ids else {}
+        now = clock.monotonic()
+        pending_since = {}
         for attempt, id_ in ids.items():
-            if id_ in requests:
-                attempt.interruption.request(TaskCancelled(requests[id_]))
+            request = requests.get(id_)
+            if isinstance(request, PendingStop):
+                since = pending_since[attempt] = self._pending_since.get(attempt, now)
+                self._apply_pending_stop(attempt, request, pending_s=now - since)
+            elif request is not None:
+                attempt.interruption.request(TaskCancelled(request))
+        self._pending_since = pending_since
+
+    def _apply_pending_stop(
+        self, attempt: HandlerAttempt, stop: PendingStop, *, pending_s: float
+    ) -> None:
+        inbox = self._inboxes[attempt.delivery.queue.name]
+        action = stop_action(stop, pending_s=pending_s, is_atomic=inbox is not None)
+        if action is StopAction.WAIT:
+            return
+        error = TaskCancelled("stop() was called in a transaction that is still open.")
+        error.is_provisional = True
+        attempt.interruption.request(error)
+        if action is StopAction.END_TRANSACTION and inbox is not None:
+            exactly_once.end_attempt(attempt.delivery, using=inbox)
 
     def _save_reports(self, attempts: Sequence[HandlerAttempt]) -> None:
         self._saved = {each: self._saved[each] for each in attempts if each in self._saved}

@@ -1,6 +1,6 @@
 """Lets the task list, its summary and the reconciler read only the rows that they need.
 
-`django_tasks/operator/indexes.py` explains the expressions.
+`django_tasks/indexes.py` explains the expressions.
 """
 
 from django.db import models

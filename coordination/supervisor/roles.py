@@ -39,6 +39,8 @@ STOPPED_FIRST: Final = frozenset({Role.PREPARE, Role.CALL, Role.TASKS, Role.CONS
 
 While they drain, the other roles keep running to finish, flush and record that work.
 """
+UNWIND_S: Final = 4.0
+"""How long before the end of the drain tasks are interrupted, unless that is over half of it."""
 PURPOSES: Final = {
     Role.PREPARE: "runs the participants of transactions",
     Role.FINISH: "commits and rolls back prepared branches",
@@ -182,6 +184,7 @@ def plan(
     concurrency: Mapping[Role, int] | None = None,
     extra_queues: Sequence[str] = (),
     skipped_modules: Sequence[SkippedModule] = (),
+    drain_s: float | None = None,
 ) -> RunPlan:
     """Decide which background processes `concord run` starts for this project.
 
@@ -209,7 +212,7 @@ def plan(
             for alias, queues in facts.task_queues.items():
                 name = role if alias == "default" else f"{role}.{alias}"
                 if queues:
-                    processes.append(_task_worker(name, alias, queues, sizes[role]))
+                    processes.append(_task_worker(name, alias, queues, sizes[role], drain_s))
                 else:
                     skipped[name] = f"TASKS[{alias!r}]['QUEUES'] is empty; list the queues there"
         elif role is Role.CONSUME:
@@ -253,11 +256,16 @@ def _celery_worker(
     )
 
 
-def _task_worker(name: str, alias: str, queues: Collection[str], size: int) -> ProcessSpec:
+def _task_worker(
+    name: str, alias: str, queues: Collection[str], size: int, drain_s: float | None
+) -> ProcessSpec:
+    options = [f"--backend={alias}", f"--concurrency={size}"]
+    if drain_s is not None:
+        options.append(f"--interrupt-after={max(drain_s - UNWIND_S, drain_s / 2):g}")
     return ProcessSpec(
         name=name,
         role=Role.TASKS,
-        arguments=("run-tasks", f"--backend={alias}", f"--concurrency={size}"),
+        arguments=("run-tasks", *options),
         detail=f" (queues: {', '.join(sorted(queues))}; concurrency {size} each)",
     )
 

@@ -14,8 +14,8 @@ from typing import Any
 from django.db import connections
 
 from coordination.django_tasks import results
-from coordination.django_tasks.backend import PREFIX, QueueBackend
-from coordination.django_tasks.backend_options import worker_options
+from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks.backend_options import PREFIX, retried_errors, worker_options
 from coordination.django_tasks.framework import TaskResult
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import is_call
@@ -156,7 +156,8 @@ class _SandboxHandler(TaskHandler):
         maintainer = ResultMaintainer(backend.database)
         maintainer.shutdown.set()  # a test must not wait for the end of an outage
         atomic = worker_options(backend, queue_name).atomic
-        super().__init__(maintainer, backend.accepted_nodes(), atomic=atomic)
+        retry_on = retried_errors(backend, queue_name)
+        super().__init__(maintainer, backend.accepted_nodes(), atomic=atomic, retry_on=retry_on)
         self.timeout_s = worker_options(backend, queue_name).timeout
         self._database = backend.database
         self._started = started

@@ -91,7 +91,7 @@ class DeadLetterIndex:
         """Return these dead letters with their tasks. Raises CoordinationError."""
         if results_database(self.holder.store) is None:
             return letters
-        from coordination.django_tasks.backend import PREFIX  # needs the tasks framework
+        from coordination.django_tasks.backend_options import PREFIX  # needs the framework
 
         messages = [letter.message for letter in letters]
         tasks = find_tasks(self.holder.store, [message.id for message in messages])

@@ -8,7 +8,7 @@ from typing import Any
 
 from coordination.django_tasks.configured_backends import TaskBackends
 from coordination.django_tasks.core import free_runs
-from coordination.django_tasks.errors import TaskCancelled
+from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded, path_of
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.operator.last_errors import error_line
 from coordination.django_tasks.tables import TaskRow
@@ -176,7 +176,8 @@ def _failures(stored: TaskRow) -> tuple[FailureRow, ...]:
 
 def _is_ending(error: dict[str, str]) -> bool:
     """Return whether an entry of `errors` belongs to no attempt, as when a task is cancelled."""
-    return error["exception_class_path"].startswith(f"{TaskCancelled.__module__}.")
+    endings = (TaskCancelled, TaskDeadLettered, TaskDiscarded)
+    return error["exception_class_path"] in map(path_of, endings)
 
 
 def _format_value(value: Any) -> FormattedValue:

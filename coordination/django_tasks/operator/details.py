@@ -37,10 +37,10 @@ def find_task(
         with statement_deadline(using):
             stored = tasks(using).filter(pk=storable(result_id)).first()
             if stored is not None:
-                from coordination.django_tasks.results import fail_if_worker_lost
+                from coordination.django_tasks.results import end_if_worker_lost
 
                 decrypt_for_display(stored)
-                fail_if_worker_lost(stored)
+                end_if_worker_lost(stored)
                 return stored
     return None
 

@@ -13,8 +13,8 @@ from django.db import connections
 from django.db.models import BigIntegerField, BooleanField, Field, Func, Q, QuerySet, Value
 from django.db.models.expressions import RawSQL
 
-from coordination.django_tasks.operator import indexes
-from coordination.django_tasks.operator.indexes import TaskStage
+from coordination.django_tasks import indexes
+from coordination.django_tasks.indexes import TaskStage
 
 
 class Sql(NamedTuple):

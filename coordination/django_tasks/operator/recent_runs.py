@@ -10,8 +10,8 @@ from django.db.models.functions import Coalesce, Least, RowNumber
 
 from coordination.admin_base.windows import COUNT_MAX
 from coordination.connections.django_db.database import is_postgresql
+from coordination.django_tasks import indexes
 from coordination.django_tasks.core.run_summaries import TaskRun
-from coordination.django_tasks.operator import indexes
 from coordination.django_tasks.operator.index_scans import (
     Sql,
     by_stage,

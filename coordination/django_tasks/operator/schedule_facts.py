@@ -10,8 +10,8 @@ from django.db.models import Q
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.errors import path_of
+from coordination.django_tasks.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStage
 from coordination.django_tasks.message_body import ENCODED
-from coordination.django_tasks.operator.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStage
 from coordination.django_tasks.operator.last_errors import error_line
 from coordination.django_tasks.schedule import repository
 from coordination.django_tasks.schedule.declarations import periodic_tasks

@@ -16,9 +16,9 @@ from django.utils import timezone
 
 from coordination.admin_base.windows import COUNT_MAX, Coverage, RowWindow, up_to_cap
 from coordination.connections.django_db.database import is_postgresql
+from coordination.django_tasks.indexes import TaskStage, due_ranges
 from coordination.django_tasks.operator import index_scans
 from coordination.django_tasks.operator.index_scans import Sql, found_by, limited, union, values_of
-from coordination.django_tasks.operator.indexes import TaskStage, due_ranges
 from coordination.django_tasks.operator.states import STATE_LABELS, in_states, listed_tasks
 from coordination.runtime.datetimes import for_database
 

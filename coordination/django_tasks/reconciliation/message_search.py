@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from django.db import Error as DjangoError
 
 from coordination.connections.django_db.introspection import writable_aliases
-from coordination.django_tasks.backend import PREFIX
+from coordination.django_tasks.backend_options import PREFIX
 from coordination.queues.api import Queue
 from coordination.queues.core.types import ScannedMessage
 from coordination.queues.outbox.relay import has_outbox

@@ -14,7 +14,9 @@ from typing import Final
 
 from django.utils import timezone
 
-from coordination.django_tasks.backend import PREFIX, QueueBackend
+from coordination.django_tasks import result_changes
+from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks.backend_options import PREFIX
 from coordination.django_tasks.reconciliation import search_rules
 from coordination.django_tasks.reconciliation.queue_reconciler import (
     QueueReconciler,
@@ -94,6 +96,8 @@ class TaskReconciler:
             return
         receive_results(self._backend)
         self._tasks.postpone_pruning()
+        if lost := self._tasks.lost_finally():
+            result_changes.record_lost_commits(lost, using=self._backend.database)
         if isinstance(queue_store(self._backend.store), UnlistedStore):
             self._search_unlisted()
             return

@@ -6,7 +6,8 @@ from typing import Final
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import result_changes, row_states
-from coordination.django_tasks.backend import PREFIX, QueueBackend
+from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks.backend_options import PREFIX
 from coordination.django_tasks.core.transitions import TaskEvent
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.api import Queue

@@ -5,13 +5,16 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from django.db.models import Count, Q, QuerySet
+from django.db.models import BooleanField, Count, Func, Q, QuerySet
 from django.utils import timezone
 
+from coordination.connections.django_db.database import is_postgresql
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import results, row_states
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.core.transitions import QUEUED, TaskState
+from coordination.django_tasks.indexes import STAGE, TaskStage
+from coordination.django_tasks.remote_results import REPLY_TO
 from coordination.django_tasks.tables import IS_OPEN, TaskRow, call_text
 from coordination.queues.core.resent_ids import original_of, resent
 
@@ -96,6 +99,16 @@ class TaskQueries:
                 if row.status in row_states.OPEN_STATUSES:
                     receipts[row.message_id] = row.receipt
         return {id_: receipts[id_] for id_ in message_ids if id_ in receipts}
+
+    def lost_finally(self) -> list[str]:
+        """Return the ids of this project's tasks whose worker was lost in the last attempt."""
+        rows = self._rows().filter(row_states.in_any({TaskState.LOST_FINALLY}, using=self._using))
+        if is_postgresql(self._using):
+            is_running = f"{STAGE} = {TaskStage.RUNNING:d}"  # the form that has an index
+            rows = rows.filter(Func(template=is_running, output_field=BooleanField()))
+        else:
+            rows = rows.filter(IS_OPEN)
+        return list(rows.exclude(call__has_key=REPLY_TO).values_list("pk", flat=True)[:BATCH])
 
     def postpone_pruning(self) -> None:
         """Keep the tasks that wait for long, so that they can still be cancelled."""

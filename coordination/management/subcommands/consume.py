@@ -1,5 +1,6 @@
 """Run a handler for each message of a queue, until stopped."""
 
+import math
 import sys
 import threading
 from argparse import ArgumentParser, ArgumentTypeError
@@ -136,6 +137,17 @@ def _import_handler(path: str) -> Callable[[Any], object]:
         )
     function: Callable[[Any], object] = handler
     return function
+
+
+def parse_seconds(text: str) -> float:
+    """Parse the value of an option that takes seconds."""
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = math.nan
+    if not 0 <= seconds < math.inf:
+        raise ArgumentTypeError(f"must be a number of seconds, 0 or more, not {text!r}")
+    return seconds
 
 
 def parse_concurrency(text: str) -> int:

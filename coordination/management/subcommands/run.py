@@ -1,6 +1,5 @@
 """Run every background process that the settings call for, and restart any that exits."""
 
-import math
 import os
 import secrets
 import sys
@@ -19,7 +18,7 @@ from coordination.celery_support import application
 from coordination.checks.prepared_transactions import startup_warnings
 from coordination.kernel.suggestions import unknown_message
 from coordination.management.subcommands import load_subcommand
-from coordination.management.subcommands.consume import parse_concurrency
+from coordination.management.subcommands.consume import parse_concurrency, parse_seconds
 from coordination.management.subcommands.worker import TASK_MODULE, parse_names
 from coordination.routers import migrate_advice
 from coordination.runtime.shutdown import POLL_S, stop_on_signal
@@ -88,8 +87,9 @@ def add_arguments(parser: ArgumentParser) -> None:
         type=parse_seconds,
         default=DRAIN_S,
         metavar="SECONDS",
-        help="How long running work may take after SIGTERM or Ctrl-C before it is killed. A second "
-        f"signal kills it at once (default: {DRAIN_S:g}).",
+        help="How long running work may take after SIGTERM or Ctrl-C before it is killed. Django's "
+        f"tasks are interrupted up to {roles.UNWIND_S:g} seconds earlier, so that they go back to "
+        f"their queues. A second signal kills at once (default: {DRAIN_S:g}).",
     )
     parser.add_argument(
         "--no-prefix",
@@ -136,17 +136,6 @@ def parse_sizes(text: str) -> list[tuple[Role, int]]:
                 )
             sizes.append((role, parse_concurrency(number)))
     return sizes
-
-
-def parse_seconds(text: str) -> float:
-    """Parse the value of `--drain-timeout`."""
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = math.nan
-    if not 0 <= seconds < math.inf:
-        raise ArgumentTypeError(f"must be a number of seconds, 0 or more, not {text!r}")
-    return seconds
 
 
 def handle(options: Mapping[str, Any]) -> int:
@@ -230,6 +219,7 @@ def _plan(options: Mapping[str, Any]) -> RunPlan:
         excluded=_parsed_roles(options["excluded"]),
         concurrency=dict(options["concurrency"] or ()),
         extra_queues=options["queues"] or (),
+        drain_s=float(options["drain_timeout"]),
         skipped_modules=skipped_modules(with_tasks=options["dry_run"]),
     )
     if not plan.processes:

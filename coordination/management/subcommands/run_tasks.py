@@ -8,7 +8,11 @@ from typing import TYPE_CHECKING, Any
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 
-from coordination.management.subcommands.consume import add_consumer_arguments, with_given_options
+from coordination.management.subcommands.consume import (
+    add_consumer_arguments,
+    parse_seconds,
+    with_given_options,
+)
 
 if TYPE_CHECKING:
     from coordination.django_tasks.backend import QueueBackend
@@ -25,6 +29,14 @@ def add_arguments(parser: ArgumentParser) -> None:
         "--backend", default="default", help="Alias of the backend in TASKS (default: 'default')."
     )
     add_consumer_arguments(parser, "tasks to run at once for each queue")
+    parser.add_argument(
+        "--interrupt-after",
+        type=parse_seconds,
+        metavar="SECONDS",
+        help="Raise `TaskInterrupted` in the tasks that still run this long after SIGTERM or "
+        "Ctrl-C, so that they go back to their queues. Choose a few seconds less than your "
+        "platform waits before it kills (default: never).",
+    )
     parser.epilog = (
         "The backend's OPTIONS can set ATOMIC, TIMEOUT and POOL too, also for one queue. A flag "
         "overrides both, but not a task's own timeout."
@@ -53,7 +65,7 @@ def handle(options: Mapping[str, Any]) -> None:
             f"running tasks from {alike} on {backend.store!r}, {chosen.describe()} per queue\n"
         )
     sys.stdout.flush()
-    run_worker(backend, queues)
+    run_worker(backend, queues, interrupt_after_s=options["interrupt_after"])
 
 
 def _load_backend(alias: str) -> "QueueBackend":

@@ -34,9 +34,12 @@ class HandlerAttempt:
     """The handler's latest report of its progress. It reaches the parent while a child runs."""
     is_error_examined = False
     """Whether it is decided if the handler's exception uses the attempt."""
+    is_uncommitted = False
+    """Whether an atomic handler has claimed the inbox's record, and has not begun to commit."""
     _stoppers: tuple[Callable[[], object], ...] = ()
     _restart_timer: Callable[[float], object] | None = None
     _share_report: Callable[[Any], object] | None = None
+    _share_uncommitted: Callable[[bool], object] | None = None
 
     def __init__(self, delivery: Delivery) -> None:
         self.delivery = delivery
@@ -68,9 +71,18 @@ class HandlerAttempt:
         run = f"message:{self.delivery.queue.name}:{original_of(self.delivery.id)}"
         enter_attempt(AttemptIdentity(run=run, function=function))
 
-    def share_reports(self, share: Callable[[Any], object]) -> None:
-        """In a child process, pass each report to the parent through `share`."""
-        self._share_report = share
+    def share(
+        self, *, report: Callable[[Any], object], is_uncommitted: Callable[[bool], object]
+    ) -> None:
+        """In a child process, pass each new value of these attributes to the parent."""
+        self._share_report = report
+        self._share_uncommitted = is_uncommitted
+
+    def set_uncommitted(self, is_uncommitted: bool) -> None:
+        """Change `is_uncommitted`, where a parent can read it after it has killed this process."""
+        self.is_uncommitted = is_uncommitted
+        if self._share_uncommitted is not None:
+            self._share_uncommitted(is_uncommitted)
 
     def set_report(self, report: object) -> None:
         """Replace the handler's report. This does not block."""

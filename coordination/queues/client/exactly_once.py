@@ -1,6 +1,7 @@
 """Runs a handler in one database transaction with its message's inbox record (`atomic=True`)."""
 
 import logging
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import ContextVar
@@ -42,6 +43,8 @@ logger = logging.getLogger(__name__)
 
 STALE_LEASES: Final = 3
 """After how many visibility timeouts the transaction of an attempt that lost its lease is ended."""
+COMMIT_WAIT_S: Final = 3.0
+COMMIT_POLL_S: Final = 0.1
 RUNNING_ELSEWHERE: Final = "The transaction of an earlier attempt is still open."
 
 handler_database: Final = ContextVar[str | None]("concord_handler_database", default=None)
@@ -131,9 +134,23 @@ def run_once(
     return False
 
 
-def has_taken_effect(delivery: Delivery, *, using: str) -> bool:
-    """Return whether an attempt at the message has committed."""
-    return _try_claim(delivery, using) is Claim.DONE
+def find_commit(attempt: HandlerAttempt, *, using: str) -> Claim:
+    """Ask the inbox whether the message of an attempt that was cut off has taken effect.
+
+    Return BUSY if that stays unknown, because a commit is in progress or the database is down.
+    """
+    if attempt.is_uncommitted:
+        return Claim.NEW  # its session may outlive it, but can no longer commit
+    give_up_at = clock.monotonic() + COMMIT_WAIT_S
+    while True:
+        try:
+            claim = _try_claim(attempt.delivery, using)
+        except DATABASE_ERRORS as error:
+            reconnect_after(error, using=using)
+            claim = Claim.BUSY
+        if claim is not Claim.BUSY or clock.monotonic() >= give_up_at:
+            return claim
+        time.sleep(COMMIT_POLL_S)
 
 
 def is_running_elsewhere(delivery: Delivery, *, using: str) -> bool:
@@ -190,6 +207,7 @@ def _work(attempt: HandlerAttempt, work: Callable[[], object], using: str, name:
     """Run the handler, and return whether its transaction may commit."""
     connection = connections[using]
     cleanup = ExitStack()
+    attempt.set_uncommitted(True)
 
     def revoke_on_timeout(joined: BaseDatabaseWrapper) -> None:
         if joined.vendor == "sqlite":
@@ -206,6 +224,7 @@ def _work(attempt: HandlerAttempt, work: Callable[[], object], using: str, name:
         cleanup.callback(handler_database.reset, handler_database.set(using))
         work()
     hit("queue.atomic.before")
+    attempt.set_uncommitted(False)  # first, so that a timeout either sees this or is seen
     if not may_commit(attempt.progress.state):
         return False
     return atomic_blocks.can_commit(connection) if group is None else group.can_commit()

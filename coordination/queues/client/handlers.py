@@ -13,7 +13,9 @@ from coordination.queues.client import exactly_once
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_call import call_eagerly
-from coordination.queues.core.types import Declaration, Settlement
+from coordination.queues.client.handler_failures import capture_after_success
+from coordination.queues.core.types import Declaration, SettleAction, Settlement
+from coordination.queues.inbox.repository import Claim
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.protocol import QueueStore
 
@@ -75,8 +77,12 @@ class Handler:
         """Return the name of the code that the message runs, for health. This must not raise."""
         return ""
 
-    def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> None:
-        """React to a call that timed out or crashed."""
+    def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> bool:
+        """React to a call that timed out or crashed, and return whether the attempt has failed.
+
+        Otherwise, this must have called `attempt.progress.settle_as`.
+        """
+        return True
 
     def after_settle(self, attempts: Sequence[HandlerAttempt]) -> None:
         """React once the consumer no longer holds these messages, for whatever reason."""
@@ -114,6 +120,15 @@ class FunctionHandler(Handler):
             work()
         else:
             exactly_once.run_once(attempt, work, using=self.atomic, name=self._name)
+
+    def after_abort(self, attempt: HandlerAttempt, error: BaseException) -> bool:
+        if self.atomic is None:
+            return True
+        if exactly_once.find_commit(attempt, using=self.atomic) is not Claim.DONE:
+            return True
+        capture_after_success(error, attempt.delivery, step="on_commit hook")
+        attempt.progress.settle_as(Settlement(attempt.delivery.receipt, SettleAction.ACK))
+        return False
 
 
 class LoadedHandler(FunctionHandler):

@@ -25,7 +25,8 @@ class AttemptInterruption:
     error: Exception | None = None
     is_in_sync_call = False
     """Whether a signal handler may raise the error."""
-    _is_raised = False
+    is_delivered = False
+    """Whether the error was raised in the code, or the code was cancelled."""
     _cancel: Callable[[], object] | None = None
 
     def request(self, error: Exception) -> None:
@@ -45,7 +46,7 @@ class AttemptInterruption:
     def raise_error(self) -> None:
         """Raise the requested error, if there is one."""
         if self.error is not None:
-            self._is_raised = True
+            self.is_delivered = True
             raise copy(self.error)  # each traceback needs its own
 
     def call(self, function: Callable[[], T]) -> T:
@@ -81,8 +82,8 @@ class AttemptInterruption:
         assert task is not None
 
         def cancel() -> None:
-            if not self._is_raised:  # else this would cancel the cleanup
-                task.cancel()
+            if not self.is_delivered:  # else this would cancel the cleanup
+                self.is_delivered = task.cancel()
 
         self._cancel = partial(asyncio.get_running_loop().call_soon_threadsafe, cancel)
         try:

@@ -78,6 +78,11 @@ class AttemptProgress:
         self._requested = release
         self.is_settled = True
 
+    def settle_as(self, settlement: Settlement) -> None:
+        """Have the consumer send `settlement`, however the handler's call ends."""
+        self.after_failure = settlement
+        self.withdraw(settlement)
+
     def time_out(self) -> None:
         """Record that the consumer has taken the attempt away from its thread."""
         self._is_timed_out = True

@@ -39,7 +39,15 @@ DECLARATIONS = {
     "task_options": "task_options(max_attempts=2)",
 }
 ONLY_IMPORTED = {
-    *("CommitRefused", "Context", "Grant", "TaskCancelled", "TaskDeadLettered", "TaskDiscarded"),
+    *(
+        "CommitRefused",
+        "Context",
+        "Grant",
+        "TaskCancelled",
+        "TaskDeadLettered",
+        "TaskDiscarded",
+        "TaskInterrupted",
+    ),
     *("aread_fence", "read_fence", "pause_schedule", "resume_schedule", "report_progress"),
 }
 """Types that Concord instantiates, and operations. A module imports them for its functions."""

@@ -170,3 +170,17 @@ def test_own_timeout_replaces_a_shorter_one(database, name, worker, pool):
     worker(database, pool=pool, timeout=0.2)
 
     assert summary(finished(result)) == ["SUCCESSFUL", 1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", POOLS)
+def test_empty_retry_on_retries_a_killed_task_and_nothing_else(database, name, worker, pool):
+    database.options = database.options | {"RETRY_ON": []}
+    database.queue(name).redeclare(max_attempts=3, visibility=3, backoff=0.01)
+    killed = enqueue(task_bodies.deadly, name)
+    first = worker(database, pool=pool)
+    if pool == "threads":
+        assert first.wait() != 0
+        worker(database)
+    assert summary(finished(killed))[:2] == ["SUCCESSFUL", 2]
+    assert summary(finished(enqueue(task_bodies.broken, name))) == ["FAILED", 1, KeyError]

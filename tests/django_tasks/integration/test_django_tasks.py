@@ -28,16 +28,14 @@ from coordination.django_tasks.framework import (
     task_finished,
     task_started,
 )
-from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.tables import TaskRow
-from coordination.django_tasks.task_handler import TaskHandler
-from coordination.queues.client.attempt import HandlerAttempt
 from coordination.transactions.participants.context import Context
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.task_queues import (
     Backend,
     anywhere,
+    attempt_next,
     backend,
     database,
     name,
@@ -184,7 +182,7 @@ def test_task_that_cannot_be_imported_for_long_uses_attempts(
     message = one(q)
     message.ack()
     id_ = q.publish(message.body | {"task": "tests.support.django_tasks.task_bodies.newer"})
-    TaskHandler(ResultMaintainer(database.database))(HandlerAttempt(one(q)))
+    attempt_next(database, name)
     (waits,) = q.peek(state="delayed")
     assert waits.at is not None
     assert timedelta(seconds=50) < waits.at - timezone.now() < timedelta(seconds=61)

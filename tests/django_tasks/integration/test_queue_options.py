@@ -1,5 +1,7 @@
 """The options of task queues in a backend's OPTIONS."""
 
+import queue
+
 import pytest
 
 from coordination.django_tasks.backend_options import worker_options
@@ -70,6 +72,10 @@ def test_policy_takes_what_the_task_omits_from_its_queue(settings):
         ({"QUEUES": {"bills": {"TIMEOUT": -1}}}, "['bills']: timeout"),
         ({"QUEUES": {"bills": {"POOL": "fork"}}}, "'fork'"),
         ({"QUEUES": {"bills": {"ATOMIC": "nowhere"}}}, "'nowhere'"),
+        ({"RETRY_ON": True}, "OPTIONS['RETRY_ON'] must list exception classes"),
+        ({"RETRY_ON": ["smtplib.SMTP"]}, "not 'smtplib.SMTP'"),
+        ({"RETRY_ON": [""]}, "not ''"),
+        ({"QUEUES": {"bills": {"RETRY_ON": "nowhere.Error"}}}, "No module named 'nowhere'"),
         ({"MAX_ATTEMPTS": 2}, "TASKS['other']"),
     ],
 )
@@ -78,3 +84,18 @@ def test_invalid_options_fail_the_check(settings, options, text):
     (error,) = task_backends["default"].check()
     assert error.id == "concord.E070"
     assert text in error.msg
+
+
+@pytest.mark.django_db(transaction=True, databases=ALIASES)
+def test_retry_on_applies_to_the_backend_a_queue_or_a_task(settings):
+    by_queue = {
+        "bills": {"RETRY_ON": [KeyError, "OSError", "queue.Empty"]},
+        "any": {"RETRY_ON": None},
+    }
+    settings.TASKS = {"default": entry(RETRY_ON=[], QUEUES=by_queue) | {"QUEUES": []}}
+
+    assert policy_of(task_bodies.add).retry_on == ()
+    bills = task_bodies.add.using(queue_name="bills")
+    assert policy_of(bills).retry_on == (KeyError, OSError, queue.Empty)
+    assert policy_of(task_bodies.add.using(queue_name="any")).retry_on is None
+    assert ConnectionError in policy_of(policy_tasks.choosy).retry_on

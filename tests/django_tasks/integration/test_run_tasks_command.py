@@ -15,6 +15,8 @@ from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.types import LastHeartbeat, ProcessKind
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.cut_off_tasks import exporting, lines
+from tests.support.django_tasks.task_queues import summary
 from tests.support.examples.bank_worker import running
 from tests.support.queues.handlers import LOG, told
 from tests.support.waiting import until
@@ -70,6 +72,22 @@ def test_runs_tasks_of_all_queues_and_finishes_them_on_shutdown(
     for result in begun:
         result.refresh()
     assert [result.return_value for result in begun] == ["one", "two"]
+
+
+@pytest.mark.slow
+def test_concord_run_puts_a_long_task_back_before_its_drain_ends(process_environment, tmp_path):
+    log = str(tmp_path / "export.log")
+    result = exporting.enqueue(log)
+    (tmp_path / "deployed.py").write_text(f"from config.settings import *\nTASKS = {TASKS!r}\n")
+    arguments = ["run", "--only=tasks", "--drain-timeout=8", "--settings=deployed"]
+    with running(
+        process_environment, "-m", "django", "concord", *arguments, f"--pythonpath={tmp_path}"
+    ) as process:
+        until(lambda: "locked" in lines(log))
+        process.send_signal(signal.SIGTERM)
+        output, _ = process.communicate(timeout=60)
+        assert process.returncode == 0, output
+    assert (summary(result), lines(log)[-1]) == (["READY", 0], "TaskInterrupted")
 
 
 @pytest.mark.parametrize(

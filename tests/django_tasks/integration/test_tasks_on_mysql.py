@@ -28,3 +28,14 @@ def test_unique_task_is_joined_and_held_back(run_on_mysql):
     )
 
     assert facts == [1, ["READY", 0], ["a1"], False]
+
+
+@pytest.mark.slow
+def test_stop_in_a_transaction_frees_the_tasks_rows(run_on_mysql):
+    endings = run_on_mysql(
+        "tests.support.django_tasks.stops_on_mysql",
+        INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "coordination"],
+        TASKS={"default": {"BACKEND": "coordination.django_tasks.QueueBackend", "QUEUES": []}},
+    )
+
+    assert endings == [["FAILED", "TaskCancelled"], ["FAILED", "TaskCancelled"], ["SUCCESSFUL"]]

@@ -356,3 +356,18 @@ def test_database_without_the_table_is_rejected_at_the_start(q, tmp_path):
 def test_invalid_option_is_rejected(q, options, words):
     with pytest.raises(InvalidArgument, match=words):
         q.run(print, **options)
+
+
+@pytest.mark.slow
+@pytest.mark.one_store
+def test_timeout_in_a_commit_hook_does_not_dead_letter_the_message(made):
+    q = made(max_attempts=1)
+    q.publish("paid")
+    go_on = threading.Event()
+
+    with running(q, lambda _: transaction.on_commit(go_on.wait), atomic=True, timeout=2):
+        try:
+            until(lambda: not q.stats().held)
+        finally:
+            go_on.set()
+    assert q.stats().dead == 0

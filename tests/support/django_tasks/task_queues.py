@@ -7,6 +7,7 @@ import secrets
 import signal
 import threading
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 from django.db import connections
@@ -19,6 +20,7 @@ from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.task_handler import TaskHandler
 from coordination.django_tasks.worker import run_worker
 from coordination.queues.api import Queue
+from coordination.queues.client import acknowledgements
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.client.consumer_options import ConsumerOptions
 from coordination.queues.client.execution.attempt_runner import AttemptRunner
@@ -80,12 +82,11 @@ def worker(name, tmp_path):
     """Start a forked worker with these options."""
     started = []
 
-    def start(backend, **options):
+    def start(backend, *, interrupt_after_s=None, **options):
         chosen = ConsumerOptions().changed(options)
+        run = partial(run_worker, backend, {name: chosen}, interrupt_after_s=interrupt_after_s)
         connections.close_all()
-        started.append(
-            agents.start(tmp_path / "log", lambda _: run_worker(backend, {name: chosen}))
-        )
+        started.append(agents.start(tmp_path / "log", lambda _: run()))
         return started[-1]
 
     yield start
@@ -114,16 +115,10 @@ def fork_until(point, call, folder, number=signal.SIGKILL):
 
 def run_all_tasks(backend: QueueBackend, q: Queue) -> None:
     """Run tasks as `Queue.run` would, until the queue is empty."""
-    perform = TaskHandler(ResultMaintainer(backend.database))
+    runner = AttemptRunner(TaskHandler(ResultMaintainer(backend.database)))
     while q.stats().held:
-        delivery = one(q)
-        try:
-            perform(HandlerAttempt(delivery))
-        except Exception as error:  # noqa: BLE001
-            delivery.nack(delay=0, error=error)
-        else:
-            if not delivery.settled:
-                delivery.ack()
+        if outcome := runner.run(HandlerAttempt(one(q))):
+            acknowledgements.settle(q.store, q.declared, [outcome._replace(delay_ms=0)])
     balanced(q)
 
 

@@ -15,7 +15,6 @@ from coordination.queues.client.handler_failures import capture_failure
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.postponement import postpone_during_outage, postpone_for
 from coordination.queues.client.tracing import handler_span
-from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.attempt_rules import AttemptAction, HandlerExit, outcome
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.runtime.attempt_context import run_attempt
@@ -78,22 +77,19 @@ class AttemptRunner:
 
 
 def abort(handler: Handler, attempt: HandlerAttempt, error: BaseException) -> Settlement | None:
-    """Fail an attempt that timed out or crashed, unless its handler finds that it was stopped.
+    """Fail an attempt that timed out or crashed, unless its handler finds another ending.
 
     The result is that of `AttemptRunner.run`.
     """
     if handler.atomic is not None:
-        exactly_once.end_attempt(
-            attempt.delivery, using=handler.atomic
-        )  # which frees its row locks
+        exactly_once.end_attempt(attempt.delivery, using=handler.atomic)  # frees its row locks
+    has_failed = True
     try:
         # This may call the project's receivers, and may log the error itself.
-        run_attempt(handler.after_abort, attempt, error)
+        has_failed = run_attempt(handler.after_abort, attempt, error)
     finally:
-        if attempt.ending is not AttemptEnding.STOPPED:
+        if has_failed:
             capture_failure(error, [attempt.delivery])
-    if attempt.ending is AttemptEnding.STOPPED:
-        return Settlement(attempt.delivery.receipt, SettleAction.ACK)
     return _settlement(attempt, HandlerExit.ABORTED, error)
 
 

@@ -144,6 +144,7 @@ class ChildRunner(AttemptRunner):
                 child.stop()
             return outcome
         self._child = None
+        attempt.is_uncommitted = child.was_uncommitted
         if stack:
             error.add_note(stack)
         try:
@@ -179,6 +180,8 @@ class _Child:
             self._pid = server.start([theirs.fileno(), dump.fileno(), memory.fileno()])
             self._channel, self._dump = _connection(ours.detach()), os.dup(dump.fileno())
         self.was_interrupted = False
+        self.was_uncommitted = False
+        """After `kill`, the last value of its attempt's `is_uncommitted`."""
 
     def has_exited(self) -> bool:
         return self._channel.poll(0)  # an idle child sends nothing
@@ -187,6 +190,7 @@ class _Child:
         """Raises TimeoutError if the child must be killed, and EOFError or OSError if it died."""
         delivery = attempt.delivery
         self._slots.report.clear()
+        self._slots.is_uncommitted.clear()
         message = message_of(delivery)
         self._channel.send(
             (message, delivery.trusted_until, attempt.attachment, attempt.outage, attempt.timeout_s)
@@ -249,6 +253,7 @@ class _Child:
                 os.killpg(self._pid, signal.SIGKILL)
             ending = "ended"
         self._channel.close()
+        self.was_uncommitted = bool(self._slots.is_uncommitted.read())
         self._slots.close()
         stack = os.pread(self._dump, DUMP_BYTES_MAX, 0).decode(errors="replace")
         os.close(self._dump)
@@ -367,7 +372,7 @@ def _serve(
             attempt.attachment = attachment
             attempt.outage = outage
             attempt.timeout_s = timeout_s
-            attempt.share_reports(slots.report.write)
+            attempt.share(report=slots.report.write, is_uncommitted=slots.is_uncommitted.write)
             attempt.progress.settle_through(settle)
             attempt.use_timer(restart_timeout)
             runner.check_connections()

@@ -45,12 +45,14 @@ class SharedSlots:
     """The slots in a temporary file that both processes have open."""
 
     def __init__(self, descriptor: int) -> None:
-        os.ftruncate(descriptor, 2 * SLOT_BYTES)
-        self._memory = mmap.mmap(descriptor, 2 * SLOT_BYTES)
+        os.ftruncate(descriptor, 3 * SLOT_BYTES)
+        self._memory = mmap.mmap(descriptor, 3 * SLOT_BYTES)
         self.report = SharedSlot(self._memory, 0)
         """From the child: `HandlerAttempt.report`."""
         self.interruption = SharedSlot(self._memory, SLOT_BYTES)
         """From the parent: the error that the child should raise."""
+        self.is_uncommitted = SharedSlot(self._memory, 2 * SLOT_BYTES)
+        """From the child: `HandlerAttempt.is_uncommitted`."""
 
     def close(self) -> None:
         """Unmap the file."""

@@ -7,7 +7,7 @@ import asyncio
 import secrets
 import threading
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from asgiref.sync import sync_to_async
 from django.db import connections
@@ -24,15 +24,22 @@ from coordination import (
 )
 from coordination.locks.client.grant import _all_grants
 from coordination.locks.client.lease_renewal import lease_renewer
+from coordination.runtime import clock
 from tests.support.contexts.programs import Program
 from tests.support.transactions.ledger import execute
-from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
+from tests.support.waiting import BEFORE_EXPIRY_S, until
 
 DATABASES = ("default", "bank_a")
 STORE = "database"
-LONG_TTL_S = 120
+LONG_TTL_S = 600
 """No renewal falls into a test, so the holder does not notice a forced release."""
-SHORT_TTL_S = 1
+
+# A lease that is short from the start could expire before the holder has reached its situation, and
+# a renewal never shortens one. So the rival moves the expiry to the present, and removes nothing.
+EXPIRE = """
+UPDATE concord_lock_claim c SET until_us = concord_now_us() FROM concord_lock l
+WHERE c.lock_id = l.id AND l.name = %s RETURNING c.state"""
+SETTLE = "SELECT concord_lock_settle(l, concord_now_us()) FROM concord_lock l WHERE l.name = %s"
 
 # A gate keeps a transaction in COMMIT or PREPARE until the rival opens it.
 CREATE = """
@@ -88,7 +95,7 @@ class Holder(Program):
 
     @property
     def options(self):
-        return {"using": STORE, "ttl": SHORT_TTL_S if self.situation == "lapsed" else LONG_TTL_S}
+        return {"using": STORE, "ttl": LONG_TTL_S}
 
     def outside(self, proceed):
         def work():
@@ -230,8 +237,9 @@ class Holder(Program):
     def _let_lapse(self, grant):
         self.wait_for("paused", "go on")
         lease_renewer.stop_renewing(grant)
-        until(lambda: grant.lost or grant.released)
-        pass_time(0.05)  # the store's lease is slightly longer
+        used_up = replace(grant._lease, now_us=grant._lease.until_us)
+        grant.update_lease(used_up, sent_at=clock.monotonic())
+        assert grant.lost
         self.note("lapsed")
 
 
@@ -260,7 +268,9 @@ class Rival:
             return
         holder.note("met")
         if holder.situation == "lapsed":
-            holder.wait_for("lapsed")
+            holder.wait_for("lapsed")  # a holder stops trusting its lease before the store does
+            assert execute("default", EXPIRE, holder.name) == [("held",)]
+            execute("default", SETTLE, holder.name)
             return
         if holder.situation in ("before", "during", "after"):
             who = {"actor": "ada", "reason": "it seems stuck"}

@@ -160,4 +160,6 @@ def run_locked(program, site):
     reply = lock_tasks.run_locked(site.resource, signature, **options)
     assert reply["ok"], reply
     rows = Continuation.objects.filter(id=reply["continuation"])
-    until(rows.filter(state__in=["done", "failed"]).exists)
+    # No sweeper runs, so a continuation that waits for its lock would never start.
+    row = until(rows.exclude(state__in=["granted", "running"]).first, "the continuation ends")
+    assert row.state in ("done", "failed"), f"the continuation is {row.state}: {row.error}"

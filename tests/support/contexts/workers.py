@@ -13,6 +13,7 @@ from tests.support.examples.bank_worker import QUEUES, running
 from tests.support.queues import agents
 from tests.support.stack import WORKER
 from tests.support.transactions import broker
+from tests.support.waiting import until
 
 
 class Workers:
@@ -40,13 +41,21 @@ class Workers:
         return self._forked[key][0]
 
     def celery(self):
-        """Start a Celery worker for all of the project's queues, unless it is running."""
+        """Start a Celery worker for all of the project's queues, unless it is running.
+
+        This waits until the worker is ready, so that its start uses up no lease or deadline.
+        """
         if self._celery is None:
             broker.clear()
             self._celery = ExitStack()
-            log = self._celery.enter_context((self.folder / "celery.log").open("a"))
+            log_file = self.folder / "celery.log"
+            ready_file = self.folder / f"celery-{secrets.token_hex(6)}.ready"
+            log = self._celery.enter_context(log_file.open("a"))
+            environment = self._environment() | {"TEST_READY_FILE": str(ready_file)}
             command = (*WORKER, "--queues", QUEUES, "--concurrency", "2")
-            self._celery.enter_context(running(self._environment(), *command, output=log))
+            worker = self._celery.enter_context(running(environment, *command, output=log))
+            until(lambda: ready_file.exists() or worker.poll() is not None)
+            assert worker.poll() is None, log_file.read_text()
 
     def stop(self):
         while self._forked:

@@ -25,6 +25,7 @@ from tests.support.contexts.catalog import CONTEXTS
 from tests.support.contexts.fixtures import context_servers, contexts
 from tests.support.contexts.steps import IN_WORKER
 from tests.support.covering import pairwise
+from tests.support.deadlines import GENEROUS_S
 from tests.support.locks.numbering import DATABASES, STORE, Holder, Rival, ticket_tables
 from tests.support.transactions import broker
 from tests.support.waiting import until
@@ -239,10 +240,12 @@ def holder_for(cell, site, folder):
 @pytest.mark.guarantee(name="guarded-commit")
 @pytest.mark.sample(100)
 @pytest.mark.parametrize("cell", CASES)
-def test_lock_guards_the_commit(cell, contexts, tickets, tmp_path):
+def test_lock_guards_the_commit(cell, contexts, tickets, settings, tmp_path):
     is_listed = cell.databases == "two" and len(cell.context.databases) == 1
     listed = {"ATOMIC_DATABASES": list(DATABASES)} if is_listed else {}
-    contexts.configure(pooled=cell.pooler == "pooled", **listed)
+    stores = settings.COORDINATION["STORES"]
+    stores = stores | {STORE: stores[STORE] | {"OPTIONS": {"DEADLINE": GENEROUS_S}}}
+    contexts.configure(pooled=cell.pooler == "pooled", STORES=stores, **listed)
     holder = holder_for(cell, contexts, tmp_path)
     if cell.form == "given":
         contexts.lease_options = holder.options

@@ -16,16 +16,27 @@ from coordination import (
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.contexts.programs import TRANSACTION, call, dump, load, recording
 from tests.support.transactions import recovery
+from tests.support.transactions.block.writes import elsewhere
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import BEFORE_EXPIRY_S, DEADLINE_S, until
 
 INLINE = "test.contexts.inline"
 IN_WORKER = "test.contexts.worker"
+OTHER = "test.contexts.other"
+
+
+def _wait_for_other_vote(prefix: str, gid: str) -> None:
+    """Let a worker's step vote last. The caller runs the other participant at the same time."""
+    if prefix == IN_WORKER:
+        pending = Branch.objects.filter(transaction__gid=gid, participant=OTHER, vote=None)
+        # Another thread, so that the program finds the step's transaction unused.
+        elsewhere(lambda: until(lambda: not pending.exists()))
 
 
 def _register_participants(prefix):
     @participant(f"{prefix}.prepared", using="default")
     def prepared(ctx, data):
+        _wait_for_other_vote(prefix, ctx.gid)
         load(data).inside()
 
     @participant(f"{prefix}.last", using="default", mode="last")
@@ -59,6 +70,7 @@ def _register_steps(prefix):
         using = "default"
 
         def reserve(self, ctx, data):
+            _wait_for_other_vote(prefix, ctx.gid)
             load(data).inside()
 
         def confirm(self, ctx, data):
@@ -86,7 +98,7 @@ for _prefix in (INLINE, IN_WORKER):
     _register_steps(_prefix)
 
 
-@participant("test.contexts.other", using="bank_b")
+@participant(OTHER, using="bank_b")
 def other(ctx):
     _write("bank_b")
 
@@ -113,7 +125,7 @@ def alone(tx, name, data):
 
 
 def after_participant(tx, name, data):
-    tx.enlist("test.contexts.other")
+    tx.enlist(OTHER)
     tx.enlist(name, data=data)
 
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import cached_property, partial
 from typing import Any, Final, ParamSpec, TypeVar, cast
@@ -52,10 +52,9 @@ from coordination.django_tasks.message_body import (
     task_of,
 )
 from coordination.django_tasks.options import options_of
-from coordination.django_tasks.tables import TaskKey, TaskRow
-from coordination.django_tasks.unique.enqueuing import UniqueRequest, join_or_enqueue
+from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.unique.enqueuing import UniqueRequest, WaitingTask, join_or_enqueue
 from coordination.django_tasks.unique.keys import key_digest
-from coordination.django_tasks.unique.transaction_notes import WaitingTask
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel.json_values import BODY_SETTING, trusted_json
 from coordination.kernel.settings import validators
@@ -157,7 +156,7 @@ class QueueBackend(BaseTaskBackend):
             self._enqueue_new(result.id, call)
         else:
             digest = key_digest(template, call, args, kwargs)
-            found = self._join_or_enqueue(result, {**call, UNIQUE: True}, digest)
+            found = self._join_or_enqueue(result.id, {**call, UNIQUE: digest})
             if found.id != result.id:
                 joined = cast("Task[P, T]", task_of(found.call))
                 return results.new_result(found.id, found.call, joined)
@@ -226,54 +225,23 @@ class QueueBackend(BaseTaskBackend):
     def _within(self, open_aliases: Sequence[str]) -> str | None:
         return self.database if self.database in open_aliases else None
 
-    def _enqueue_new(self, id_: str, call: TaskCall, key: TaskKey | None = None) -> None:
+    def _enqueue_new(self, id_: str, call: TaskCall) -> None:
         open_aliases = atomic_blocks.open_aliases()
         if not self._publish(id_, call, self._within(open_aliases), is_new=True):
             _insert_separately(results.new_row(id_, call), open_aliases, using=self.database)
-        if key is not None:
-            _insert_separately(key, open_aliases, using=self.database)
 
-    def _join_or_enqueue(
-        self, result: TaskResult[..., Any], call: TaskCall, digest: str
-    ) -> WaitingTask:
+    def _join_or_enqueue(self, id_: str, call: TaskCall) -> WaitingTask:
         queue = self.queue(call["queue"])
-        within = joined_database(self._within(atomic_blocks.open_aliases()), queue.store)
         request = UniqueRequest(
-            new=WaitingTask(result.id, call),
-            digest=digest,
+            new=WaitingTask(id_, call),
             queue=queue,
             database=self.database,
-            within=within,
-            enqueue=partial(self._enqueue_new, result.id, call),
-            enqueue_standby=partial(self._enqueue_standby, result, call, within),
+            within=joined_database(self._within(atomic_blocks.open_aliases()), queue.store),
+            enqueue=partial(self._enqueue_new, id_, call),
         )
         return join_or_enqueue(request)
 
-    def _enqueue_standby(
-        self,
-        result: TaskResult[..., Any],
-        call: TaskCall,
-        within: str | None,
-        is_needed: Callable[[], bool],
-    ) -> None:
-        def announce_if_needed() -> bool:
-            if not is_needed():
-                return False
-            _insert_or_log(results.new_row(result.id, call), using=self.database)
-            task_enqueued.send_robust(sender=type(self), task_result=result)
-            return True
-
-        self._publish(result.id, call, within, is_new=True, is_needed=announce_if_needed)
-
-    def _publish(
-        self,
-        id_: str,
-        call: TaskCall,
-        within: str | None,
-        *,
-        is_new: bool,
-        is_needed: Callable[[], bool] | None = None,
-    ) -> bool:
+    def _publish(self, id_: str, call: TaskCall, within: str | None, *, is_new: bool) -> bool:
         """Publish a task's message. Return whether the same statement has inserted its row."""
         target = self.queue(call["queue"])
         store = target.store
@@ -296,7 +264,6 @@ class QueueBackend(BaseTaskBackend):
             within=within,
             name=target.name,
             given={},
-            is_needed=is_needed,
         )
         return insertion is not None and insertion.result == "ok"  # the outbox does not apply it
 
@@ -348,18 +315,11 @@ def message_priority(priority: int) -> int:
     )
 
 
-def _insert(row: TaskRow | TaskKey, *, using: str) -> None:
-    if isinstance(row, TaskRow):
-        results.insert(row, using=using)
-    else:
-        row.save(using=using, force_insert=True)
-
-
-def _insert_separately(row: TaskRow | TaskKey, open_aliases: Sequence[str], *, using: str) -> None:
-    """Insert a row of a published task, in the open transaction or after its commit."""
+def _insert_separately(row: TaskRow, open_aliases: Sequence[str], *, using: str) -> None:
+    """Insert the row of a published task, in the open transaction or after its commit."""
     if using in open_aliases:
         with translate_timeouts(using):
-            _insert(row, using=using)
+            results.insert(row, using=using)
     elif open_aliases:
         # Not a partial: Django logs the `__qualname__` of a hook that raises.
         transaction.on_commit(
@@ -369,19 +329,16 @@ def _insert_separately(row: TaskRow | TaskKey, open_aliases: Sequence[str], *, u
         _insert_or_log(row, using=using)
 
 
-def _insert_or_log(row: TaskRow | TaskKey, *, using: str) -> None:
-    """Insert a row of an enqueued task, and log any error instead of raising it.
+def _insert_or_log(row: TaskRow, *, using: str) -> None:
+    """Insert the row of an enqueued task, and log any error instead of raising it.
 
     Raising would make the caller think that the task was not enqueued, although its message is
     published. If the result row is missing, the worker inserts it when the task starts.
     """
     try:
         with statement_deadline(using):
-            _insert(row, using=using)
+            results.insert(row, using=using)
     except Exception as error:  # noqa: BLE001
-        if isinstance(row, TaskKey):
-            logger.warning("Could not save the unique key of task %s: %s", row.pk, error)
-            return
         logger.warning(
             "Could not save the result row of task %s; it will be created when the task starts: %s",
             row.pk,

@@ -25,13 +25,12 @@ from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.core.free_runs import FREE_RUNS
 from coordination.django_tasks.core.transitions import TaskEvent
 from coordination.django_tasks.errors import TaskCancelled
-from coordination.django_tasks.message_body import UNIQUE
 from coordination.django_tasks.progress import TaskProgress
 from coordination.django_tasks.reconciliation.redrives import waiting_messages
 from coordination.django_tasks.reporting import current_attempt
 from coordination.django_tasks.row_encryption import converted
 from coordination.django_tasks.tables import TaskRow
-from coordination.django_tasks.unique.transaction_notes import note_cancelled
+from coordination.django_tasks.unique.cancelling import delete_keys_on_commit
 from coordination.django_tasks.watcher import unwatched
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.failpoints import hit
@@ -128,7 +127,7 @@ def cancel_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) 
         others = set(ids).difference(row.pk for row in rows)
         rows += result_changes.lock(_reopen_redriven(others, using), TaskEvent.CANCEL, using=using)
         result_changes.end(rows, TaskEvent.CANCEL, why, using=using)
-        note_cancelled({row.pk for row in rows if UNIQUE in row.call})
+        delete_keys_on_commit(rows, using=using)
         _delete_messages_on_commit(rows, is_retry=False, metadata=metadata, using=using)
     return [row.pk for row in rows]
 

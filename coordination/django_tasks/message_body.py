@@ -22,7 +22,7 @@ REQUIRED_KEYS = frozenset(
 TENANTS_HEADER = "concord_tenants"
 """The message header with the caller's django-tenants schema for each database alias."""
 UNIQUE = "unique"
-"""The key that marks the call of a task which other callers may join."""
+"""Where the call of a unique task has the digest of its key. Concord 0.7 wrote True."""
 ENCODED = "#encoded"
 """The suffix added to a task's dotted path in a message if its arguments needed encoding.
 

@@ -140,12 +140,12 @@ class TaskRow(models.Model):
 
 
 class TaskKey(models.Model):
-    """The key of a unique task that callers may still join. See the package `unique`."""
+    """The key of a unique task that has not started. See the package `unique`."""
 
     task_id = ExactTextField(primary_key=True, max_length=255)
     # Not unique, or callers would wait for each other's transactions.
     digest = ExactTextField(max_length=64)
-    # The task's `run_after`, or 0.
+    # The task's `run_after`, or 0. It is -1 once a worker has closed the key.
     due_ms = models.BigIntegerField()
     priority = models.IntegerField()
     # When the row may be pruned, if no worker has deleted it.
@@ -164,7 +164,7 @@ class TaskKey(models.Model):
 
 
 class TaskHold(models.Model):
-    """A lease with which an open transaction keeps a unique task from starting."""
+    """A lease on a unique task. Only processes of Concord 0.7 use these, and prune them."""
 
     id = ExactTextField(primary_key=True, max_length=255)
     task_id = ExactTextField(max_length=255)

@@ -312,6 +312,9 @@ class TaskHandler(Handler):
         )
         if found is None:
             logger.info("%r has succeeded, or was cancelled or retried; skipping it", delivery)
+        elif postpone_if_held(attempt, using=self._using):
+            self._unsuccessful(attempt).undo_start(found)
+            return None
         return found
 
     def _end_after_last_attempt(self, attempt: HandlerAttempt) -> bool:

@@ -14,6 +14,7 @@ from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import task_of
 from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.unique.starting import reopen_if_unstarted
 from coordination.exceptions import DecryptionFailed
 from coordination.kernel.handler_signals import is_rejection
 from coordination.queues.client import acknowledgements
@@ -51,6 +52,7 @@ class UnsuccessfulAttempt:
         self._attempt = attempt
         self._delivery = attempt.delivery
         self._atomic = atomic
+        self._using = maintainer.using
         self._control = AttemptControl(attempt, maintainer)
         self._recorder = AttemptRecorder(attempt, maintainer)
 
@@ -103,6 +105,7 @@ class UnsuccessfulAttempt:
             state.free_run = free_run  # `before_settle` writes the row
         else:
             self._recorder.postpone(row, free_run)
+            reopen_if_unstarted(row, using=self._using)  # no batch starts a unique task
 
     def _record_commit(self, failure: TaskFailure) -> Settlement:
         if failure.has_run:

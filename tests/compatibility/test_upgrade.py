@@ -122,8 +122,8 @@ KINDS = (
     ("0.4.0", "PackedEvents", ("transaction",)),
     ("0.2.0", "Decryption", ("all",)),
 )
-#: The oldest release that no longer runs a scenario. `AbandonedCommit` replaces this one.
-RETIRED = {"BlockInDoubt": "0.6.0"}
+#: The oldest release that no longer runs a scenario. `AbandonedCommit` replaces the first.
+RETIRED = {"BlockInDoubt": "0.6.0", "HeldTask": "0.8.0"}
 SCENARIOS = {
     version: [
         f"{kind}-{variant}"

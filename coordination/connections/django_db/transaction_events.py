@@ -218,18 +218,6 @@ def group_of(connection: BaseDatabaseWrapper) -> CommitGroup | None:
     return None if events is None else events.group
 
 
-def on_transaction_end(connection: BaseDatabaseWrapper, call: Callable[[], object]) -> EndCallback:
-    """Run `call` when the work of the current `atomic()` block is committed or rolled back.
-
-    After a commit, it runs in order with the `on_commit` callbacks, and also if one of them raises.
-    If `call` itself raises there, for example because of a signal handler, it runs once more.
-    """
-    callback = EndCallback(call, connection)
-    subscribe_to_end(connection, callback)
-    connection.on_commit(callback)
-    return callback
-
-
 def subscribe_to_end(connection: BaseDatabaseWrapper, callback: EndCallback) -> None:
     """Run a callback after the `on_commit` hooks, or after the rollback of the current work."""
     of(connection).end_callbacks.append(callback)

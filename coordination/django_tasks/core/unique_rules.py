@@ -1,8 +1,11 @@
 """Decides which waiting task may stand in for a new one with the same unique key."""
 
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 NOT_DEFERRED: Final = 0
+CLOSED: Final = -1
+"""The due time of a key that callers may no longer join. It is outside every window."""
 EARLY_MS_MAX: Final = 1_000
 """Two callers that each ask for "in a minute" compute slightly different times."""
 
@@ -21,10 +24,31 @@ class JoinWindow(NamedTuple):
     due_ms_max: int
     priority_min: int
 
-    def accepts(self, waiting: Urgency) -> bool:
-        """Return whether the caller may join a task of this urgency."""
-        is_in_time = self.due_ms_min <= waiting.due_ms <= self.due_ms_max
-        return is_in_time and waiting.priority >= self.priority_min
+
+class JoinMethod(Enum):
+    """What keeps a joined task from starting before the caller's changes are visible."""
+
+    AUTOCOMMIT = auto()
+    """The changes are visible already."""
+    TEST_CASE = auto()
+    """Only the test itself can start the task."""
+    ROW_LOCK = auto()
+    """PostgreSQL's shared lock on the task's key."""
+    WRITE_LOCK = auto()
+    """SQLite's lock on the whole database."""
+    NONE = auto()
+    """The caller must enqueue a new task."""
+
+
+class MessagePlace(Enum):
+    """Where the message of a task is, whose row says that it waits."""
+
+    WAITING = auto()
+    """In the queue or the outbox."""
+    MAYBE_RESERVED = auto()
+    """With a worker, or in a store that cannot say."""
+    MAYBE_GONE = auto()
+    """Purged or moved, or taken by a worker that does not update the row."""
 
 
 def join_window(asked: Urgency, *, now_ms: int) -> JoinWindow:
@@ -32,3 +56,27 @@ def join_window(asked: Urgency, *, now_ms: int) -> JoinWindow:
     if asked.due_ms <= now_ms:
         return JoinWindow(NOT_DEFERRED, now_ms, asked.priority)
     return JoinWindow(asked.due_ms - EARLY_MS_MAX, asked.due_ms, asked.priority)
+
+
+def join_method(
+    *, vendor: str, is_test_case: bool, has_transaction: bool, spans_results: bool
+) -> JoinMethod:
+    """Return how a caller can join a task whose result is in a database of this vendor."""
+    if is_test_case:
+        return JoinMethod.TEST_CASE
+    if not has_transaction:
+        return JoinMethod.AUTOCOMMIT
+    if spans_results and vendor == "postgresql":
+        return JoinMethod.ROW_LOCK
+    if spans_results and vendor == "sqlite":
+        return JoinMethod.WRITE_LOCK
+    return JoinMethod.NONE
+
+
+def may_join(place: MessagePlace, method: JoinMethod, *, is_of_earlier_release: bool) -> bool:
+    """Return whether a caller may rely on a task whose message is in this place."""
+    if place is MessagePlace.MAYBE_RESERVED and is_of_earlier_release:
+        # Concord 0.7 inserts a key after it has published the message, and its workers look for
+        # the key only once. This worker may already have found none, and so ignore a lock.
+        return method in (JoinMethod.AUTOCOMMIT, JoinMethod.TEST_CASE)
+    return place is not MessagePlace.MAYBE_GONE

@@ -1,15 +1,13 @@
 """`@task_options(unique=...)`: a caller *joins* a waiting task instead of enqueuing another.
 
-A task has a *key* row until a worker is about to start it. A caller outside a transaction needs
-nothing more, because its changes are already visible. A caller inside one takes two precautions:
+A task has a *key* row until a worker starts it, and again if its first attempt is postponed. A
+caller outside a transaction only reads the key, because its changes are already visible.
 
-- A *hold* keeps the task from starting until the transaction has ended. The caller commits the hold
-  and then checks the key. The worker deletes the key and then checks the holds. One of them
-  therefore sees the other, and no new caller can delay a task that a worker has tried to start.
-- A *standby* task in the outbox commits with the caller's changes. It is withdrawn if the joined
-  task still waits after that commit. So no change depends on a hold, which can expire, and which a
-  worker of Concord 0.6 ignores.
+A caller inside one locks the key FOR KEY SHARE in that transaction, and a worker starts the task
+only once it has deleted the key. The lock thus keeps the task back until the commit, and a rollback
+releases it. A worker that finds the key locked *closes* it with an update that this lock allows,
+so that later callers make a new task instead of delaying this one.
 
-The caller's transaction reads and locks no shared row, so callers cannot conflict at any isolation
-level. The price is that a caller cannot join a task which another has not committed yet.
+The lock is shared, and no statement waits for another's open transaction. The price is that a
+caller cannot join a task which another has not committed yet.
 """

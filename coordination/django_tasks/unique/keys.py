@@ -1,11 +1,18 @@
-"""Turns a call of a unique task into the digest under which equal calls find each other."""
+"""Turns a call of a unique task into the key under which equal calls find each other."""
 
 import json
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from hashlib import sha256
 from typing import Any, Final
 
-from coordination.django_tasks.message_body import ENCODED, TaskCall
+from coordination.django_tasks.core.unique_rules import (
+    NOT_DEFERRED,
+    JoinWindow,
+    Urgency,
+    join_window,
+)
+from coordination.django_tasks.message_body import ENCODED, UNIQUE, TaskCall
 from coordination.exceptions import InvalidName
 from coordination.kernel.name_templates import NameTemplate
 from coordination.security import encryption
@@ -36,3 +43,24 @@ def key_digest(
         # A plain hash would confirm a guess of an encrypted argument.
         data = encryption.cipher(key_id).encrypt(_FIXED_NONCE, data, b"task:unique")
     return sha256(data).hexdigest()
+
+
+def digest_of(call: TaskCall) -> str | None:
+    """Return the digest in a unique task's call. Concord 0.7 did not save it there."""
+    digest = call.get(UNIQUE)
+    return digest if isinstance(digest, str) else None
+
+
+def urgency_of(call: TaskCall) -> Urgency:
+    """Return the due time and the priority that a call asks for."""
+    due_ms = _parse_ms(call["run_after"]) if call["run_after"] else NOT_DEFERRED
+    return Urgency(due_ms=max(due_ms, NOT_DEFERRED), priority=call["priority"])
+
+
+def window_of(call: TaskCall) -> JoinWindow:
+    """Return the window of the tasks that may stand in for a call."""
+    return join_window(urgency_of(call), now_ms=_parse_ms(call["enqueued_at"]))
+
+
+def _parse_ms(text: str) -> int:
+    return round(datetime.fromisoformat(text).timestamp() * 1000)

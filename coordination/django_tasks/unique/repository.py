@@ -1,22 +1,22 @@
-"""Reads and writes the keys and holds of unique tasks, outside the caller's transaction.
-
-SQLite has one writer, and a `TestCase` never commits, so there the statements join the transaction.
-"""
+"""Reads and writes the keys of unique tasks, on Django's connection and in its transaction."""
 
 from collections.abc import Sequence
-from contextlib import nullcontext
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Final
 
-from django.db import connections
+from django.db import connections, transaction
 
-from coordination import conf
-from coordination.connections.django_db import testcase
-from coordination.connections.django_db.atomic_blocks import outside_transaction
-from coordination.connections.django_db.database import in_transaction, load_json
-from coordination.connections.django_db.deadlines import statement_deadline
-from coordination.connections.postgresql.pool import PostgreSQLPool
-from coordination.django_tasks.core.unique_rules import JoinWindow
-from coordination.django_tasks.message_body import TaskCall
+from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
+from coordination.connections.django_db import database
+from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.connections.django_db.own_atomic import OwnAtomic
+from coordination.connections.statements import Row, Statement
+from coordination.django_tasks import results
+from coordination.django_tasks.core.unique_rules import CLOSED, JoinMethod, MessagePlace
+from coordination.django_tasks.message_body import UNIQUE, TaskCall
+from coordination.django_tasks.unique.keys import urgency_of, window_of
+from coordination.queues.api import Queue
+from coordination.queues.stores.sql_store import SqlQueues, is_in_flight_sql
 from coordination.runtime import clock
 
 DEADLINE_MS: Final = 2_000
@@ -25,110 +25,154 @@ BATCH: Final = 500
 
 _IS_UNSTARTED: Final = """
 t.status = 'READY' AND t.started_at IS NULL AND t.retries = 0 AND t.stop_request IS NULL"""
+# Subqueries use the indexes even if the statistics describe empty tables, which a join would not.
 _CANDIDATES: Final = f"""
-SELECT k.task_id, (SELECT t.call FROM concord_task t WHERE t.id = k.task_id AND {_IS_UNSTARTED})
+SELECT k.task_id,
+    (SELECT 1 FROM concord_task t WHERE t.id = k.task_id),
+    (SELECT t.call FROM concord_task t WHERE t.id = k.task_id AND {_IS_UNSTARTED}),
+    (SELECT 1 FROM concord_outbox o WHERE o.op = k.task_id AND o.number = 0),
+    {{is_in_flight}}, {{level}}
 FROM concord_task_key k
-WHERE k.digest = %s AND k.due_ms BETWEEN %s AND %s AND k.priority >= %s
+WHERE k.digest = %(digest)s AND k.due_ms BETWEEN %(due_ms_min)s AND %(due_ms_max)s
+    AND k.priority >= %(priority_min)s AND {{level}} <> 'serializable'
 ORDER BY k.expires_ms DESC LIMIT {CANDIDATES_MAX}"""
-_UNSTARTED: Final = f"SELECT 1 FROM concord_task t WHERE t.id = %s AND {_IS_UNSTARTED}"
-_JOINABLE: Final = f"{_UNSTARTED} AND EXISTS (SELECT 1 FROM concord_task_key WHERE task_id = %s)"
-_HOLD_VALUES: Final = "concord_task_hold (id, task_id, expires_ms) VALUES (%s, %s, {now} + %s)"
-_POSTGRESQL_NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
+"""At SERIALIZABLE this reads no row, because the reads alone would make transactions fail."""
+_IS_IN_FLIGHT: Final = is_in_flight_sql(queue="%(queue)s", message="k.task_id")
+_LEVEL: Final = "current_setting('transaction_isolation')"
+_LOCK: Final = f"""
+SELECT 1 FROM concord_task_key k WHERE k.task_id = %(id)s AND k.due_ms <> {CLOSED}
+    AND (SELECT {{is_current}} FROM concord_task t WHERE t.id = %(id)s AND {_IS_UNSTARTED})
+FOR KEY SHARE SKIP LOCKED"""
+_IS_UNTOUCHED: Final = "t.xmax = 0"
+"""False in any snapshot, once a transaction has updated or locked this version of the row."""
+_CLOSE: Final = f"""
+WITH closed AS (
+    UPDATE concord_task_key SET due_ms = {CLOSED} WHERE task_id = %(id)s AND due_ms <> {CLOSED}
+    RETURNING 1)
+SELECT 1 FROM concord_task WHERE id = %(id)s AND EXISTS (SELECT FROM closed)
+FOR KEY SHARE SKIP LOCKED"""
+"""The lock on the task's row shows the change to older snapshots, through `_IS_UNTOUCHED`."""
+_EXISTS: Final = "SELECT 1 FROM concord_task_key WHERE task_id = %(id)s"
+_VALUES: Final = """
+concord_task_key (task_id, digest, due_ms, priority, expires_ms) VALUES (%s, %s, %s, %s, %s)"""
+_EXPIRED: Final = f"SELECT task_id FROM concord_task_key WHERE expires_ms < %s LIMIT {BATCH}"
 
 
-class UniqueRepository:
-    """The keys and holds in one database of results. Its methods raise `DATABASE_ERRORS`."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Candidate:
+    """A key that a caller has found, and what the database says about its task."""
+
+    id: str
+    has_row: bool
+    """False while the task's caller is still enqueuing it."""
+    call: TaskCall | None
+    """The stored call, if the task waits for its first start."""
+    place: MessagePlace | None
+    """None if only the queue's own server knows."""
+    is_from_snapshot: bool
+    """Whether the caller's transaction does not see later commits."""
+
+
+class KeyRepository:
+    """The keys in one database of results. Its methods raise `DATABASE_ERRORS`."""
 
     def __init__(self, using: str) -> None:
-        self.using = using
+        self._using = using
         self._vendor = connections[using].vendor
 
-    def joins_transaction(self) -> bool:
-        """Return whether the statements are part of a transaction that this thread has open."""
-        if self._vendor == "sqlite":
-            return in_transaction(self.using)
-        return testcase.is_open(self.using)
+    def candidates(self, call: TaskCall, queue: Queue, method: JoinMethod) -> list[Candidate]:
+        """Return the open keys of the tasks that may stand in for a call, newest first."""
+        has_messages = isinstance(queue.store, SqlQueues)
+        sql = _CANDIDATES.format(
+            is_in_flight=_IS_IN_FLIGHT if has_messages else "NULL",
+            level=_LEVEL if method is JoinMethod.ROW_LOCK else "''",
+        )
+        params = {"digest": call[UNIQUE], "queue": queue.name, **window_of(call)._asdict()}
+        statements = [Statement(sql, params)]
+        if self._vendor == "sqlite" and database.in_transaction(self._using):
+            # This takes the write lock. SQLite waits for that only before a transaction has read.
+            statements.insert(0, self._deletion([""]))
+        return [_candidate(row, has_messages=has_messages) for row in self._run(*statements)]
 
-    def waiting_tasks(self, digest: str, window: JoinWindow) -> dict[str, TaskCall]:
-        """Return the stored calls of unstarted tasks with this key by id, newest first."""
-        if self._vendor == "sqlite" and self.joins_transaction():
-            # SQLite waits for the write lock only in a transaction that has not read yet.
-            self.delete_keys([""])
-        rows = self._run(_CANDIDATES, digest, *window)
-        self.delete_keys([id_ for id_, call in rows if call is None])
-        return {id_: load_json(call) for id_, call in rows if call is not None}
+    def lock(self, candidate: Candidate) -> bool:
+        """Keep a task from starting during this transaction. Return False if it is too late."""
+        params = {"id": candidate.id}
+        if not candidate.is_from_snapshot:
+            return bool(self._run(Statement(_LOCK.format(is_current="true"), params)))
+        try:
+            with OwnAtomic(self._using):
+                return bool(self._run(Statement(_LOCK.format(is_current=_IS_UNTOUCHED), params)))
+        except DATABASE_ERRORS as error:
+            if classify(error) is not ErrorKind.CONFLICT:
+                raise
+            return False  # the key was deleted after the snapshot
 
-    def is_unstarted(self, task_id: str) -> bool:
-        """Return whether a task waits for its first start."""
-        return bool(self._run(_UNSTARTED, task_id))
-
-    def is_joinable(self, task_id: str) -> bool:
-        """Return whether a task waits for its first start, and still has its key."""
-        return bool(self._run(_JOINABLE, task_id, task_id))
-
-    def delete_keys(self, task_ids: Sequence[str]) -> None:
-        """Keep further callers from joining these tasks."""
-        self._run_for_each("DELETE FROM concord_task_key WHERE task_id", task_ids)
-
-    def add_hold(self, hold_id: str, task_id: str, *, ttl_ms: int) -> None:
-        """Insert a hold, unless one has this id."""
+    def insert(self, task_id: str, call: TaskCall) -> None:
+        """Give a task its key, unless it has one."""
         if self._vendor == "mysql":
-            sql = f"INSERT IGNORE INTO {_HOLD_VALUES}"
+            sql = f"INSERT IGNORE INTO {_VALUES}"
         else:
-            sql = f"INSERT INTO {_HOLD_VALUES} ON CONFLICT DO NOTHING"
-        self._run(sql, hold_id, task_id, ttl_ms)
+            sql = f"INSERT INTO {_VALUES} ON CONFLICT DO NOTHING"
+        expires_ms = round(results.first_prune_at(call).timestamp() * 1000)
+        self._run(Statement(sql, (task_id, call[UNIQUE], *urgency_of(call), expires_ms)))
 
-    def held_task(self, hold_id: str) -> str | None:
-        """Return the id of the task that has this hold, or None if the hold has ended."""
-        sql = "SELECT task_id FROM concord_task_hold WHERE id = %s AND expires_ms > {now}"
-        rows = self._run(sql, hold_id)
-        return rows[0][0] if rows else None
+    def delete(self, task_ids: Sequence[str]) -> None:
+        """Delete the keys of these tasks, except those that callers have locked."""
+        for start in range(0, len(task_ids), BATCH):
+            self._run(self._deletion(task_ids[start : start + BATCH]))
 
-    def is_held(self, task_id: str) -> bool:
-        """Return whether a task has a hold that has not expired."""
-        sql = "SELECT 1 FROM concord_task_hold WHERE task_id = %s AND expires_ms > {now} LIMIT 1"
-        return bool(self._run(sql, task_id))
-
-    def renew_holds(self, hold_ids: Sequence[str], *, ttl_ms: int) -> None:
-        """Let these holds last for `ttl_ms` from now."""
-        sql = "UPDATE concord_task_hold SET expires_ms = {now} + %s WHERE id"
-        self._run_for_each(sql, hold_ids, ttl_ms)
-
-    def delete_holds(self, hold_ids: Sequence[str]) -> None:
-        """End these holds."""
-        self._run_for_each("DELETE FROM concord_task_hold WHERE id", hold_ids)
+    def delete_or_close(self, task_id: str) -> bool:
+        """Keep further callers from joining a task. Return whether its key is gone."""
+        if self._vendor != "postgresql":
+            self.delete([task_id])
+            return True
+        params = {"id": task_id}
+        deletion = self._deletion([task_id])
+        return not self._run(deletion, Statement(_CLOSE, params), Statement(_EXISTS, params))
 
     def prune(self) -> bool:
-        """Delete a batch of expired keys and holds. Return whether more may be left."""
+        """Delete a batch of expired keys. Return whether more may be left."""
         # Reading the ids first keeps MySQL from waiting for other transactions' new rows.
-        expired = f"WHERE expires_ms < {{now}} LIMIT {BATCH}"
-        keys = self._run(f"SELECT task_id FROM concord_task_key {expired}")
-        holds = self._run(f"SELECT id FROM concord_task_hold {expired}")
-        self.delete_keys([id_ for (id_,) in keys])
-        self.delete_holds([id_ for (id_,) in holds])
-        return BATCH in (len(keys), len(holds))
+        expired = self._run(Statement(_EXPIRED, [clock.time_ms()]))
+        self.delete([id_ for (id_,) in expired])
+        return len(expired) == BATCH
 
-    def _run_for_each(self, sql: str, ids: Sequence[str], *params: int) -> None:
-        """Run a statement, which ends with a column's name, for the rows with these ids there."""
-        for start in range(0, len(ids), BATCH):
-            batch = ids[start : start + BATCH]
-            self._run(f"{sql} IN ({', '.join(['%s'] * len(batch))})", *params, *batch)
+    def _deletion(self, task_ids: Sequence[str]) -> Statement:
+        keys = f"concord_task_key WHERE task_id IN ({', '.join(['%s'] * len(task_ids))})"
+        if self._vendor == "postgresql":
+            unlocked = f"SELECT task_id FROM {keys} FOR UPDATE SKIP LOCKED"
+            keys = f"concord_task_key WHERE task_id = ANY (ARRAY({unlocked}))"
+        return Statement(f"DELETE FROM {keys}", task_ids)
 
-    def _run(self, sql: str, *params: str | int) -> Sequence[Sequence[Any]]:
-        is_postgresql = self._vendor == "postgresql"
-        sql = sql.format(now=_POSTGRESQL_NOW_MS if is_postgresql else clock.time_ms())
-        is_joined = self.joins_transaction()
-        if is_postgresql and not is_joined:
-            return _pool(self.using).rows(sql, params, deadline_ms=DEADLINE_MS)
+    def _run(self, *statements: Statement) -> list[Row]:
+        """Run the statements, and return the rows of the last."""
+        using = self._using
+        if self._vendor == "postgresql" and not database.in_transaction(using):
+            # This takes one round trip, at READ COMMITTED whatever the server's default is.
+            return database.run(using, *statements, deadline_ms=DEADLINE_MS)[-1].rows
         with (
-            nullcontext() if is_joined else outside_transaction(self.using),
-            statement_deadline(self.using),
-            connections[self.using].cursor() as cursor,
+            translate_connection_errors(using),
+            transaction.mark_for_rollback_on_error(using),
+            connections[using].cursor() as cursor,
         ):
-            cursor.execute(sql, params)
+            for statement in statements:
+                cursor.execute(statement.sql, statement.params)
             return list(cursor.fetchall()) if cursor.description else []
 
 
-@conf.cached
-def _pool(using: str) -> PostgreSQLPool:
-    return PostgreSQLPool(using, store=using, rarely_blocks=True)
+def _candidate(row: Row, *, has_messages: bool) -> Candidate:
+    id_, has_row, call, is_in_outbox, is_in_flight, level = row
+    place: MessagePlace | None
+    if is_in_flight:
+        place = MessagePlace.MAYBE_RESERVED
+    elif is_in_flight is not None or is_in_outbox:
+        place = MessagePlace.WAITING
+    else:
+        place = MessagePlace.MAYBE_GONE if has_messages else None
+    return Candidate(
+        id=id_,
+        has_row=bool(has_row),
+        call=database.load_json(call),
+        place=place,
+        is_from_snapshot=level == "repeatable read",
+    )

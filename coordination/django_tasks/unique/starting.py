@@ -1,18 +1,23 @@
 """The worker's side of a unique task: start it only once no caller holds it."""
 
+import logging
 from functools import partial
 from typing import Final
 
 from coordination import conf
+from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.django_tasks.database_retry import retry_during_outage
 from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.message_body import ENCODED, UNIQUE
 from coordination.django_tasks.remote_results import REPLY_TO
 from coordination.django_tasks.tables import TaskRow
-from coordination.django_tasks.unique.repository import UniqueRepository
+from coordination.django_tasks.unique.keys import digest_of
+from coordination.django_tasks.unique.repository import KeyRepository
 from coordination.queues.client.attempt import HandlerAttempt
 from coordination.queues.core.resent_ids import original_of
 from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
 
 HELD_DELAY_MS: Final = 250
 PRUNE_INTERVAL_S: Final = 60
@@ -22,16 +27,29 @@ _next_prune_at: dict[str, float] = {}
 
 
 def postpone_if_held(attempt: HandlerAttempt, *, using: str) -> bool:
-    """Close a unique task to further callers. Put it back and return True if one still holds it."""
+    """Close a unique task to further callers. Put it back and return True if one still holds it.
+
+    Call this before the task's row is marked as running, and again afterwards. A key can appear in
+    between, as when a worker that has lost the message postpones the task.
+    """
     delivery = attempt.delivery
     if UNIQUE not in delivery.body:
         return False
-    close = partial(_close, UniqueRepository(using), original_of(delivery.id))
-    is_held = retry_during_outage(close, using=using)
-    if is_held:
+    is_free = retry_during_outage(partial(_close, original_of(delivery.id), using), using=using)
+    if not is_free:
         # With a reason, the release would be logged as a fault and count towards a stall.
         attempt.postpone("", delay_ms=HELD_DELAY_MS)
-    return is_held
+    return not is_free
+
+
+def reopen_if_unstarted(row: TaskRow, *, using: str) -> None:
+    """Let callers join a unique task again, if the start of its first attempt was undone."""
+    if digest_of(row.call) is None or row.started_at is not None or row.retries:
+        return
+    try:
+        retry_during_outage(partial(KeyRepository(using).insert, row.pk, row.call), using=using)
+    except DATABASE_ERRORS as error:  # callers then enqueue another task
+        logger.warning("Could not restore the unique key of task %s: %s", row.pk, error)
 
 
 def error_if_remote(row: TaskRow) -> InvalidTask | None:
@@ -46,11 +64,11 @@ def error_if_remote(row: TaskRow) -> InvalidTask | None:
     )
 
 
-def _close(repository: UniqueRepository, task_id: str) -> bool:
+def _close(task_id: str, using: str) -> bool:
+    keys = KeyRepository(using)
     now = clock.monotonic()
-    if now >= _next_prune_at.get(repository.using, now):
-        _next_prune_at[repository.using] = now + PRUNE_INTERVAL_S
-        if repository.prune():
-            _next_prune_at[repository.using] = now
-    repository.delete_keys([task_id])
-    return repository.is_held(task_id)
+    if now >= _next_prune_at.get(using, now):
+        _next_prune_at[using] = now + PRUNE_INTERVAL_S
+        if keys.prune():
+            _next_prune_at[using] = now
+    return keys.delete_or_close(task_id)

@@ -29,7 +29,6 @@ def publish(  # noqa: PLR0913
     within: str | None,
     name: str,
     given: Mapping[str, Any],
-    is_needed: Callable[[], bool] | None = None,
 ) -> list[str]:
     """Publish a batch of messages atomically and return their ids.
 
@@ -40,15 +39,11 @@ def publish(  # noqa: PLR0913
     cannot join that transaction, the batch is written to the outbox table and relayed after the
     commit. The outbox rows hold the queue's `name` and `given` (the options passed to `queue()`),
     so writing them works even while the store is down.
-
-    With `is_needed`, a transaction always uses the outbox; see `outbox.writer.write`.
     """
     check_batch_bytes(batch)
     using, batch = joined_database(within, store), encrypt_batch(with_trace_context(batch), name)
-    if using is not None and (is_needed is not None or not _can_join(store, using)):
-        return write(
-            name, given, batch, op=op, digest=digest, store=store, using=using, is_needed=is_needed
-        )
+    if using is not None and not _can_join(store, using):
+        return write(name, given, batch, op=op, digest=digest, store=store, using=using)
     queue, retry = declared(), using is None
     try:
         published = publishing.publish(

@@ -1,8 +1,7 @@
 """Writes messages to the outbox in the caller's transaction, to be relayed after the commit."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import Any
 
 from django.db import IntegrityError, connections, transaction
@@ -10,7 +9,6 @@ from django.db.models.functions import Now
 
 from coordination.connections.django_db import transaction_events
 from coordination.connections.django_db.deadlines import statement_deadline, translate_timeouts
-from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.exceptions import NotSupportedByStore
 from coordination.queues.core import op_id_digests
 from coordination.queues.core.types import OutgoingMessage
@@ -21,8 +19,6 @@ from coordination.queues.stores.protocol import QueueStore
 from coordination.routers import migrate_advice
 
 INSERT_TRIES = 3
-STANDBY = timedelta(seconds=10)
-"""How long the sweeper leaves rows alone that their writer may still withdraw."""
 
 
 def write(
@@ -34,7 +30,6 @@ def write(
     digest: str,
     store: QueueStore,
     using: str,
-    is_needed: Callable[[], bool] | None = None,
 ) -> list[str]:
     """Write `batch` to the outbox of the database `using`, and return the message ids.
 
@@ -42,13 +37,10 @@ def write(
     fields that the caller passed to `queue()`. If the caller supplied the op id, `digest` is the
     batch's hash, and repeating the call in another transaction writes nothing.
 
-    If `is_needed` returns False after the commit, the messages are withdrawn. If the process dies
-    before that, they are published.
-
     Raises InvalidArgument if the op id was used for different messages, and NotSupportedByStore if
     the database has no outbox table.
     """
-    written = _PendingRows(op, using, is_needed)
+    written = _PendingRows(op, using)
     rows = [
         OutboxMessage(
             op=op,
@@ -61,7 +53,6 @@ def write(
             group=each.group,
             given=dict(given),
             outgoing=each._asdict(),
-            due_at=written.due_at(),
         )
         for number, each in enumerate(batch)
     ]
@@ -79,11 +70,6 @@ class _PendingRows:
 
     op: str
     using: str
-    is_needed: Callable[[], bool] | None
-
-    def due_at(self) -> Any:
-        """Return the expression for the time from which the sweeper may relay the rows."""
-        return Now() if self.is_needed is None else Now() + STANDBY
 
     def move_to(self, using: str) -> None:
         """Move the rows, unless a savepoint has undone them, to the end of another outbox."""
@@ -94,20 +80,12 @@ class _PendingRows:
         self.using = using
         for row in rows:
             row.pk = None
-            row.due_at = self.due_at()  # the servers' clocks may differ
+            row.due_at = Now()  # the servers' clocks may differ
         if rows:
             _insert(rows, using=using)
 
     def relay(self) -> None:
         """Publish the rows, after their commit."""
-        if self.is_needed is not None:
-            rows = OutboxMessage.objects.using(self.using).filter(op=self.op)
-            is_needed = self.is_needed()
-            with read_committed(self.using):
-                if not is_needed:
-                    rows.delete()
-                    return
-                rows.update(due_at=Now())
         with statement_deadline(self.using):
             relay.relay(self.using, self.op)
 

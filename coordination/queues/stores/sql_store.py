@@ -72,6 +72,15 @@ SELECT * FROM (SELECT {sql_codec.SCAN_COLUMNS} FROM {_MESSAGES} AND {{}}
 NEWEST = " UNION ALL ".join(map(_LANE_END.format, _WAITING_LANES)) + " ORDER BY seq DESC LIMIT $2"
 
 
+def is_in_flight_sql(*, queue: str, message: str) -> str:
+    """Return SQL for whether a message is reserved, which gives NULL if the queue lacks it.
+
+    The arguments are SQL expressions for the queue's name and the message's id.
+    """
+    found = BY_ID.format(columns="m.seq, m.stage", is_listed=f"= {message}").replace("$1", queue)
+    return f"(SELECT max(stage) = {MessageStage.IN_FLIGHT} FROM ({found}) found)"  # noqa: S608
+
+
 class MessageTransfer(NamedTuple):
     """The arguments that `move`, `purge` and `pick` share."""
 

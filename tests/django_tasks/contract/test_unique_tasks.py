@@ -1,30 +1,34 @@
 """A unique task is joined while it waits, and never misses a caller's change."""
 
-import asyncio
 import os
+import random
 import signal
 import threading
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.contrib.auth.models import Group
 from django.db import connection, connections, transaction
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from coordination import distributed_atomic, queue
-from coordination.connections.postgresql import pool
-from coordination.django_tasks import cancel, remote_results, results, stop, task_handler
+from coordination.django_tasks import cancel, remote_results, results, stop
 from coordination.django_tasks.framework import task_enqueued
-from coordination.django_tasks.tables import TaskHold, TaskKey, TaskRow
-from coordination.django_tasks.unique import holds, starting
-from coordination.exceptions import InvalidName
-from coordination.queues.outbox import relay, writer
+from coordination.django_tasks.message_body import UNIQUE
+from coordination.django_tasks.tables import TaskKey, TaskRow
+from coordination.django_tasks.unique import enqueuing, starting
+from coordination.django_tasks.unique.repository import KeyRepository
+from coordination.exceptions import InvalidName, OutcomeUnknown, QueuePaused
+from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.security.project_identity import own_identity
 from coordination.testing.queue_sandbox import sandbox
-from tests.support.connections.pgbouncer import pgbouncer
+from coordination.transactions.block import decided_commit
+from tests.support.connections.pgbouncer import pool
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies, unique_tasks
 from tests.support.django_tasks.task_queues import attempt_next, finished, summary
@@ -34,12 +38,17 @@ from tests.support.queues.encryption import MARKER, use_keys
 from tests.support.testing.case_transactions import as_test_case
 from tests.support.threads import at_once
 from tests.support.transactions.block.writes import add, list_databases
+from tests.support.transactions.ledger import execute
 from tests.support.waiting import pass_time, until
 
+__all__ = ["pool"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 HELD = ["READY", 0]
 DONE = ["SUCCESSFUL", 1]
+OWN_LOCKS = "FROM pg_locks WHERE pid = pg_backend_pid()"
+LEVELS = ["READ COMMITTED", "REPEATABLE READ"]
+"""Those at which a transaction joins a task."""
 
 
 @pytest.fixture
@@ -52,10 +61,12 @@ def index(name):
     return enqueue
 
 
-@pytest.fixture
-def without_holds(monkeypatch):
-    """Make workers start unique tasks as Concord 0.6 does."""
-    monkeypatch.setattr(task_handler, "postpone_if_held", lambda *_, **__: False)
+@contextmanager
+def atomic_at(level):
+    with transaction.atomic():
+        execute("default", f"SET TRANSACTION ISOLATION LEVEL {level}")
+        Group.objects.exists()  # takes the snapshot
+        yield
 
 
 @contextmanager
@@ -80,75 +91,218 @@ def rows(model, backend):
     return model.objects.using(backend.database)
 
 
-def all_seen(backend):
-    values = rows(TaskRow, backend).values_list("value", flat=True)
-    return {name for value in values for name in value or ()}
-
-
 @pytest.mark.guarantee(name="unique-tasks")
+@pytest.mark.parametrize("store", ["postgresql", "redis", "rabbitmq"])
 @pytest.mark.every_case
-def test_task_is_joined_until_it_starts_and_waits_for_its_callers(every_store, name, index):
+def test_task_is_joined_until_it_starts_and_waits_for_its_callers(
+    request, backend, store, name, index
+):
+    tasks = backend(request.getfixturevalue(f"{store}_queues"))
     first = index("a")
     assert index("a", 5).args == ["a"]
 
     with transaction.atomic():
         assert index("a").id == first.id
         Group.objects.create(name="a1")
-        assert attempt(every_store, name, first) == HELD
+        assert attempt(tasks, name, first) == HELD
 
-    assert attempt(every_store, name, first) == DONE
+    assert attempt(tasks, name, first) == DONE
     assert first.return_value == ["a1"]
-    assert rows(TaskRow, every_store).count() == 1
-    assert not rows(TaskKey, every_store).exists()
-    assert not rows(TaskHold, every_store).exists()
-    assert not OutboxMessage.objects.exists()
+    assert TaskRow.objects.count() == 1
+    assert not TaskKey.objects.exists()
     assert index("a").id != first.id
 
 
-@pytest.mark.parametrize("kind", ["other_database", "explicit_block", "listed_databases"])
+def test_transaction_on_sqlite_joins_a_task_under_the_write_lock(
+    backend, sqlite_queues, name, index
+):
+    tasks = backend(sqlite_queues)
+    first = index("a")
+
+    def write():
+        execute(tasks.database, "PRAGMA busy_timeout = 0")
+        with pytest.raises(OutcomeUnknown, match="locked"):
+            KeyRepository(tasks.database).delete_or_close(first.id)
+
+    with transaction.atomic(using=tasks.database):
+        assert index("a").id == first.id
+        elsewhere(write)
+
+    assert attempt(tasks, name, first) == DONE
+    assert index("a").id != first.id
+
+
+@pytest.mark.parametrize("kind", ["explicit_block", "listed_databases"])
+@pytest.mark.parametrize("store", ["postgresql", "redis"])
 @pytest.mark.usefixtures("ledgers")
-def test_task_waits_for_every_database_of_its_caller(anywhere, name, index, settings, kind):
-    block = transaction.atomic(using="bank_a")
-    if kind == "explicit_block":
-        block = distributed_atomic("bank_a", "default")
-    elif kind == "listed_databases":
+def test_task_waits_for_every_database_of_its_caller(
+    request, backend, store, name, index, settings, kind
+):
+    tasks = backend(request.getfixturevalue(f"{store}_queues"))
+    block = distributed_atomic("bank_a", "default")
+    if kind == "listed_databases":
         list_databases(settings, "bank_a", "default")
+        block = transaction.atomic(using="bank_a")
     first = index("a")
 
     with block:
         assert {index("a").id, index("a").id} == {first.id}
         Group.objects.create(name="a1")
         add("bank_a")
-        assert attempt(anywhere, name, first) == HELD
+        assert attempt(tasks, name, first) == HELD
 
-    assert attempt(anywhere, name, first) == DONE
+    assert attempt(tasks, name, first) == DONE
     assert first.return_value == ["a1"]
-    assert anywhere.queue(name).stats().held == 0
-    assert not any(OutboxMessage.objects.using(using).exists() for using in ALIASES)
+    assert tasks.queue(name).stats().held == 0
 
 
-def test_transaction_joins_its_own_task_unless_a_savepoint_undid_it(anywhere, name, index):
-    for using in (anywhere.database, "bank_a"):
-        with transaction.atomic(using=using):
-            with rolled_back(using):
-                undone = index(using)
-            kept = index(using)
-            assert index(using).id == kept.id != undone.id
-        with transaction.atomic(using=using):
-            assert index(using).id == kept.id
-
-    assert anywhere.queue(name).stats().held == 2
-
-
-def test_rollback_releases_the_task(anywhere, name, index):
+@pytest.mark.parametrize("aliases", [("default", "bank_a"), ("bank_a", "default")])
+@pytest.mark.usefixtures("ledgers")
+@pytest.mark.every_case
+def test_block_releases_the_task_only_with_its_last_commit(
+    database, name, index, aliases, monkeypatch
+):
     first = index("a")
-    with rolled_back(anywhere.database):
-        index("a")
-    with transaction.atomic():
-        with rolled_back():
-            assert index("a").id == first.id
+    seen = []
+
+    def at_failpoint(point):
+        if point == "branch.commit.after":
+            seen.append(attempt(database, name, first))
+
+    monkeypatch.setattr(decided_commit, "hit", at_failpoint)
+    with distributed_atomic(*aliases):
+        assert index("a").id == first.id
+        add("bank_a")
+
+    assert seen == [HELD]
+    assert attempt(database, name, first) == DONE
+
+
+@pytest.mark.usefixtures("ledgers")
+def test_block_that_must_commit_the_tasks_database_first_enqueues_a_task(database, index, settings):
+    settings.COORDINATION = settings.COORDINATION | {"NEVER_PREPARE": ["default"]}
+    first = index("a")
+
+    with distributed_atomic("default", "bank_a"):
+        second = index("a")
+        add("bank_a")
+
+    assert second.id != first.id
+
+
+def test_transaction_in_another_database_enqueues_a_task_that_others_join(anywhere, name, index):
+    first = index("a")
+    with rolled_back("bank_a"):
+        index("b")
+    with transaction.atomic(using="bank_a"):
+        second = index("a")
         assert attempt(anywhere, name, first) == DONE
+
+    assert index("a").id == second.id != first.id
+    assert [key.pk for key in rows(TaskKey, anywhere)] == [second.id]
+
+
+@contextmanager
+def savepoint_rolled_back(using="default"):
+    savepoint = transaction.savepoint(using)
+    yield
+    transaction.savepoint_rollback(savepoint, using)
+
+
+@pytest.mark.parametrize("undoing", [savepoint_rolled_back, rolled_back])
+def test_transaction_joins_its_own_task_unless_a_savepoint_undid_it(anywhere, name, index, undoing):
+    using = anywhere.database
+    with transaction.atomic(using=using):
+        with undoing(using):
+            undone = index("a")
+        kept = index("a")
+        assert index("a").id == kept.id != undone.id
+    with transaction.atomic(using=using):
+        assert index("a").id == kept.id
+
+    assert anywhere.queue(name).stats().held == 1
+
+
+@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("undoing", [savepoint_rolled_back, rolled_back])
+def test_rollback_of_a_savepoint_releases_the_task(database, name, index, undoing, level):
+    first = index("a")
+    with atomic_at(level):
+        with undoing():
+            assert index("a").id == first.id
+        assert attempt(database, name, first) == DONE
         assert index("a").id != first.id
+
+
+def close_key(result):
+    with transaction.atomic():
+        assert result.task.enqueue("a").id == result.id
+        assert not elsewhere(KeyRepository("default").delete_or_close, result.id)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda result: cancel(result.id),
+        lambda result: TaskRow.objects.update(status="FAILED", is_cancelled=True),
+        lambda result: attempt_next(result.task.get_backend(), result.task.queue_name),
+        lambda result: KeyRepository("default").delete_or_close(result.id),
+        close_key,
+    ],
+    ids=["cancelled", "cancelled_with_key", "started", "about_to_start", "closed"],
+)
+@pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.core(5)
+def test_task_that_has_changed_since_the_snapshot_is_not_joined(
+    database, index, settings, change, in_block
+):
+    if in_block:
+        list_databases(settings, "default", "bank_a")
+    first = index("a")
+
+    with atomic_at("REPEATABLE READ"):
+        elsewhere(change, first)
+        second = index("a")
+        assert index("a").id == second.id != first.id
+
+    assert summary(second) == HELD
+
+
+@pytest.mark.parametrize(("level", "statements"), [(LEVELS[1], 4), (LEVELS[0], 2)])
+@pytest.mark.every_case
+def test_repeated_joins_write_nothing_and_use_no_transaction_ids(
+    database, index, level, statements
+):
+    first = index("a")
+    locker = "SELECT xmax::text FROM concord_task_key"
+    # The transaction locks its id, and so does an open subtransaction that has one.
+    ids = f"SELECT count(*) {OWN_LOCKS} AND locktype = 'transactionid'"
+    counts = set()
+
+    def count_ids(run, sql, *args):
+        returned = run(sql, *args)
+        if "FOR KEY SHARE" in sql:
+            counts.add(connection.connection.execute(ids).fetchone()[0])
+        return returned
+
+    with atomic_at(level):
+        index("a")
+        before = execute("default", locker)
+        with CaptureQueriesContext(connection) as queries, connection.execute_wrapper(count_ids):
+            assert {index("a").id for _ in range(70)} == {first.id}
+        assert execute("default", locker) == before
+
+    assert counts == {1}
+    assert len(queries) == 70 * statements
+
+
+def test_serializable_transaction_reads_no_key_and_enqueues_a_task(database, index):
+    first = index("a")
+    reads = f"SELECT relation::regclass::text {OWN_LOCKS} AND mode = 'SIReadLock'"
+
+    with atomic_at("SERIALIZABLE"):
+        assert index("a").id != first.id
+        assert not [table for (table,) in execute("default", reads) if "concord_task" in table]
 
 
 def test_commit_hook_does_not_join_the_last_transactions_started_task(database, name, index):
@@ -183,7 +337,8 @@ def test_held_task_admits_no_new_caller_and_blocks_no_other_task(database, name,
     assert summary(finished(first)) == DONE
 
 
-def test_cancelled_or_purged_task_is_not_joined(every_store, name, index):
+@pytest.mark.parametrize("end", [cancel, stop])
+def test_cancelled_or_purged_task_is_not_joined(every_store, name, index, end):
     purged = index("a")
     every_store.queue(name).purge()
     cancelled = index("a")
@@ -191,26 +346,119 @@ def test_cancelled_or_purged_task_is_not_joined(every_store, name, index):
 
     with transaction.atomic(using=every_store.database):
         assert index("a").id == cancelled.id
-        assert cancel(cancelled.id)
+        assert end(cancelled.id)
         new = index("a")
 
     assert index("a").id == new.id != cancelled.id
     assert rows(TaskRow, every_store).count() == 3
+    assert not rows(TaskKey, every_store).filter(pk=cancelled.id).exists()
 
 
 @pytest.mark.guarantee(name="unique-tasks")
-@pytest.mark.usefixtures("without_holds")
-def test_change_gets_a_new_task_if_a_worker_ignores_the_hold(every_store, name, index):
+def test_key_that_appears_during_the_start_holds_the_task(database, name, index, monkeypatch):
     first = index("a")
+    is_joined = threading.Event()
+    has_tried = threading.Event()
+    start_attempt = results.start_attempt
+
+    def call():
+        until(lambda: not TaskKey.objects.exists())
+        starting.reopen_if_unstarted(TaskRow.objects.get(), using="default")
+        with transaction.atomic():
+            assert index("a").id == first.id
+            is_joined.set()
+            assert has_tried.wait(30)
+
+    def start_late(*args, **kwargs):
+        assert is_joined.wait(30)
+        return start_attempt(*args, **kwargs)
+
+    def work():
+        attempt_next(database, name)
+        has_tried.set()
+
+    monkeypatch.setattr(results, "start_attempt", start_late)
+    at_once(call, work)
+
+    assert summary(first) == HELD
+    assert attempt(database, name, first) == DONE
+
+
+@pytest.mark.parametrize("store", ["postgresql", "redis"])
+def test_transaction_does_not_join_a_reserved_task_of_concord_0_7(
+    request, backend, store, name, index
+):
+    tasks = backend(request.getfixturevalue(f"{store}_queues"))
+    first = index("a")
+    TaskRow.objects.update(call={**TaskRow.objects.get().call, UNIQUE: True})
     with transaction.atomic():
-        index("a")
-        Group.objects.create(name="a1")
-        assert attempt(every_store, name, first) == DONE
+        assert index("a").id == first.id
 
-    attempt_next(every_store, name)
+    one(tasks.queue(name))
 
-    assert first.return_value == []
-    assert all_seen(every_store) == {"a1"}
+    assert index("a").id == first.id
+    with transaction.atomic():
+        assert index("a").id != first.id
+
+
+@pytest.mark.guarantee(name="unique-tasks")
+def test_postponed_first_attempt_is_joined_again(every_store, name):
+    waiting = unique_tasks.postponed.using(queue_name=name)
+    first = waiting.enqueue("a")
+    assert attempt(every_store, name, first) == HELD
+    assert rows(TaskRow, every_store).get().free_runs
+
+    assert waiting.enqueue("a").id == first.id
+    with transaction.atomic(using=every_store.database):
+        assert waiting.enqueue("a").id == first.id
+
+
+def test_task_that_is_joined_again_waits_for_its_caller(database, name):
+    waiting = unique_tasks.postponed.using(queue_name=name)
+    first = waiting.enqueue("a", 0)
+    assert attempt(database, name, first) == HELD
+
+    with atomic_at("REPEATABLE READ"):
+        assert waiting.enqueue("a").id == first.id
+        assert attempt(database, name, first) == HELD
+
+    assert len(TaskRow.objects.get().free_runs) == 1
+
+
+def test_postponed_later_attempt_is_not_joined(database, name):
+    waiting = unique_tasks.postponed.using(queue_name=name)
+    first = waiting.enqueue("a", fails_first=True)
+    attempt_next(database, name)
+    assert attempt(database, name, first) == ["READY", 1, ValueError]
+    assert TaskRow.objects.get().free_runs
+
+    assert not TaskKey.objects.exists()
+    assert waiting.enqueue("a").id != first.id
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_worker_restores_the_key_of_a_postponed_task(database, name, worker, pool, atomic):
+    waiting = unique_tasks.postponed.using(queue_name=name)
+    first = waiting.enqueue("a")
+    worker(database, concurrency=1, pool=pool, atomic=atomic)
+
+    until(lambda: TaskRow.objects.get().free_runs and TaskKey.objects.exists())
+
+    assert waiting.enqueue("a").id == first.id
+
+
+def test_task_whose_message_is_still_in_the_outbox_is_joined(
+    backend, redis_queues, index, monkeypatch
+):
+    backend(redis_queues)
+    monkeypatch.setattr(relay, "relay", lambda *_: 0)
+    with transaction.atomic():
+        first = index("a")
+
+    assert index("a").id == first.id
+    assert OutboxMessage.objects.count() == 1
 
 
 def test_stopped_task_that_waits_again_is_not_joined(database, name, index):
@@ -242,50 +490,59 @@ def test_task_that_another_project_may_be_running_is_not_joined(
     assert index("a").id != first.id
 
 
-def test_caller_that_dies_after_its_commit_loses_no_change(
-    database, name, index, tmp_path, monkeypatch
-):
-    monkeypatch.setattr(holds, "TTL_MS", 100)
-    monkeypatch.setattr(writer, "STANDBY", timedelta())
+def test_caller_that_dies_in_its_transaction_releases_the_task(database, name, index, tmp_path):
     first = index("a")
 
     def call(_):
         with transaction.atomic():
-            transaction.on_commit(lambda: os.kill(os.getpid(), signal.SIGKILL))
             assert index("a").id == first.id
+            os.kill(os.getpid(), signal.SIGKILL)
 
     connections.close_all()
     agents.start(tmp_path / "log", call).wait()
 
     until(lambda: attempt(database, name, first) == DONE)
-    assert relay.relay_all() == 1
 
 
-@pytest.mark.slow
-def test_hold_outlasts_its_lease_while_the_transaction_is_open(database, name, index, monkeypatch):
-    monkeypatch.setattr(holds, "TTL_MS", 2_000)
-    until(lambda: not holds.HOLDS._renewer.is_running)
-    first = index("a")
-    with transaction.atomic():
+def test_key_of_a_caller_that_died_before_publishing_is_replaced(database, index, monkeypatch):
+    monkeypatch.setattr(enqueuing, "RIVAL_WAIT_S", 0.05)
+    lost = index("a")
+    TaskRow.objects.all().delete()
+
+    new = index("a")
+
+    assert [key.pk for key in TaskKey.objects.all()] == [new.id] != [lost.id]
+
+
+def test_refused_task_leaves_no_key(anywhere, name, index):
+    anywhere.queue(name).pause(publishing=True)
+
+    with pytest.raises(QueuePaused):
         index("a")
-        pass_time(3)
-        assert attempt(database, name, first) == HELD
+
+    assert not rows(TaskKey, anywhere).exists()
+
+
+@pytest.mark.parametrize("pool", [1], indirect=True)
+@pytest.mark.parametrize("level", LEVELS)
+def test_join_needs_no_second_connection(database, pool, index, level, caplog):
+    first = index("a")
+
+    with atomic_at(level):
+        assert index("a").id == first.id
+        assert index("b").id == index("b").id
+
+    assert not caplog.records
 
 
 @pytest.fixture(params=["direct", "pgbouncer"])
-def route(request, tmp_path, monkeypatch):
-    with ExitStack() as stack:
-        if request.param == "pgbouncer":
-            port = stack.enter_context(pgbouncer(connection.settings_dict, tmp_path))
-            monkeypatch.setitem(connection.settings_dict, "PORT", port)
-            for disconnect in (connections.close_all, pool.drop_all):
-                disconnect()
-                stack.callback(disconnect)
-        yield
+def route(request):
+    if request.param == "pgbouncer":
+        request.getfixturevalue("pool")
 
 
 @pytest.mark.usefixtures("route")
-@pytest.mark.parametrize("level", ["SERIALIZABLE", "REPEATABLE READ", "READ COMMITTED"])
+@pytest.mark.parametrize("level", [*LEVELS, "SERIALIZABLE"])
 def test_callers_with_keys_in_opposite_orders_neither_wait_nor_fail(database, index, level):
     index("warm up")
     in_step = threading.Barrier(2)
@@ -296,19 +553,19 @@ def test_callers_with_keys_in_opposite_orders_neither_wait_nor_fail(database, in
             cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
             for key in keys * 2:
                 result = index(key)
-                assert ids.setdefault(key, result.id) == result.id
+                assert ids.setdefault(key, result.id) == result.id or level not in LEVELS
                 in_step.wait(30)
         return ids
 
     created = at_once(partial(call, "a", "b"), partial(call, "b", "a"))
     joined = at_once(partial(call, "a", "b"), partial(call, "b", "a"))
 
-    for key in "ab":
+    for key in "ab" if level in LEVELS else ():
         assert {ids[key] for ids in joined} <= {ids[key] for ids in created}
 
 
 def test_simultaneous_callers_outside_transactions_share_a_task(anywhere, index, monkeypatch):
-    monkeypatch.setattr("coordination.django_tasks.unique.enqueuing.CLAIM_MS", 30_000)
+    monkeypatch.setattr(enqueuing, "RIVAL_WAIT_S", 30)
 
     assert len({result.id for result in at_once(*[partial(index, "a")] * 6)}) == 1
 
@@ -324,7 +581,7 @@ def test_key_is_scoped_by_task_and_queue(database, name, index):
 
     assert len({result.id for result in results}) == 5
     assert index("a" * 10_000 + "\0\ud800").id == results[2].id
-    assert asyncio.run(results[0].task.aenqueue(key="a")).id == results[0].id
+    assert async_to_sync(results[0].task.aenqueue)(key="a").id == results[0].id
 
 
 def test_joined_task_runs_neither_later_nor_much_earlier_than_asked(database, index):
@@ -383,17 +640,15 @@ def test_only_a_new_task_is_announced(database, index):
     assert announced == [first.id]
 
 
-def test_worker_prunes_expired_keys_and_holds(anywhere, name, index, monkeypatch):
+def test_worker_prunes_expired_keys(anywhere, name, index, monkeypatch):
     monkeypatch.setattr(starting, "_next_prune_at", {})
     index("a")
     waiting = index("b")
     rows(TaskKey, anywhere).create(task_id="x", digest="x", due_ms=0, priority=0, expires_ms=1)
-    rows(TaskHold, anywhere).create(id="x", task_id="x", expires_ms=1)
 
     attempt_next(anywhere, name)
 
     assert [key.pk for key in rows(TaskKey, anywhere)] == [waiting.id]
-    assert not rows(TaskHold, anywhere).exists()
 
 
 def test_run_tasks_runs_a_unique_task_once_in_a_test_case(every_store, index):
@@ -408,22 +663,29 @@ def test_run_tasks_runs_a_unique_task_once_in_a_test_case(every_store, index):
 
 
 @pytest.mark.slow
-def test_every_change_is_seen_by_far_fewer_runs_under_load(every_store, index, worker):
-    worker(every_store, concurrency=2)
+@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("store", ["postgresql", "redis", "rabbitmq"])
+@pytest.mark.sample(3)
+def test_each_change_is_seen_by_the_task_that_its_caller_got(
+    request, backend, store, index, worker, level
+):
+    worker(backend(request.getfixturevalue(f"{store}_queues")), concurrency=2)
     finished(index("warm up"))
+    changes = {}
 
     def call(caller):
         for number in range(20):
-            key = "abc"[(caller + number) % 3]
-            with suppress(KeyError), transaction.atomic():
-                index(key, 0.3)
-                Group.objects.create(name=f"{key}-{caller}-{number}")
+            keys = random.sample("abc", 2)
+            with suppress(KeyError), atomic_at(level):
+                tasks = {f"{key}-{caller}-{number}": index(key, 0.1) for key in keys}
+                pass_time(random.random() * 0.05)  # a task that ignored the lock would start now
+                Group.objects.bulk_create(Group(name=change) for change in tasks)
                 if number % 10 == 9:
                     raise KeyError
+                changes.update(tasks)
 
     at_once(*(partial(call, caller) for caller in range(6)))
 
-    committed = set(Group.objects.values_list("name", flat=True))
-    until(lambda: all_seen(every_store) == committed)
-    assert len(committed) == 108
-    assert rows(TaskRow, every_store).count() < len(committed) / 2
+    assert len(changes) == Group.objects.count() == 216
+    assert [each for each, task in changes.items() if each not in finished(task).return_value] == []
+    assert TaskRow.objects.count() < len(changes)

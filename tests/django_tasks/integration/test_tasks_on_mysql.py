@@ -20,14 +20,14 @@ def test_task_is_scheduled_cancelled_retried_and_discarded(run_on_mysql):
 
 
 @pytest.mark.slow
-def test_unique_task_is_joined_and_held_back(run_on_mysql):
+def test_unique_task_is_joined_only_outside_a_transaction(run_on_mysql):
     facts = run_on_mysql(
         "tests.support.django_tasks.unique_tasks",
         INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "coordination"],
         TASKS={"default": {"BACKEND": "coordination.django_tasks.QueueBackend", "QUEUES": []}},
     )
 
-    assert facts == [1, ["READY", 0], ["a1"], False]
+    assert facts == [1, True, [[], ["a1"]]]
 
 
 @pytest.mark.slow

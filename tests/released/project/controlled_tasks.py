@@ -82,16 +82,13 @@ class HeldTask(TaskScenario):
         return result_id
 
     def consume(self, saved):
-        # The worker deletes the key when it tries to start the task.
-        eventually(TaskKey.objects.filter(pk=saved).exists, False)
-        self.wait_for(self.enqueue("later"), "SUCCESSFUL")
-        expect(steps(self.name), ["later"])
-        TaskHold.objects.filter(task_id=saved).update(expires_ms=0)
+        # The worker ignores the hold, because the standby covers the caller's change.
         expect(self.wait_for(saved, "SUCCESSFUL"), [])
+        assert not TaskKey.objects.filter(pk=saved).exists()
 
     def recover(self, saved):
         with task_worker(self.variant):
-            eventually(lambda: steps(self.name), ["later", "ran", "ran"])
+            eventually(lambda: steps(self.name), ["ran", "ran"])
 
 
 class PrefetchedTask(TaskScenario):

@@ -11,6 +11,7 @@ from django.db import transaction
 if __name__ == "__main__":
     django.setup()
 
+from coordination import Postpone
 from coordination.django_tasks import task_options
 from coordination.django_tasks.framework import task
 from tests.support.waiting import pass_time
@@ -32,6 +33,14 @@ def same_template(key):
     return key
 
 
+@task_options(unique="postponed:{key}", backoff=lambda *_: 0)
+@task(takes_context=True)
+def postponed(context, key, delay=3600, *, fails_first=False):
+    if fails_first and context.attempt == 1:
+        raise ValueError(key)
+    raise Postpone(delay)
+
+
 @task_options(unique="order:{order[id]}")
 @task(takes_context=True)
 def ship(context, order):
@@ -39,23 +48,26 @@ def ship(context, order):
 
 
 def main():
+    from coordination.django_tasks.unique import enqueuing
     from tests.support.django_tasks import unique_tasks
-    from tests.support.django_tasks.task_queues import attempt_next, summary
+    from tests.support.django_tasks.task_queues import attempt_next, finished
     from tests.support.threads import at_once
 
+    enqueuing.RIVAL_WAIT_S = 30
     call_command("migrate", verbosity=0)
     name = secrets.token_hex(6)
     unique = unique_tasks.index.using(queue_name=name)
     backend = unique.get_backend()
-    first = unique.enqueue("a")
+    simultaneous = at_once(*[lambda: unique.enqueue("a")] * 4)
+    first = simultaneous[0]
     with transaction.atomic():
         apps.get_model("auth.Group").objects.create(name="a1")
-        ids = {first.id, unique.enqueue("a").id, unique.enqueue("a").id}
+        second = unique.enqueue("a")
         at_once(lambda: attempt_next(backend, name))
-        (held,) = at_once(lambda: summary(first))
+    is_joined = unique.enqueue("a").id == second.id
     attempt_next(backend, name)
-    first.refresh()
-    print(json.dumps([len(ids), held, first.return_value, unique.enqueue("a").id in ids]))
+    values = [finished(result).return_value for result in (first, second)]
+    print(json.dumps([len({result.id for result in simultaneous}), is_joined, values]))
 
 
 if __name__ == "__main__":

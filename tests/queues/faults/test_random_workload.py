@@ -4,6 +4,9 @@ Exactly the committed messages arrive, none early and each group in order. Bound
 exact. A cancelled task never runs, and any other takes effect once. A task keeps to its own limit
 and `retry_on`, and does not start after a stop. A unique task sees every committed change.
 
+With the settings of the guide "From Celery or RQ", each task's record agrees with its effects after
+kills, deploys, stops and timeouts.
+
 `--randomly-seed` seeds the choices of each thread, but does not fix how the threads interleave.
 """
 
@@ -13,8 +16,9 @@ import signal
 import subprocess
 import sys
 from collections import Counter
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 
+import psutil
 import psycopg
 import pytest
 
@@ -25,14 +29,16 @@ from tests.support.scratch_databases import migrated_template, scratch_database
 from tests.support.supervisor.projects import UserProject
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
-SETTINGS = """
+APPS = """
 import django
 
 INSTALLED_APPS += ["tests.support.random_workload"]
 INSTALLED_APPS += ["django_tasks"] if django.VERSION < (6, 0) else []
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+"""
+SETTINGS = """
 COORDINATION["TRANSACTIONS"] = {"DEADLINE": 4}
 TASKS = {
     "default": {
@@ -49,6 +55,20 @@ TASKS = {
     }
 }
 """
+GUIDE_SETTINGS = """
+TASKS = {
+    "default": {
+        "BACKEND": "coordination.django_tasks.QueueBackend",
+        "QUEUES": ["default", "atomic"],
+        "OPTIONS": {"VISIBILITY": 3, "BACKOFF": 0.1, "QUEUES": {"atomic": {"ATOMIC": True}}, **%r},
+    }
+}
+DATABASES = {"default": %r}
+"""
+GUIDE_OPTIONS = {
+    "early-ack": {"MAX_ATTEMPTS": 1},
+    "acks-late": {"MAX_ATTEMPTS": 5, "RETRY_ON": []},
+}
 WORKER = ("concord", "run-tasks", "--concurrency", "4")
 OLD_SNAPSHOT = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
 #: The work that must commit in each round, so that a slow machine tests as much as a fast one.
@@ -77,7 +97,7 @@ def create_project(folder, url, bank):
     address["name"] = address.pop("dbname")
     default = bank | {key.upper(): value for key, value in address.items()}
     databases = {"default": default, "bank": bank}
-    project = UserProject(folder, f"{SETTINGS}DATABASES = {databases!r}")
+    project = UserProject(folder, f"{APPS}{SETTINGS}DATABASES = {databases!r}")
     for alias in databases:
         migration = project.manage("migrate", "--run-syncdb", "--database", alias)
         assert migration.returncode == 0, migration.stderr
@@ -91,6 +111,10 @@ def running(project, *arguments):
         try:
             yield process
         finally:
+            with suppress(psutil.NoSuchProcess):
+                if process.poll() is None:
+                    for child in psutil.Process(process.pid).children():
+                        child.kill()
             process.kill()
 
 
@@ -121,6 +145,7 @@ def wait_for_round(url, processes):
         until(lambda: committed() >= goal, within_s=240)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("max_prepared", [0, 50], ids=["holds", "prepared"])
 def test_exactly_the_committed_work_is_done(request, tmp_path, bank, own_servers, max_prepared):
     server = PlainServer(own_servers)
@@ -146,3 +171,29 @@ def test_exactly_the_committed_work_is_done(request, tmp_path, bank, own_servers
         (tmp_path / "stop").touch()
 
         assert workload.wait(300) == 0, f"seed {seed}: the captured stderr names the differences"
+
+
+@pytest.mark.parametrize("acks", GUIDE_OPTIONS)
+@pytest.mark.parametrize(
+    ("pool", "rounds"),
+    [
+        ("processes", 1),
+        pytest.param("processes", 8, marks=pytest.mark.soak),
+        pytest.param("threads", 8, marks=pytest.mark.soak),
+    ],
+)
+def test_records_agree_with_effects_under_the_guides_settings(
+    request, tmp_path, bank, acks, pool, rounds
+):
+    options = {**GUIDE_OPTIONS[acks], "POOL": pool}
+    project = UserProject(tmp_path, APPS + GUIDE_SETTINGS % (options, bank))
+    migration = project.manage("migrate", "--run-syncdb")
+    assert migration.returncode == 0, migration.stderr
+    seed = request.config.getoption("randomly_seed", 0)
+    code = (
+        "from tests.support.random_workload.ported_workload import run; "
+        f"run({seed}, rounds={rounds}, skips_heartbeat_timeout={rounds == 1})"
+    )
+
+    with running(project, "shell", "--no-imports", "-c", code) as workload:
+        assert workload.wait(1100) == 0, f"seed {seed}: the captured stderr names the differences"

@@ -24,7 +24,18 @@ class SharedModules:
         return ModuleSpec(name, self) if name.startswith("shop.") else None
 
     def create_module(self, spec):
-        return None
+        names = self._names
+
+        class SharedModule(ModuleType):
+            """Lets `patch("shop.tasks.ship")` reach the page's functions."""
+
+            def __setattr__(self, name, value):
+                (vars(self) if name.startswith("__") else names)[name] = value
+
+            def __delattr__(self, name):
+                del names[name]
+
+        return SharedModule(spec.name)
 
     def exec_module(self, module):
         module.__getattr__ = self._attribute

@@ -3,13 +3,17 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from types import FunctionType
 
 import pytest
 from django.db import connection
 from django.http import Http404
 from django.utils import timezone
 
-from coordination.django_tasks import report_progress
+from coordination import HandlerCrashed, HandlerTimeout
+from coordination.django_tasks import report_progress, task_options
+from coordination.django_tasks.core.attempt_rules import retry_delay_ms
+from coordination.django_tasks.framework import task
 from coordination.django_tasks.policy import policy_of
 from coordination.django_tasks.tables import TaskRow
 from tests.support.docs.commands import run_until
@@ -48,6 +52,30 @@ def run_all_tasks():
     """Run a worker in threads, which share the lists above with the checks."""
     unfinished = TaskRow.objects.filter(finished_at=None)
     run_until(lambda: not unfinished.exists(), "run-tasks --pool threads")
+
+
+def check_what_is_retried():
+    def retried(queue_name, **options):
+        function = FunctionType(ship.__code__, globals())  # it stores the options
+        policy = policy_of(task_options(**options)(task(queue_name=queue_name)(function)))
+        errors = (OSError(), HandlerTimeout("late"), HandlerCrashed("killed"))
+        delays = [retry_delay_ms(policy, attempt=1, error=error, uniform=0) for error in errors]
+        return [delay is not None for delay in delays]
+
+    assert retried("default") == [False, False, False]
+    assert retried("exports") == [False, False, True]
+    assert retried("default", max_attempts=5, retry_on=()) == [False, False, True]
+    assert retried("exports", max_attempts=4) == [False, False, True]
+    for queue_name in ("default", "exports"):
+        assert retried(queue_name, max_attempts=4, retry_on=Exception) == [True, True, True]
+    assert retried("exports", retry_on=(OSError,)) == [True, True, True]
+
+
+def check_old_habits_fail(ship_order):
+    with pytest.raises(TypeError):
+        ship_order(1)
+    with pytest.raises((TypeError, AttributeError)):
+        ship_order.enqueue = None
 
 
 def check_own_policy(ship_order):

@@ -11,13 +11,9 @@ from django.db.models import QuerySet
 
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import control, row_states
-from coordination.django_tasks.backend_options import worker_options
-from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.core.transitions import TaskState
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import REPLACED, TaskRow
-from coordination.queues.inbox.repository import key_of
-from coordination.queues.inbox.tables import InboxRecord
 
 _AWAITING_RETRY: Final = frozenset({TaskState.RETRYING, TaskState.LOST})
 
@@ -28,7 +24,7 @@ def replace_runs(ids: Collection[str], *, newer_id: str, using: str) -> None:
     if connections[using].features.has_select_for_update_skip_locked:
         # Waiting for a frozen process would hold up all schedules. A later poll finds its row.
         awaiting = awaiting.select_for_update(skip_locked=True)
-    runs = [run for run in awaiting.only("call") if not _has_committed(run)]
+    runs = list(awaiting.only("call"))
     if not runs:
         return
     for run in runs:
@@ -60,16 +56,3 @@ def _replaceable(ids: Collection[str], using: str) -> QuerySet[TaskRow]:
 
 def _awaiting_retry(ids: Collection[str], using: str) -> QuerySet[TaskRow]:
     return _replaceable(ids, using).filter(row_states.in_any(_AWAITING_RETRY, using=using))
-
-
-def _has_committed(run: TaskRow) -> bool:
-    """Return whether an ATOMIC run was cut off after its commit. Its retry records the success."""
-    backend = task_backends().named(run.call["backend"])
-    if backend is None:
-        return False
-    name = run.call["queue"]
-    atomic = worker_options(backend, name).atomic
-    if atomic is None:
-        return False
-    key = key_of(backend.queue(name).name, run.pk)
-    return InboxRecord.objects.using(atomic).filter(pk=key).exists()

@@ -175,7 +175,7 @@ def test_atomic_run_that_has_committed_is_not_cancelled(database, schedule):
     TaskRow.objects.update(status="READY", receipt="1.lost", finished_at=None)
     digests.next_run()
 
-    assert summary(committed)[0] == "READY"
+    assert summary(committed) == ["SUCCESSFUL", 1]
 
 
 def test_replacement_rolls_back_with_the_new_run(database, schedule, monkeypatch):

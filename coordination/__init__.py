@@ -16,6 +16,7 @@ if os.getpid() == 1:  # at once, because the kernel drops stop signals until the
     container_init.restart_under_init()
 
 if TYPE_CHECKING:
+    from coordination.celery_outbox.once.decorator import once
     from coordination.connections.django_db.errors import CommitRefused
     from coordination.counters.api import counter
     from coordination.exceptions import (
@@ -115,6 +116,7 @@ __all__ = [
     "lock",
     "locked",
     "multilock",
+    "once",
     "optimistic",
     "participant",
     "queue",
@@ -143,6 +145,7 @@ _MODULES = {
     "lock": "locks.api",
     "locked": "locks.decorators",
     "multilock": "locks.multilocks",
+    "once": "celery_outbox.once.decorator",
     "optimistic": "versions.api",
     "participant": "transactions.participants.registry",
     "queue": "queues.api",

@@ -87,6 +87,8 @@ def _set_up_celery() -> None:
 
         _connect_celery_signals()
         application.install()
+        for app in celery_patches.existing_apps():
+            _adopt_for_outbox(app)
     # The project may import Celery and create its app later, for example in wsgi.py.
     celery_patches.call_for_each_new_app(f"{__name__}:adopt_celery_app")
     celery_patches.call_for_each_finalized_app(_connect_celery_signals)
@@ -98,9 +100,17 @@ def adopt_celery_app(app: Any) -> None:
 
     _connect_celery_signals()
     application.adopt_if_current(app)
+    _adopt_for_outbox(app)
+
+
+def _adopt_for_outbox(app: Any) -> None:
+    from coordination.celery_outbox import celery_hooks
+
+    celery_hooks.adopt(app)
 
 
 def _connect_celery_signals(_app: object = None) -> None:
+    from coordination.celery_outbox import celery_hooks  # noqa: F401
     from coordination.workers import celery_integration  # noqa: F401
 
 

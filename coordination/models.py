@@ -6,6 +6,7 @@ from coordination.alerts.tables import AlertDelivery
 from coordination.audit.tables import AuditEntry, AuditHead
 from coordination.caches.observe.records import CacheBucket, CacheRecord
 from coordination.caches.stores.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
+from coordination.celery_outbox.tables import CeleryBroker, CeleryMessage, CeleryWorker
 from coordination.consensus.stores.tables import AcceptorCell, ConsensusSeat, RegisterRow
 from coordination.counters.observe.records import CounterRecord, CounterWatch
 from coordination.counters.stores.tables import (
@@ -93,6 +94,9 @@ __all__ = [
     "CacheRecord",
     "CacheRemoval",
     "CacheWatermark",
+    "CeleryBroker",
+    "CeleryMessage",
+    "CeleryWorker",
     "CommitCount",
     "CommitRecord",
     "ConsensusSeat",

@@ -11,7 +11,8 @@ from coordination.connections.django_db import tenants
 from coordination.kernel.settings.values import DATABASE
 
 LABEL = "coordination"
-_WITH_PROJECT_ROWS = frozenset(
+_CELERY = frozenset({"celerymessage", "celeryworker", "celerybroker"})
+_WITH_PROJECT_ROWS = _CELERY | frozenset(
     {"outboxmessage", "inboxrecord", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
 EVERYWHERE = _WITH_PROJECT_ROWS | {"witness", "barrier", "commitrecord"}
@@ -117,6 +118,8 @@ def overrule_routers(
         return False  # A copy in a tenant's schema would hide the table in the public schema.
     if model_name == "commitrecord":  # A project's router may name only the older models.
         return router.allow_migrate_model(db, apps.get_model(LABEL, "witness"))
+    if model_name in _CELERY:
+        return router.allow_migrate_model(db, apps.get_model(LABEL, "outboxmessage"))
     if not router.routers or not _is_required(db):
         return None
     if model_name is None or belongs_in(db, model_name):

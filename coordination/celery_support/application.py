@@ -80,6 +80,12 @@ def import_projects_app() -> None:
         import_module(f"{package}.celery")
 
 
+def default_app() -> Any:
+    """Return the app that a new thread would use, or None if there is none yet."""
+    state: Any = _state
+    return state.default_app
+
+
 def project_has_app() -> bool:
     """Return whether the project has created a Celery app of its own."""
     return _is_projects(current_app)

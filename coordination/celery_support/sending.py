@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _SUBSCRIPTIONS: Final = ("on_task_call", "add_pending_result")
-"""The result backend's methods that prepare the sender to wait for a result. Concord never does."""
+"""The result backend's methods that prepare the sender to wait for a result."""
 _CHORD_WRITES: Final = ("apply_chord", "set_chord_size")
 
 
@@ -61,6 +61,7 @@ class _ConfirmingProducer:
 
 
 _producer: ContextVar[_ConfirmingProducer | None] = ContextVar("concord_producer", default=None)
+_skips_subscriptions = ContextVar("concord_skips_subscriptions", default=False)
 
 
 def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
@@ -75,11 +76,10 @@ def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
         OutcomeUnknown: a task may have been sent, or only some tasks of a group were.
     """
     runtime.check_fork()
-    celery_patches.divert(app, "producer_or_acquire", _acquire_producer, when=_is_confirming)
-    for name in _SUBSCRIPTIONS:
-        celery_patches.divert(app.backend, name, lambda *_, **__: None, when=_is_confirming)
+    celery_patches.divert(app, "producer_or_acquire", _acquire_producer, when=is_confirming)
+    _divert_subscriptions(app)
     for name in _CHORD_WRITES:
-        celery_patches.divert(app.backend, name, _write_chord, when=_is_confirming)
+        celery_patches.divert(app.backend, name, _write_chord, when=is_confirming)
     producer, previous = _ConfirmingProducer(app), _producer.get()
     try:
         _producer.set(producer)
@@ -92,9 +92,29 @@ def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
         _producer.set(previous)
 
 
-def _is_confirming() -> bool:
+def without_subscribing(send: Callable[[], T], *, app: Any) -> T:
+    """Call `send` without reaching the result backend. A later `get()` subscribes by itself."""
+    _divert_subscriptions(app)
+    token = _skips_subscriptions.set(True)
+    try:
+        return send()
+    finally:
+        _skips_subscriptions.reset(token)
+
+
+def is_confirming() -> bool:
+    """Return whether this code runs inside `confirmed`."""
     producer = _producer.get()
     return producer is not None and producer.applies
+
+
+def _divert_subscriptions(app: Any) -> None:
+    for name in _SUBSCRIPTIONS:
+        celery_patches.divert(app.backend, name, lambda *_, **__: None, when=_is_unsubscribed)
+
+
+def _is_unsubscribed() -> bool:
+    return _skips_subscriptions.get() or is_confirming()
 
 
 def _acquire_producer(original: Callable[..., Any], producer: Any = None) -> Any:

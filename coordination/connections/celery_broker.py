@@ -269,14 +269,18 @@ class Broker:
             Unroutable: the queue rejected the message, or there is none for a `mandatory` one.
             OutcomeUnknown: the message was sent, but no confirm arrived in time.
         """
-        runtime.check_fork()
-        if any(session.is_blocked for session in list(self._busy)):
-            raise StoreUnavailable(f"The Celery broker: {_ALARM}.", reason=_ALARM)
         # Encode here, because an error of the serializer is not an outage of the broker.
         content_type, encoding, body = serialization.dumps(body, options.pop("serializer", None))
         if method := options.pop("compression", None):
             body, options["headers"]["compression"] = compression.compress(body, method)
         options |= {"content_type": content_type, "content_encoding": encoding}
+        self.publish_encoded(body, mandatory=mandatory, **options)
+
+    def publish_encoded(self, body: Any, *, mandatory: bool, **options: Any) -> None:
+        """Like `publish`, for a body whose `content_type` and `content_encoding` are given."""
+        runtime.check_fork()
+        if any(session.is_blocked for session in list(self._busy)):
+            raise StoreUnavailable(f"The Celery broker: {_ALARM}.", reason=_ALARM)
         options |= {"mandatory": mandatory, "timeout": None, "confirm_timeout": None}
         call = BoundedCall("The Celery broker")
         self._run(call, lambda session: session.publish(call, body, options))

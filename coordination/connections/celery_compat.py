@@ -7,7 +7,7 @@ import inspect
 import logging
 import select
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from traceback import walk_stack
@@ -22,6 +22,7 @@ from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
+_COPY_TRIES: Final = 10
 _BEFORE_5_7: Final = celery.__version__.startswith(("5.5.", "5.6."))
 CONSUMES_CREATED_QUEUES: Final = _BEFORE_5_7
 """Whether a worker without `--queues`, once it reconnects, consumes each queue that it sent to."""
@@ -91,6 +92,71 @@ def call_repeatedly(consumer: Any, interval_s: float, function: Callable[[], obj
         timer = start()
 
     celery_patches.after_each_reconnect(consumer, restart)
+
+
+def held_requests(consumer: Any) -> list[Any]:
+    """Return the due requests that a worker has prefetched, holds for a rate limit, or runs."""
+    from celery.worker import state
+
+    buckets = filter(None, _copy(consumer.task_buckets.values()))
+    limited = [request for bucket in buckets for request, _ in _copy(bucket.contents)]
+    return [*limited, *{*_copy(state.reserved_requests), *_copy(state.active_requests)}]
+
+
+def requests_blocking_the_loop(consumer: Any) -> list[Any]:
+    """Return the requests during which a worker does not read the messages that it was sent."""
+    from celery.worker import state
+
+    is_solo = type(consumer.pool).__module__ == "celery.concurrency.solo"
+    return _copy(state.active_requests) if is_solo else []
+
+
+def prefetch_count(consumer: Any) -> int:
+    """Return how many unacknowledged messages a worker may have, or 0 if there is no limit."""
+    return int(getattr(consumer.qos, "value", None) or consumer.initial_prefetch_count or 0)
+
+
+def revoked_ids() -> set[str]:
+    """Return the ids of the tasks that this worker knows to be revoked."""
+    from celery.worker import state
+
+    return {str(id_) for id_ in _copy(state.revoked)}
+
+
+def is_shutting_down() -> bool:
+    """Return whether this worker has been told to stop."""
+    from celery.worker import state
+
+    # These hold an exit status, which is 0 after SIGTERM.
+    flags: tuple[object, ...] = state.should_stop, state.should_terminate
+    return any(flag is not None and flag is not False for flag in flags)
+
+
+def _copy(items: Iterable[Any]) -> list[Any]:
+    """List a collection that the worker's own thread may be changing."""
+    for _ in range(_COPY_TRIES - 1):
+        with suppress(RuntimeError):
+            return list(items)
+    return list(items)
+
+
+def ignored_outcome() -> Any:
+    """Return what a tracer returns for a task that raises `Ignore`, which is only acknowledged."""
+    from celery.app import trace
+    from celery.exceptions import Ignore
+
+    module: Any = trace
+    try:
+        raise Ignore
+    except Ignore as ignore:
+        info = module.TraceInfo(module.IGNORED, ignore)
+        return module.trace_ok_t(module.ExceptionInfo(internal=True), info, 0.0, None)
+
+
+def read_outcome(outcome: Any) -> tuple[str, BaseException | None]:
+    """Return the state in which a tracer has left its task, and the exception, if any."""
+    info = outcome.info
+    return ("SUCCESS", None) if info is None else (info.state, info.retval)
 
 
 class RedisPollWatchdog:

@@ -6,7 +6,7 @@ module, so it imports neither library before it needs them.
 
 import sys
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial, wraps
 from typing import Any, Final
 
 from coordination.runtime.patches import python_patches
@@ -70,6 +70,36 @@ def divert(
     setattr(owner, name, method)
 
 
+def wrap_send_task(app: Any, wrapper: Callable[..., Any]) -> None:
+    """Make `app.send_task(...)` call `wrapper(send_task, ...)`, once for each app."""
+
+    def send_task(*args: Any, **kwargs: Any) -> Any:
+        method = type(app).send_task  # each time, because a test or a tracer may replace it
+        is_function = hasattr(type(method), "__get__")
+        return wrapper(method.__get__(app) if is_function else method, *args, **kwargs)
+
+    vars(app).setdefault("send_task", send_task)
+
+
+@cache
+def wrap_replace(wrapper: Callable[[Callable[[], Any]], Any]) -> None:
+    """Run each `Task.replace()` as `wrapper(call)`."""
+    from celery import Task
+
+    original = Task.replace
+
+    @wraps(original)
+    def replace(*args: Any, **kwargs: Any) -> Any:
+        return wrapper(partial(original, *args, **kwargs))
+
+    Task.replace = replace  # type: ignore[method-assign]
+
+
+def existing_apps() -> list[Any]:
+    """Return the apps that this process has created so far."""
+    return list(getattr(sys.modules.get("celery._state"), "_apps", ()))
+
+
 def drop_broker_connections() -> None:
     """Drop the Celery broker connections that a forked child inherited from its parent.
 
@@ -80,7 +110,7 @@ def drop_broker_connections() -> None:
     if hasattr(pools, "producers"):
         pools.connections.clear()
         pools.producers.clear()
-    for app in list(getattr(sys.modules.get("celery._state"), "_apps", ())):
+    for app in existing_apps():
         app._pool = None
         if "amqp" in vars(app):
             app.amqp._producer_pool = None
@@ -91,7 +121,31 @@ def drop_broker_connections() -> None:
 
 def wrap_tracer(task: Any, wrapper: Callable[..., Any]) -> None:
     """Run a task, with its signals, as `wrapper(tracer, *args, **kwargs)`."""
-    task.__trace__ = partial(wrapper, task.__trace__)
+    vars(task)["__trace__"] = partial(wrapper, task.__trace__)
+
+
+def wrap_every_tracer(wrapper: Callable[..., Any]) -> None:
+    """Run every task of a worker, with its signals, as `wrapper(task, tracer, *args)`."""
+    slot = _TracerSlot(wrapper)
+    python_patches.after_import(
+        "celery.app.task", lambda module: setattr(module.Task, "__trace__", slot)
+    )
+
+
+class _TracerSlot:
+    """Wraps each tracer that Celery assigns, which it does at every reconnect and fork."""
+
+    def __init__(self, wrapper: Callable[..., Any]) -> None:
+        self._wrapper = wrapper
+
+    def __get__(self, task: Any, _class: object = None) -> Any:
+        return None if task is None else vars(task).get("__trace__")
+
+    def __set__(self, task: Any, tracer: Any) -> None:
+        vars(task)["__trace__"] = tracer and partial(self._wrapper, task, tracer)
+
+    def __delete__(self, task: Any) -> None:
+        vars(task).pop("__trace__", None)
 
 
 def replace_fixup_receivers(

@@ -14,7 +14,7 @@ import asyncio
 import math
 import sys
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -39,6 +39,7 @@ from coordination.runtime import clock, deadlines, timeouts
 
 GRACE_S = 0.25
 """Seconds by which an outer time limit exceeds a call's own, so that the call can time out."""
+SYNC_CALLER_WAIT_S = 30
 _OVERRUN_S = deadlines.CLEANUP_S + GRACE_S
 
 T = TypeVar("T")
@@ -282,6 +283,26 @@ def has_sync_caller() -> bool:
     would run in the same thread and transaction.
     """
     return getattr(AsyncToSync.executors, "current", None) is not None
+
+
+def call_in_sync_caller(call: Callable[[], T]) -> T:
+    """Run `call` in the thread whose transaction this code is in, and block until it has ended.
+
+    That is this thread, unless it runs an event loop for which sync code waits.
+    """
+    if asyncio._get_running_loop() is None or not has_sync_caller():
+        return call()
+    try:
+        future: Future[T] = AsyncToSync.executors.current.submit(call)
+    except RuntimeError:  # the coroutine has outlived that code
+        return call()
+    # The thread may be in another call, which waits for this event loop.
+    if not wait([future], timeout=SYNC_CALLER_WAIT_S).done and future.cancel():
+        raise StoreUnavailable(
+            f"The thread that has this coroutine's transaction stayed busy for "
+            f"{SYNC_CALLER_WAIT_S} s. Make the call through sync_to_async()."
+        )
+    return future.result()
 
 
 async def orm_thread_holds_pooled_connection() -> bool:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from celery.signals import worker_ready, worker_shutdown
 
+from coordination import conf
 from coordination.connections import celery_compat
 from coordination.runtime import clock
 from coordination.workers.heartbeat import INTERVAL_S, ProcessHeartbeat, host
@@ -51,6 +52,8 @@ class _CeleryWorkerReporter:
             held=max(0, len(state.reserved_requests) - len(active)),
             rate=round(rate, 1),
             jobs=_jobs(active),
+            claims_messages=True,
+            announces_queues=bool(conf.current().celery_outbox),
         )
 
 

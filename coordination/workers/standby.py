@@ -80,4 +80,5 @@ class WorkerStandby:
             up_ms=round((clock.monotonic() - self._started_at) * 1000),
             queues=self._queues,
             slots=self._slots,
+            claims_messages=True,
         )

@@ -94,6 +94,10 @@ class ProcessStatus:
     current_keys: Mapping[str, str] = field(default_factory=dict)
     known_keys: Mapping[str, list[str]] = field(default_factory=dict)
     """See `key_fingerprints`."""
+    claims_messages: bool = False
+    """Whether this Celery worker records the messages of CELERY_OUTBOX that it runs."""
+    announces_queues: bool = False
+    """Whether it also writes its own rows of `concord_celery_worker`."""
     is_outdated: bool = False
     """Whether the sender runs a release before 0.5, which must not run beside this one."""
 

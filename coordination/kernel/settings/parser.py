@@ -31,7 +31,7 @@ from coordination.kernel.settings.values import (
     StoreSettings,
     TransactionSettings,
 )
-from coordination.kernel.urls import hosts_of, split_url
+from coordination.kernel.urls import hosts_of, safe_repr, split_url
 
 __all__ = ["SettingsError", "parse_settings"]
 
@@ -48,7 +48,7 @@ KEYS = (
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
     *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS", "TRUSTED_PROXIES"),
     *("DURABLE_DATABASES", "ATOMIC_DATABASES", "NEVER_PREPARE", "UNSAFE_SEQUENTIAL_COMMIT"),
-    "CREATE_GROUPS",
+    *("CREATE_GROUPS", "CELERY_OUTBOX"),
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -110,6 +110,7 @@ def parse_settings(
             top.get("DURABLE_DATABASES"), f"{_ROOT}['DURABLE_DATABASES']"
         ),
         atomic_databases=_database_list(top, "ATOMIC_DATABASES", databases),
+        celery_outbox=_celery_outbox(top),
         never_prepare=_database_list(top, "NEVER_PREPARE", databases),
         unsafe_sequential_commit=validators.flag(
             top, "UNSAFE_SEQUENTIAL_COMMIT", default=False, where=_ROOT
@@ -135,6 +136,28 @@ def parse_settings(
     )
     check_signing(settings, _ROOT)
     return _check_retention(settings)
+
+
+def _celery_outbox(top: Mapping[str, object]) -> tuple[str, ...]:
+    raw, where = top.get("CELERY_OUTBOX"), f"{_ROOT}['CELERY_OUTBOX']"
+    # A string is a flag from the environment, unless it looks like a task's name or a pattern.
+    is_pattern = isinstance(raw, str) and any(character in raw for character in ".*!")
+    if not is_pattern and not isinstance(raw, list | tuple | set | frozenset):
+        try:
+            is_on = validators.flag(top, "CELERY_OUTBOX", default=False, where=_ROOT)
+        except SettingsError:
+            raise SettingsError(
+                f"{where} must be True, False or a list of patterns of task names, such as "
+                f"['shop.*', '!shop.tasks.alert'], not {safe_repr(raw)}."
+            ) from None
+        return ("*",) if is_on else ()
+    patterns = validators.texts(raw, where)
+    for pattern in patterns:
+        if not (name := pattern.removeprefix("!")) or name != name.strip():
+            raise SettingsError(
+                f"{where} has the pattern {pattern!r}. Write a task's name directly after the '!'."
+            )
+    return patterns
 
 
 def _database_list(

@@ -253,6 +253,8 @@ class Settings:
     """The aliases in DATABASES whose storage makes commits durable without `fsync`."""
     atomic_databases: tuple[str, ...]
     """The aliases in DATABASES that behave as one database for `atomic()`, each listed once."""
+    celery_outbox: tuple[str, ...]
+    """The patterns of the Celery tasks that are saved before they are sent. `!` excludes."""
     never_prepare: tuple[str, ...]
     """The aliases in DATABASES that a block treats as unable to prepare a transaction."""
     unsafe_sequential_commit: bool

@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
 from coordination.caches.client import pending_deletions
+from coordination.celery_outbox.sweeper import job as celery_outbox
 from coordination.connections import visits
 from coordination.connections.django_db import database
 from coordination.connections.django_db.introspection import writable_aliases
@@ -63,6 +64,7 @@ def handle(options: Mapping[str, Any]) -> None:
             finally:
                 orphans.sweep()  # which frees some rows even without the coordinator's database
         relay.relay_all()
+        celery_outbox.sweep_all()
         pending_deletions.sweep_all()
         if is_coordinator:
             runner.advance_all()
@@ -111,7 +113,8 @@ def _make_pollers() -> dict[str, Poller | None]:
 @contextmanager
 def _database_jobs(stop: threading.Event, *, has_coordinator: bool) -> Iterator[list[DatabaseJob]]:
     """Yield the work that each database needs."""
-    jobs = [relay.job(stop), pending_deletions.job(), sweeper.abandoned_commit_job()]
+    jobs = [relay.job(stop), celery_outbox.job()]
+    jobs += [pending_deletions.job(), sweeper.abandoned_commit_job()]
     with sweeper.orphan_job() as orphan_job:
         yield [*jobs, orphan_job] if has_coordinator else jobs
 
@@ -155,6 +158,8 @@ def _make_loops(
             loops[f"poller of {using}"] = partial(run_poller, poller)
     if (plan := visits.current()).servers:
         loops["other databases"] = lambda stop: DatabaseVisitor(plan, jobs, stop).run()
+    if conf.current().celery_outbox:
+        loops["Celery's broker"] = celery_outbox.watch_broker
     for task_job in _task_jobs(pollers):
         loops[task_job.name] = task_job.run
     if coordinator is None:

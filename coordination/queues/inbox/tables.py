@@ -11,6 +11,8 @@ class InboxRecord(models.Model):
     published_us = models.BigIntegerField()
     # When the record stops counting, and may be pruned.
     forget_at = models.DateTimeField()
+    # What a Celery task with `@once` has returned, encrypted under ENCRYPTION.
+    result = models.BinaryField(null=True)
 
     class Meta:
         db_table = "concord_inbox"

@@ -17,7 +17,7 @@ JOIN locks own ON own.transactionid = x.transaction AND own.pid IS NULL
 JOIN locks written ON written.virtualtransaction = own.virtualtransaction AND written.pid IS NULL
     AND written.mode NOT IN ('AccessShareLock', 'RowShareLock')
 JOIN pg_class c ON c.oid = written.relation AND c.relkind IN ('r', 'p', 'm')
-    AND c.relname !~ '^concord_(commit|witness|barrier|queue|task|outbox|event)'
+    AND c.relname !~ '^concord_(commit|witness|barrier|queue|task|outbox|celery|event)'
 WHERE x.gid IN ({names}) AND {condition}"""
 _IS_USED = """EXISTS (SELECT FROM locks used WHERE used.pid = pg_backend_pid()
     AND used.relation = c.oid

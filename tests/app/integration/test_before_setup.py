@@ -31,6 +31,7 @@ DECLARATIONS = {
     "lock": "lock('a'), lock('a', using='redis')",
     "locked": "locked('a')(work), locked('a:{pk}', on_busy='retry')(awork)",
     "multilock": "multilock('a', 'b')",
+    "once": "once(work), once(using='other')(work)",
     "optimistic": "optimistic('a', using='redis')",
     "participant": "participant('a')(step)",
     "semaphore": "semaphore('a', permits=2)",

@@ -43,6 +43,7 @@ VALID = {
     "NEVER_PREPARE": ["ledger"],
     "UNSAFE_SEQUENTIAL_COMMIT": True,
     "CREATE_GROUPS": False,
+    "CELERY_OUTBOX": ["shop.*", "!shop.tasks.alert"],
     "METRICS_TOKEN": SECRET,
     "ALERTS": {
         "WEBHOOK": {"URL": "https://e/", "SECRET": f"whsec_{SECRET}"},

@@ -1,0 +1,1 @@
+"""The decisions of the Celery outbox, without I/O."""

@@ -1,0 +1,53 @@
+"""The states of a message's row, and the limits that move it between them."""
+
+from enum import StrEnum, auto
+from typing import Final
+
+LEASE_S: Final = 10
+"""How long a sender or worker may be silent. A second look follows after the same time."""
+RESENDS_MAX: Final = 5
+CRASHES_MAX: Final = 5
+COPY_DAYS: Final = 30
+"""How long an ended row is kept if the broker may still deliver a copy of its message."""
+
+
+class CeleryState(StrEnum):
+    """Where a message is. A retry or a replacement is another message."""
+
+    SAVED = auto()
+    """It waits to be published."""
+    SENT = auto()
+    RUNNING = auto()
+
+    LOST = auto()
+    """Concord will not send it again by itself."""
+    HELD = auto()
+    """It vanished with so many others that the queue was probably purged."""
+
+    SUCCEEDED = auto()
+    FAILED = auto()
+    RETRIED = auto()
+    IGNORED = auto()
+    """The task raised `Ignore`, as `replace()` does."""
+    REVOKED = auto()
+    EXPIRED = auto()
+    DISCARDED = auto()
+    HANDED_OVER = auto()
+    """It went to a worker that does not record what it runs."""
+
+
+UNFINISHED: Final = (CeleryState.SAVED, CeleryState.SENT, CeleryState.RUNNING)
+AWAITING_OPERATOR: Final = (CeleryState.LOST, CeleryState.HELD)
+"""These keep their payload, and are never pruned."""
+ENDED: Final = tuple(each for each in CeleryState if each not in UNFINISHED + AWAITING_OPERATOR)
+"""These have no payload."""
+DISCARDABLE: Final = (CeleryState.SAVED, CeleryState.SENT, *AWAITING_OPERATOR)
+
+
+class LossReason(StrEnum):
+    """The `error` of a lost row, beside the class names of exceptions."""
+
+    WORKER = "WorkerLostError"
+    """The process that ran it died or fell silent."""
+    VANISHED = "MessageVanished"
+    """It left the broker, and no worker recorded a start."""

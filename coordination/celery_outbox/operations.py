@@ -1,0 +1,46 @@
+"""What an operator can do to the rows of Celery tasks. These functions join an open transaction."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from django.db import connections
+from django.db.models import QuerySet
+
+from coordination import conf
+from coordination.celery_outbox import row_sql
+from coordination.celery_outbox.core.states import AWAITING_OPERATOR, DISCARDABLE, CeleryState
+from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.celery_outbox.row_sql import TABLE, listed
+from coordination.celery_outbox.sweeper.repository import BATCH_SIZE, RESEND
+from coordination.celery_outbox.tables import CeleryMessage
+
+
+def messages(using: str) -> QuerySet[CeleryMessage]:
+    """Return this project's rows in a database."""
+    return CeleryMessage.objects.using(using).filter(node=conf.current().node)
+
+
+def send_again(selection: QuerySet[CeleryMessage]) -> int:
+    """Make the sweeper send the lost and held ones of these messages. Return their number."""
+    selection = selection.filter(payload__isnull=False)
+    return _update(selection, AWAITING_OPERATOR, f"losses = 0, crashes = 0, ended_us = 0, {RESEND}")
+
+
+def discard(selection: QuerySet[CeleryMessage]) -> int:
+    """End those of these messages that are neither running nor ended. Return their number.
+
+    A copy that is still in the broker is dropped when a worker receives it.
+    """
+    return _update(selection, DISCARDABLE, row_sql.ending(CeleryState.DISCARDED))
+
+
+def _update(selection: QuerySet[CeleryMessage], states: Sequence[CeleryState], sets: str) -> int:
+    using, total = selection.db, 0
+    ids: list[Any] = list(selection.filter(state__in=states).values_list("pk", flat=True))
+    sql = f"UPDATE {TABLE} SET {sets} WHERE id {{among}} AND state IN {listed(states)}"
+    for start in range(0, len(ids), BATCH_SIZE):
+        with connections[using].cursor() as cursor:
+            batch = {"among": ids[start : start + BATCH_SIZE]}
+            cursor.execute(*PortableSql(using).render(sql, batch))
+            total += cursor.rowcount
+    return total

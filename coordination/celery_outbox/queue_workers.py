@@ -1,0 +1,76 @@
+"""Records which workers serve which Celery queue, in the database of `TRANSACTIONS["USING"]`."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass
+from typing import Final
+
+from coordination import conf
+from coordination.celery_outbox.core.derived_ids import derive
+from coordination.celery_outbox.core.loss_rules import QueueWorker
+from coordination.celery_outbox.portable_sql import PortableSql
+
+_UPDATE: Final = """
+UPDATE concord_celery_worker
+SET seen_us = {now} - %(ago_us)s, prefetch = %(prefetch)s, is_receiving = %(is_receiving)s
+WHERE id {among} AND {unflushed}"""
+_INSERT: Final = """
+{insert} concord_celery_worker
+    (id, node, worker, queue, since_us, seen_us, prefetch, claims, is_receiving)
+VALUES (%(id)s, %(node)s, %(worker)s, %(queue)s, {now} - %(ago_us)s - %(up_us)s, {now} - %(ago_us)s,
+    %(prefetch)s, %(claims)s, %(is_receiving)s) {unless_present}"""
+_READ: Final = """
+SELECT queue, id, since_us, seen_us, prefetch, claims, is_receiving
+FROM concord_celery_worker WHERE node = %(node)s"""
+_SILENCE: Final = """
+SELECT {now} - max(seen_us) FROM concord_celery_worker
+WHERE node = %(node)s AND worker = %(worker)s"""
+_FORGET: Final = "DELETE FROM concord_celery_worker WHERE id {among}"
+_BATCH: Final = 500
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerSighting:
+    """A worker's state at one moment. See `QueueWorker`."""
+
+    worker: str
+    up_us: int
+    ago_us: int = 0
+    prefetch: int = 0
+    claims: bool = True
+    is_receiving: bool
+
+
+def own_database(*, is_urgent: bool = False) -> PortableSql:
+    """Return the database that has the records of workers and of the broker."""
+    return PortableSql(conf.current().transactions.using, is_urgent=is_urgent)
+
+
+def record(sighting: WorkerSighting, queues: Iterable[str]) -> None:
+    """Note that a worker has served these queues."""
+    sql, params = own_database(is_urgent=True), asdict(sighting)
+    seed = f"{conf.current().node} {sighting.worker} {sighting.claims}"
+    by_id = {derive(seed, queue): queue for queue in queues}
+    if by_id and sql.change(_UPDATE, among=list(by_id), **params) < len(by_id):
+        for id_, queue in by_id.items():
+            sql.change(_INSERT, id=id_, queue=queue[:255], **params)
+
+
+def read() -> tuple[dict[str, list[QueueWorker]], int]:
+    """Return the present and former workers of each queue, and the database's time."""
+    sql, workers = own_database(), defaultdict(list)
+    now_us = int(sql.value("SELECT {now}"))
+    for queue, *row in sql.rows(_READ):
+        workers[queue].append(QueueWorker(*row))
+    return workers, now_us
+
+
+def silence_us(worker: str) -> int:
+    """Return for how long a worker has been silent, or 0 if it is unknown."""
+    return int(own_database().value(_SILENCE, worker=worker) or 0)
+
+
+def forget(ids: list[str]) -> None:
+    """Delete a batch of these records."""
+    if ids:
+        own_database().change(_FORGET, among=ids[:_BATCH])

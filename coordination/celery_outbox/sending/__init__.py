@@ -1,0 +1,1 @@
+"""The caller's side: saves each message that Celery builds, and publishes it."""

@@ -1,0 +1,126 @@
+"""Takes over each message at the end of `send_task()`, in which every way of sending ends.
+
+Celery still builds and routes the message, and sends its signals, in the caller's thread.
+"""
+
+import inspect
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final
+
+from celery import Celery
+from django.db import connections
+
+from coordination import conf
+from coordination.celery_outbox.core import patterns
+from coordination.celery_outbox.core.row_header import HEADER
+from coordination.celery_outbox.message_runs import current_run
+from coordination.celery_outbox.outgoing import OutgoingTask
+from coordination.celery_outbox.sending import autocommit, transactions
+from coordination.celery_support import application, sending
+from coordination.celery_support.default_routes import TASK_PREFIX
+from coordination.connections import celery_messages, celery_patches, thread_pools
+from coordination.connections.celery_messages import RecordingProducer
+from coordination.connections.django_db import testcase
+from coordination.runtime import testmode
+
+_POSITIONAL: Final = tuple(inspect.signature(Celery.send_task).parameters)[2:]
+_WAITS: Final = ("wait_for_pending", "iter_native")
+"""The result backend's methods in which every wait for a result ends."""
+
+_is_replacing: Final = ContextVar("concord_is_replacing", default=False)
+
+
+def install(app: Any) -> None:
+    """Send the tasks of this app through the outbox, as far as CELERY_OUTBOX says."""
+    celery_patches.wrap_send_task(app, partial(_send_task, app))
+    celery_patches.wrap_replace(_replace)
+
+
+def covers(name: str) -> bool:
+    """Return whether CELERY_OUTBOX applies to a task."""
+    return not name.startswith(TASK_PREFIX) and patterns.covers(conf.current().celery_outbox, name)
+
+
+def _replace(replace: Callable[[], Any]) -> Any:
+    token = _is_replacing.set(True)
+    try:
+        return replace()
+    finally:
+        _is_replacing.reset(token)
+
+
+def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, **given: Any) -> Any:
+    if HEADER in (given.get("headers") or ()):  # a retry copies its message's headers
+        given["headers"] = {k: v for k, v in given["headers"].items() if k != HEADER}
+    options = dict(zip(_POSITIONAL, args, strict=False)) | given
+    if not covers(name) or not _uses_projects_broker(app, options):
+        return send_task(name, *args, **given)
+    using = thread_pools.call_in_sync_caller(_database_to_join)
+    if testmode.active() and using is None:
+        return send_task(name, *args, **given)
+
+    producer = RecordingProducer()
+    options |= {"producer": producer, "publisher": None, "connection": None, "retry": False}
+    result = sending.without_subscribing(partial(send_task, name, **options), app=app)
+    if producer.task is not None:  # a test may have replaced the method
+        message = producer.task.with_reply_queue(app)
+        queue = message.only_queue(app)
+        task = OutgoingTask(app=app, name=name, message=message, queue=queue, event=producer.event)
+        _hand_over(task, using)
+    return result
+
+
+def _database_to_join() -> str | None:
+    using = transactions.open_database()
+    # The transaction of a TestCase never commits.
+    is_test_case = using is not None and testcase.wraps(connections[using])
+    return None if is_test_case else using
+
+
+def _uses_projects_broker(app: Any, options: Mapping[str, Any]) -> bool:
+    """Return whether the message goes to the broker to which the sweeper would send it."""
+    producer = options.get("producer") or options.get("publisher")
+    connection = options.get("connection") or getattr(producer, "connection", None)
+    default = application.default_app() or app
+    if app is not default and not celery_messages.has_same_broker(app, default):
+        return False
+    return connection is None or celery_messages.leads_to_broker(connection, app)
+
+
+def _hand_over(task: OutgoingTask, using: str | None) -> None:
+    if using is None:
+        autocommit.send(task)
+        return
+    run = current_run.get()
+    if run is not None and _continues_current_task(task):
+        # The exception of `retry()` or `replace()` is about to roll the transaction back.
+        run.continuations.append(task)
+        return
+    for name in _WAITS:
+        celery_patches.divert(task.app.backend, name, _wait_for_result, when=lambda: True)
+    # Concord's own senders, such as beat, count on a task as soon as the call has returned.
+    save = partial(transactions.save, task, using)
+    if sending.is_confirming() or not thread_pools.call_in_sync_caller(save):
+        autocommit.send(task)
+
+
+def _continues_current_task(task: OutgoingTask) -> bool:
+    current = task.app.current_worker_task
+    if current is None or current.request.is_eager:
+        return False
+    return _is_replacing.get() or task.task_id == current.request.id
+
+
+def _wait_for_result(wait: Callable[..., Any], result: Any, *args: Any, **kwargs: Any) -> Any:
+    thread_pools.call_in_sync_caller(partial(transactions.send_awaited, [*_task_ids(result)]))
+    return wait(result, *args, **kwargs)
+
+
+def _task_ids(result: Any) -> Iterator[str]:
+    if hasattr(result, "results"):
+        for member in result.results or ():
+            yield from _task_ids(member)
+    else:
+        yield str(result.id)

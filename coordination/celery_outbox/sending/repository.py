@@ -1,0 +1,124 @@
+"""The statements with which callers and the sweeper save and publish messages."""
+
+import secrets
+from collections.abc import Sequence
+from typing import Any, Final
+
+from django.db import connections
+
+from coordination.celery_outbox import payloads, row_sql
+from coordination.celery_outbox.core.loss_rules import LEASE_US
+from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.outgoing import OutgoingTask
+from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.celery_outbox.row_sql import LEASE_END, TABLE, WAIT_END
+from coordination.connections.statements import Row
+
+_SAVE_IN_POSTGRESQL: Final = """
+SELECT concord_celery_save(p_id => %(id)s, p_node => %(node)s, p_task_id => %(task_id)s,
+    p_task => %(task)s, p_retries => %(retries)s, p_queue => %(queue)s, p_priority => %(priority)s,
+    p_payload => %(payload)s, p_eta_us => %(eta_us)s, p_expires_us => %(expires_us)s,
+    p_lease_us => %(lease_us)s)"""
+_SAVE: Final = f"""
+{{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, state, payload, created_us,
+    eta_us, expires_us, due_us)
+VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, %(queue)s, %(priority)s, 'saved',
+    %(payload)s, {{now}}, %(eta_us)s, %(expires_us)s, {{now}} + %(lease_us)s) {{unless_present}}"""
+_EXISTS: Final = f"SELECT 1 FROM {TABLE} WHERE id = %(id)s"
+_DELETE: Final = f"DELETE FROM {TABLE} WHERE id {{among}}"
+_DUE: Final = f"""
+SELECT id FROM {TABLE} WHERE node = %(node)s AND state = 'saved' AND due_us <= {{now}}
+ORDER BY due_us LIMIT %(limit)s"""
+_TAKE: Final = f"""
+UPDATE {TABLE} SET owner = %(owner)s, due_us = {LEASE_END}
+WHERE id {{among}} AND state = 'saved' AND (owner = '' OR due_us <= {{now}}) AND {{unflushed}}"""
+_TAKEN: Final = "id {among} AND owner = %(owner)s"
+# A worker may have claimed the row already.
+_SENT: Final = f"""
+UPDATE {TABLE} SET sends = sends + 1, sent_us = {{now}},
+    due_us = CASE WHEN state = 'saved' THEN {WAIT_END} ELSE due_us END,
+    error = CASE WHEN state = 'saved' THEN '' ELSE error END,
+    state = CASE WHEN state = 'saved' THEN 'sent' ELSE state END
+WHERE id {{among}} AND {{unflushed}}"""
+_POSTPONE: Final = f"""
+UPDATE {TABLE} SET due_us = {{now}} + %(delay_us)s, error = %(error)s
+WHERE id {{among}} AND state = 'saved' AND {{unflushed}}"""
+
+
+class SavedMessages:
+    """The saved rows of one database. Only the methods that say so join a transaction."""
+
+    def __init__(self, using: str) -> None:
+        self.using = using
+        self._sql = PortableSql(using)
+
+    def save(self, task: OutgoingTask) -> bool | None:
+        """Insert a row. Return whether it is new, or None if the database is read-only."""
+        params = _columns(task, lease_us=LEASE_US)
+        if self._sql.is_postgresql:
+            is_new: bool | None = self._sql.value(_SAVE_IN_POSTGRESQL, **params)
+            return is_new
+        return bool(self._sql.change(_SAVE, **params))
+
+    def save_in_transaction(self, task: OutgoingTask, *, is_left_to_sweeper: bool) -> bool | None:
+        """Like `save`, but on Django's connection."""
+        params = _columns(task, lease_us=0 if is_left_to_sweeper else LEASE_US)
+        sql = _SAVE_IN_POSTGRESQL if self._sql.is_postgresql else _SAVE
+        with connections[self.using].cursor() as cursor:
+            cursor.execute(*self._sql.render(sql, params))
+            return cursor.fetchone()[0] if self._sql.is_postgresql else bool(cursor.rowcount)
+
+    def exists_in_transaction(self, row_id: str) -> bool:
+        """Return whether the open transaction has a row, which a savepoint may have undone."""
+        with connections[self.using].cursor() as cursor:
+            cursor.execute(_EXISTS, {"id": row_id})
+            return cursor.fetchone() is not None
+
+    def delete_in_transaction(self, row_id: str) -> bool:
+        """Delete a row in the open transaction. Return whether it was there."""
+        with connections[self.using].cursor() as cursor:
+            cursor.execute(*self._sql.render(_DELETE, {"among": [row_id]}))
+            return bool(cursor.rowcount)
+
+    def delete(self, ids: Sequence[str]) -> None:
+        """Delete rows."""
+        self._sql.change(_DELETE, among=ids)
+
+    def due(self, *, limit: int) -> list[str]:
+        """Return the ids of the saved rows that no sender has a lease on."""
+        return [id_ for (id_,) in self._sql.rows(_DUE, limit=limit)]
+
+    def take(self, ids: Sequence[str], columns: str = "id") -> list[Row]:
+        """Lease those of the rows that are committed and unsent, and return their columns."""
+        owner = secrets.token_hex(16)
+        return self._sql.change_and_read(_TAKE, columns, where=_TAKEN, among=ids, owner=owner)
+
+    def mark_sent(self, tasks: Sequence[OutgoingTask]) -> None:
+        """Record that the broker has confirmed these messages."""
+        if claimable := [task.id for task in tasks if task.queue]:
+            self._sql.change(_SENT, among=claimable)
+        if others := [task.id for task in tasks if not task.queue]:
+            ending = row_sql.ending(CeleryState.HANDED_OVER)
+            changes = f"{ending}, sends = sends + 1, sent_us = {{now}}, error = ''"
+            self._sql.change(f"UPDATE {TABLE} SET {changes} WHERE id {{among}}", among=others)
+
+    def postpone(self, ids: Sequence[str], error: Exception, *, delay_s: float) -> None:
+        """Record why these rows stay unsent, and end their lease after the delay."""
+        name, delay_us = type(error).__name__, round(delay_s * 1_000_000)
+        self._sql.change(_POSTPONE, among=ids, error=name, delay_us=delay_us)
+
+
+def _columns(task: OutgoingTask, *, lease_us: int) -> dict[str, Any]:
+    message = task.message
+    return {
+        "id": task.id,
+        "task_id": task.task_id[:255],
+        "task": task.name[:255],
+        "retries": task.retries,
+        "queue": task.queue,
+        "priority": message.priority,
+        "payload": payloads.to_payload(message, task.id),
+        "eta_us": message.eta_us(task.app),
+        "expires_us": message.expires_us(task.app),
+        "lease_us": lease_us,
+    }

@@ -1,0 +1,68 @@
+"""The sweeper's work in each database. It runs without the setting too, for remaining rows."""
+
+import logging
+import threading
+from typing import Final
+
+from coordination import conf
+from coordination.celery_outbox import portable_sql
+from coordination.celery_outbox.core.states import ENDED, UNFINISHED
+from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.celery_outbox.row_sql import TABLE
+from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.django_db.introspection import has_table, writable_aliases
+from coordination.connections.django_db.replicas import is_replica
+from coordination.observing.database_jobs import DatabaseJob
+from coordination.observing.polling_loop import DueWork, PollIntervals, run_loop
+
+logger = logging.getLogger(__name__)
+
+BATCH_SIZE: Final = 100
+WATCH_S: Final = 3.0
+_STATES: Final = " UNION ALL ".join(f"SELECT '{state}' AS state" for state in UNFINISHED + ENDED)
+_NEXT_DUE_US: Final = f"""
+min((SELECT min(m.due_us) FROM {TABLE} m WHERE m.node = %(node)s AND m.state = s.state))"""
+_IS_DUE: Final = f"SELECT {_NEXT_DUE_US} <= {{now}} FROM ({_STATES}) s"
+
+
+def job() -> DatabaseJob:
+    """Return the job that sends, resends and prunes the Celery tasks of a database."""
+    settings = conf.current()
+    next_due_us = _NEXT_DUE_US % {"node": f"'{settings.node}'"}  # a node's name has no quotes
+    work = DueWork(
+        sql=f"SELECT to_timestamp({next_due_us} / 1e6) FROM ({_STATES}) s",
+        poll_s=1.0 if settings.celery_outbox else 10.0,
+        batch=BATCH_SIZE,
+        table=TABLE,
+    )
+    return DatabaseJob(name="Sending the Celery tasks of", step=step, work=work)
+
+
+def step(using: str) -> int:
+    """Do one batch of the work that is due in a database, and return its size."""
+    if not portable_sql.is_supported(using) or is_replica(using) or not has_table(using, TABLE):
+        return 0
+    if not PortableSql(using).value(_IS_DUE):
+        return 0
+    # Only now, because this imports Celery.
+    from coordination.celery_outbox.sweeper import due_rows
+
+    return due_rows.sweep(using, batch_size=BATCH_SIZE)
+
+
+def sweep_all() -> None:
+    """Do the work that is due in every database."""
+    for using in writable_aliases():
+        try:
+            while step(using) >= BATCH_SIZE:
+                pass
+        except DATABASE_ERRORS as error:
+            logger.warning("Could not send the Celery tasks of %r: %s", using, error)
+
+
+def watch_broker(stop: threading.Event) -> None:
+    """Keep the records of the broker and its workers up to date, until `stop` is set."""
+    from coordination.celery_outbox.sweeper import surroundings
+
+    intervals = PollIntervals(busy_s=WATCH_S, idle_s=WATCH_S)
+    run_loop("Watching Celery's broker", surroundings.watch, intervals=intervals, stop=stop)

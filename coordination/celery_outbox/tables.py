@@ -1,0 +1,104 @@
+"""The tables of CELERY_OUTBOX. A column that ends in `_us` has the database's time, or 0."""
+
+from django.db import models
+
+from coordination.columns import ExactTextField
+
+
+class CeleryMessage(models.Model):
+    """One message of a Celery task, in the database of the transaction that sent it."""
+
+    id = ExactTextField(primary_key=True, max_length=32)
+    node = ExactTextField(max_length=64)
+    # A retry or a replacement has the same task id, and a row of its own.
+    task_id = ExactTextField(max_length=255)
+    task = ExactTextField(max_length=255)
+    retries = models.IntegerField()
+    # Empty if the message may reach several queues. It is then sent once, and never claimed.
+    queue = ExactTextField(max_length=255)
+    priority = models.IntegerField()
+    # A `CeleryState`.
+    state = ExactTextField(max_length=16)
+    # An `EncodedMessage`, encrypted under ENCRYPTION.
+    payload = models.BinaryField(null=True)
+    # The class of an exception, or a `LossReason`.
+    error = ExactTextField(max_length=255, db_default="")
+
+    sends = models.IntegerField(db_default=0)
+    starts = models.IntegerField(db_default=0)
+    # How often it was sent again after it had vanished, and how often a run was cut off.
+    losses = models.IntegerField(db_default=0)
+    crashes = models.IntegerField(db_default=0)
+    # Whether it seemed lost at the sweeper's last look.
+    is_suspect = models.BooleanField(db_default=False)
+    may_rerun = models.BooleanField(db_default=False)
+
+    # The token of the sender or the run that has the lease.
+    owner = ExactTextField(max_length=32, db_default="")
+    # The copy that was claimed last, its worker, and the worker of the run before.
+    copy_id = ExactTextField(max_length=32, db_default="")
+    worker = ExactTextField(max_length=255, db_default="")
+    previous_worker = ExactTextField(max_length=255, db_default="")
+
+    created_us = models.BigIntegerField()
+    eta_us = models.BigIntegerField()
+    expires_us = models.BigIntegerField()
+    sent_us = models.BigIntegerField(db_default=0)
+    started_us = models.BigIntegerField(db_default=0)
+    ended_us = models.BigIntegerField(db_default=0)
+    # When the lease ends, or the ended row is pruned. For a lost or held row, when it became that.
+    due_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_celery_message"
+        default_permissions = ()
+        indexes = (
+            models.Index(fields=("node", "state", "due_us"), name="concord_celery_due"),
+            models.Index(
+                fields=("node", "state", "queue", "priority", "created_us"),
+                name="concord_celery_order",
+            ),
+            models.Index(fields=("task_id",), name="concord_celery_task_id"),
+            models.Index(fields=("created_us",), name="concord_celery_created"),
+        )
+
+    def __str__(self) -> str:
+        return f"{self.task} {self.task_id}"
+
+
+class CeleryWorker(models.Model):
+    """One queue of a Celery worker. See `QueueWorker`."""
+
+    id = ExactTextField(primary_key=True, max_length=32)
+    node = ExactTextField(max_length=64)
+    worker = ExactTextField(max_length=255)
+    queue = ExactTextField(max_length=255)
+    since_us = models.BigIntegerField()
+    seen_us = models.BigIntegerField()
+    prefetch = models.IntegerField()
+    claims = models.BooleanField()
+    is_receiving = models.BooleanField()
+
+    class Meta:
+        db_table = "concord_celery_worker"
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return f"{self.worker} {self.queue}"
+
+
+class CeleryBroker(models.Model):
+    """What the sweeper has seen of a node's broker."""
+
+    node = ExactTextField(primary_key=True, max_length=64)
+    # Changes when Redis restarts or another server takes over.
+    server_id = ExactTextField(max_length=255)
+    # When the sweeper last noticed that the broker had lost data.
+    loss_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_celery_broker"
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return str(self.node)

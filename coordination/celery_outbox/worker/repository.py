@@ -1,0 +1,122 @@
+"""The statements with which a worker claims a message's row, renews its lease and ends it."""
+
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from typing import Final, NamedTuple
+
+from coordination.celery_outbox import row_sql
+from coordination.celery_outbox.core.states import (
+    AWAITING_OPERATOR,
+    DISCARDABLE,
+    UNFINISHED,
+    CeleryState,
+    LossReason,
+)
+from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.celery_outbox.row_sql import LEASE_END, TABLE, listed
+
+BATCH_SIZE: Final = 500
+
+# This commit is flushed. If a crash of the database undid it, a plain task could run twice.
+_CLAIM: Final = f"""
+UPDATE {TABLE} SET crashes = crashes + CASE WHEN state = 'running' THEN 1 ELSE 0 END,
+    starts = starts + 1, previous_worker = worker, worker = %(worker)s, owner = %(owner)s,
+    copy_id = %(copy_id)s, may_rerun = %(may_rerun)s, is_suspect = false, error = '',
+    started_us = {{now}}, ended_us = 0, due_us = {LEASE_END}, state = 'running'
+WHERE id = %(id)s AND owner <> %(owner)s AND (
+    state IN ('saved', 'sent', 'held', 'handed_over')
+    OR state = 'lost' AND (starts = 0 OR %(may_rerun)s)
+    OR state IN ('running', 'failed') AND %(is_redelivered)s AND copy_id = %(copy_id)s)"""
+_CLAIMED: Final = "crashes, previous_worker"
+_READ: Final = f"SELECT owner, {_CLAIMED} FROM {TABLE} WHERE id = %(id)s"
+_INSERT: Final = f"""
+{{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, state, sends, created_us,
+    sent_us, eta_us, expires_us, due_us)
+VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, '', 0, 'handed_over', 1, {{now}},
+    {{now}}, 0, 0, {LEASE_END}) {{unless_present}}"""
+_REQUEUE: Final = f"""
+UPDATE {TABLE} SET sent_us = {{now}}, due_us = {LEASE_END}, state = 'sent'
+WHERE id = %(id)s AND owner = %(owner)s AND state = 'running'"""
+_IS_OPEN: Final = f"state IN {listed(UNFINISHED + AWAITING_OPERATOR)}"
+_IS_WAITING: Final = f"state IN {listed(DISCARDABLE)}"
+_IS_OWN: Final = "state = 'running' AND worker = %(worker)s"
+# A row is also lost if its worker was only cut off from the database for a while.
+_RENEW: Final = f"""
+UPDATE {TABLE} SET due_us = {{greatest}}(due_us, {LEASE_END}), is_suspect = false,
+    ended_us = 0, error = '', state = CASE WHEN state = 'lost' THEN 'running' ELSE state END
+WHERE id {{among}} AND {{unflushed}} AND (state = 'sent' OR {_IS_OWN}
+    OR state = 'lost' AND worker = %(worker)s AND error = '{LossReason.WORKER}')"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaimRequest:
+    """A delivered copy of a message, and the run that it would start."""
+
+    id: str
+    copy_id: str
+    task_id: str
+    task: str
+    retries: int
+    owner: str
+    worker: str
+    may_rerun: bool
+    is_redelivered: bool
+    """Whether the broker itself repeats an `acks_late` task, which then runs as it always has."""
+
+
+class GrantedClaim(NamedTuple):
+    """What a claimed row says about earlier runs."""
+
+    crashes: int
+    previous_worker: str
+
+
+class ClaimedMessages:
+    """The rows of one database, as a worker changes them. Each method is idempotent."""
+
+    def __init__(self, using: str, *, is_urgent: bool = False) -> None:
+        self._sql = PortableSql(using, is_urgent=is_urgent)
+
+    def claim(self, request: ClaimRequest) -> GrantedClaim | None:
+        """Mark a row as running. Return None if this copy must not run."""
+        sql, params = self._sql, asdict(request)
+        while True:
+            if rows := sql.change_and_read(_CLAIM, _CLAIMED, where="id = %(id)s", **params):
+                return GrantedClaim(*rows[0])
+            for owner, *columns in sql.rows(_READ, **params):  # a reply may have been lost
+                return GrantedClaim(*columns) if owner == request.owner else None
+            # A message without a row runs. The sender's INSERT may still arrive, and then fails.
+            sql.change(_INSERT, **params)
+
+    def requeue(self, request: ClaimRequest) -> None:
+        """Record that the task has put its message back into the queue."""
+        self._sql.change(_REQUEUE, id=request.id, owner=request.owner)
+
+    def end_run(self, request: ClaimRequest, state: CeleryState, error: str) -> None:
+        """Record how a run has ended, also if it was given up for lost meanwhile."""
+        where = f"id = %(id)s AND (owner = %(owner)s OR {_IS_OPEN}) AND {{unflushed}}"
+        self._end(state, where, error=error, id=request.id, owner=request.owner)
+
+    def end_killed(self, row_id: str, state: CeleryState, error: str, *, worker: str) -> None:
+        """End a row that a process of this worker was running."""
+        self._end(state, f"id = %(id)s AND {_IS_OWN}", error=error, id=row_id, worker=worker)
+
+    def end_unstarted(self, row_id: str, state: CeleryState, error: str) -> None:
+        """End a row whose message Celery has dropped, unless another copy has started."""
+        self._end(state, f"id = %(id)s AND {_IS_WAITING}", error=error, id=row_id)
+
+    def revoke(self, task_ids: Sequence[str]) -> None:
+        """End the waiting rows of these tasks."""
+        for start in range(0, len(task_ids), BATCH_SIZE):
+            batch = task_ids[start : start + BATCH_SIZE]
+            where = "task_id {among} AND node = %(node)s AND state IN ('saved', 'sent', 'held')"
+            self._end(CeleryState.REVOKED, where, error="", among=batch)
+
+    def renew(self, ids: Sequence[str], *, worker: str) -> None:
+        """Renew the leases of the messages that a worker has prefetched or is running."""
+        for start in range(0, len(ids), BATCH_SIZE):
+            self._sql.change(_RENEW, among=ids[start : start + BATCH_SIZE], worker=worker)
+
+    def _end(self, state: CeleryState, where: str, **params: object) -> None:
+        sql = f"UPDATE {TABLE} SET {row_sql.ending(state)}, error = %(error)s WHERE {where}"
+        self._sql.change(sql, **params)

@@ -1,0 +1,240 @@
+"""Celery's messages as bytes and options, which can be stored now and published later."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import Any, Final, Self
+
+from celery.result import task_join_will_block  # type: ignore[attr-defined]
+from kombu import Connection, Exchange, Queue, binding, compression, serialization
+from kombu.exceptions import EncodeError, OperationalError
+from kombu.utils import json
+
+from coordination.connections.celery_broker import broker_of
+from coordination.exceptions import CoordinationError
+from coordination.runtime import clock
+
+_SENDERS_OPTIONS: Final = ("retry", "retry_policy", "timeout", "confirm_timeout", "mandatory")
+_NAME_MAX: Final = 255
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EncodedMessage:
+    """The arguments of kombu's `publish()`, after the body was serialized and compressed."""
+
+    body: bytes
+    options: dict[str, Any]
+    declared: tuple[Any, ...]
+    """The queues and exchanges to declare first."""
+    uncompressed: bytes = field(default=b"", repr=False)
+    """Only a message that was never stored has this."""
+
+    @classmethod
+    def encode(cls, body: Any, options: Mapping[str, Any]) -> Self:
+        """Encode a message as kombu would. Raises its EncodeError."""
+        kept = {key: value for key, value in options.items() if key not in _SENDERS_OPTIONS}
+        kind, encoding, text = serialization.dumps(body, kept.pop("serializer", None))
+        data = plain = _to_bytes(text, encoding)
+        headers = dict(kept.get("headers") or ())
+        if method := kept.pop("compression", None):
+            data, headers["compression"] = compression.compress(data, method)
+        exchange = getattr(kept.get("exchange"), "name", kept.get("exchange")) or ""
+        kept.update(
+            content_type=kind, content_encoding=encoding, exchange=exchange, headers=headers
+        )
+        declared = tuple(kept.pop("declare", None) or ())
+        return cls(body=data, options=kept, declared=declared, uncompressed=plain)
+
+    @classmethod
+    def load(cls, data: bytes) -> Self:
+        """Reverse `dump`, without decoding the body. Raises ValueError."""
+        head, _, body = data.partition(b"\n")
+        options, declared = json.loads(head)
+        return cls(body=body, options=options, declared=tuple(map(_load_entity, declared)))
+
+    def dump(self) -> bytes:
+        """Return a line of JSON, followed by the body."""
+        declared = [_dump_entity(entity) for entity in self.declared]
+        try:
+            head = json.dumps([self.options, declared])
+        except (TypeError, ValueError):  # an option that the transport ignores can be any object
+            options = {key: value for key, value in self.options.items() if _is_json(value)}
+            options["headers"] = {k: v for k, v in self.headers.items() if _is_json(v)}
+            head = json.dumps([options, declared])
+        return b"%s\n%s" % (head.encode(), self.body)
+
+    @property
+    def headers(self) -> dict[str, Any]:
+        """The message's headers."""
+        headers: dict[str, Any] = self.options["headers"]
+        return headers
+
+    @property
+    def priority(self) -> int:
+        """The message's priority, within the range of any broker."""
+        try:
+            return min(max(int(self.options.get("priority") or 0), 0), 255)
+        except (TypeError, ValueError):
+            return 0
+
+    def eta_us(self, app: Any) -> int:
+        """Return when the task may start, or 0."""
+        return _to_us(self.headers.get("eta"), app)
+
+    def expires_us(self, app: Any) -> int:
+        """Return when the task expires, or its queue drops it, or 0."""
+        times = [_to_us(self.headers.get("expires"), app)]
+        for queue in self.declared:
+            arguments = getattr(queue, "queue_arguments", None) or {}
+            ttl_s = getattr(queue, "message_ttl", None) or arguments.get("x-message-ttl", 0) / 1000
+            if ttl_s and queue.name == self.options.get("routing_key"):
+                times.append(round((clock.time_ms() + ttl_s * 1000) * 1000))
+        return min(filter(None, times), default=0)
+
+    def mentions(self, task_id: str) -> bool:
+        """Return whether this is that task, or carries it in a chain, a chord or a link."""
+        return task_id == self.options["correlation_id"] or task_id.encode() in self.uncompressed
+
+    def only_queue(self, app: Any) -> str:
+        """Return the one queue from which a worker will get the message with its headers, or ""."""
+        exchange, key = self.options["exchange"], self.options.get("routing_key")
+        if "id" not in self.headers or "x-delay" in self.headers:  # the first is protocol 1
+            return ""
+        names = [key]
+        if exchange:
+            queues = list(app.amqp.queues.values())
+            names = [each.name for each in queues if _is_bound(each, exchange, key)]
+        return names[0] if len(names) == 1 and names[0] and len(names[0]) <= _NAME_MAX else ""
+
+    def with_reply_queue(self, app: Any) -> Self:
+        """Add the declaration that the result backend `rpc://` makes for each call."""
+        is_awaited = not self.headers.get("ignore_result") and not task_join_will_block()
+        if is_awaited and isinstance(queue := getattr(app.backend, "binding", None), Queue):
+            return replace(self, declared=(*self.declared, queue))
+        return self
+
+    def publish(self, app: Any, *, headers: Mapping[str, str], mandatory: bool) -> None:
+        """Publish the message with further headers. Raises as `Broker.publish` does."""
+        options = {**self.options, "headers": {**self.headers, **headers}, "declare": self.declared}
+        broker_of(app).publish_encoded(self.body, mandatory=mandatory, **options)
+
+
+class RecordingProducer:
+    """Stands in for kombu's producer, and for its connection, during one call of `send_task()`."""
+
+    serializer = None
+
+    def __init__(self) -> None:
+        self.task: EncodedMessage | None = None
+        self.event: EncodedMessage | None = None
+
+    @property
+    def connection(self) -> Self:
+        """This object, of which Celery needs only the following method."""
+        return self
+
+    def _reraise_as_library_errors(self) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    def publish(self, body: Any, **options: Any) -> None:
+        """Keep the task's message, or the monitoring event that follows it."""
+        if "correlation_id" in options:
+            self.task = EncodedMessage.encode(body, options)
+        else:
+            self.event = EncodedMessage.encode(body, options)
+
+
+@contextmanager
+def raising_celerys_error() -> Iterator[None]:
+    """Raise the error that callers of `delay()` expect from an outage of the broker."""
+    try:
+        yield
+    except CoordinationError as error:
+        raise OperationalError(str(error)) from error
+
+
+def has_same_broker(app: Any, other: Any) -> bool:
+    """Return whether two apps publish to the same queues."""
+    names = ("broker_write_url", "broker_transport", "broker_transport_options")
+    return all(getattr(app.conf, name) == getattr(other.conf, name) for name in names)
+
+
+def leads_to_broker(connection: Any, app: Any) -> bool:
+    """Return whether a connection is to the app's broker. A stand-in for one always is."""
+    if not isinstance(connection, Connection):
+        return True
+    own = app.producer_pool.connections.connection
+    # A connection that has failed over names another of the same servers.
+    is_same = bool(own.alt and connection.alt == own.alt) or connection.as_uri() == own.as_uri()
+    return is_same and _key_prefix(connection) == _key_prefix(own)
+
+
+def dump_result(value: Any, app: Any) -> bytes | None:
+    """Serialize a task's result as its backend would. Return None if that is impossible."""
+    try:
+        kind, encoding, data = serialization.dumps(value, app.conf.result_serializer)
+    except EncodeError:
+        return None
+    return f"{kind} {encoding}\n".encode() + _to_bytes(data, encoding)
+
+
+def load_result(data: bytes, app: Any) -> Any:
+    """Reverse `dump_result`, if the app's result serializer has written the data."""
+    head, _, body = data.partition(b"\n")
+    kind, encoding = head.decode().rsplit(" ", 1)
+    accept = serialization.prepare_accept_content([app.conf.result_serializer])
+    return serialization.loads(body, kind, encoding, accept=accept)
+
+
+def _to_bytes(data: str | bytes, encoding: str) -> bytes:
+    return data.encode(encoding) if isinstance(data, str) else bytes(data)
+
+
+def _key_prefix(connection: Any) -> object:
+    return connection.transport_options.get("global_keyprefix")
+
+
+def _is_bound(queue: Any, exchange: str, key: str | None) -> bool:
+    return any(
+        each.exchange
+        and (each.exchange.name, each.exchange.type, each.routing_key) == (exchange, "direct", key)
+        for each in (queue, *queue.bindings)
+    )
+
+
+def _to_us(text: object, app: Any) -> int:
+    try:
+        moment = datetime.fromisoformat(text)  # type: ignore[arg-type]
+    except (TypeError, ValueError):
+        return 0
+    aware = moment if moment.tzinfo else moment.replace(tzinfo=app.timezone)
+    return max(1, round(aware.timestamp() * 1_000_000))
+
+
+def _is_json(value: object) -> bool:
+    try:
+        json.dumps(value)
+    except (TypeError, ValueError):
+        return False
+    return True
+
+
+def _dump_entity(entity: Any) -> dict[str, Any]:
+    """Return the attributes of a queue, an exchange or a binding that are set."""
+    values = {name: it for name, _ in entity.attrs if (it := getattr(entity, name)) is not None}
+    if "exchange" in values:
+        values["exchange"] = _dump_entity(values["exchange"])
+    if "bindings" in values:
+        values["bindings"] = [_dump_entity(each) for each in values["bindings"]]
+    return values
+
+
+def _load_entity(values: dict[str, Any]) -> Any:
+    if "type" in values:
+        return Exchange(**values)
+    if "exchange" in values:
+        values["exchange"] = _load_entity(values["exchange"])
+    if "name" not in values:
+        return binding(**values)
+    return Queue(**values | {"bindings": [_load_entity(each) for each in values["bindings"]]})

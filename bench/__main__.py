@@ -7,6 +7,7 @@ import sys
 from bench import (
     aged,
     caches,
+    celery_outbox,
     comparison,
     counters,
     dashboard,
@@ -32,6 +33,7 @@ PARTS = {
     "counters": counters.measure,
     "queues": queues.measure,
     "tasks": tasks.measure,
+    "celery": celery_outbox.measure,
     "postgresql": postgresql.measure,
     "requests": postgresql.measure_requests,
     "network": postgresql.measure_network,

@@ -68,6 +68,12 @@ class RatioTable:
         return "\n".join([self.title, *(f"| {' | '.join(cells)} |" for cells in lines)])
 
 
+def duration_s(figure: float | None, *, is_rate: bool) -> float:
+    """Convert operations a second, or milliseconds, to seconds."""
+    assert figure is not None
+    return 1 / figure if is_rate else figure / 1000
+
+
 def _speed(own: Sequence[float], other: Sequence[float]) -> float | None:
     if not (own and other):
         return None

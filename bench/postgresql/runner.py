@@ -10,7 +10,7 @@ import psycopg
 from bench.dashboard.figures import Figures
 from bench.harness.delaying_proxy import delaying_proxy
 from bench.harness.machine_info import describe_machine
-from bench.harness.ratio_table import Pairing, RatioTable
+from bench.harness.ratio_table import Pairing, RatioTable, duration_s
 from bench.harness.report import Report
 from bench.locks.ratios import POSTGRESQL, add_lock_rows
 from bench.servers import bench_servers
@@ -115,16 +115,10 @@ class JobComparison:
         self._report.add(median_table(title, cycles))
         for figure, row in rows.items():
             durations = {
-                product: [_duration_s(each[figure], is_rate=row.is_rate) for each in results]
+                product: [duration_s(each[figure], is_rate=row.is_rate) for each in results]
                 for product, results in cycles.items()
             }
             self.ratios.add(row, durations)
-
-
-def _duration_s(figure: float | None, *, is_rate: bool) -> float:
-    """Convert operations a second, or milliseconds, to seconds."""
-    assert figure is not None
-    return 1 / figure if is_rate else figure / 1000
 
 
 def _round_trip_ms(url: str) -> float:

@@ -1,0 +1,1 @@
+"""A Celery project, with or without Concord."""

@@ -42,7 +42,7 @@ CSRF_TRUSTED_ORIGINS = ORIGINS
 DEMO = env.bool("DEMO", default=False)
 # The demo's staged mishaps, and its write-back cache, consumer and tasks, which need processes.
 DEMO_SCENES = DEMO and env.bool("DEMO_SCENES", default=False)
-# The demo's transfers in plain `atomic()`, and the card on the Overview that kills one.
+# The demo's transfers in plain `atomic()`, its Celery tasks, and the Overview's card of failures.
 DEMO_ATOMIC = DEMO and env.bool("DEMO_ATOMIC", default=False)
 
 # --- Security: the defaults assume HTTPS; `make up` and the tests set HTTPS=0 ---
@@ -242,6 +242,7 @@ COORDINATION: dict[str, Any] = {
 }
 if DEMO_ATOMIC:
     COORDINATION["ATOMIC_DATABASES"] = ["default", "bank_a", "bank_b"]
+    COORDINATION["CELERY_OUTBOX"] = True
 if ZOOKEEPER_HOSTS := env.str("ZOOKEEPER_HOSTS", default=""):
     COORDINATION["STORES"]["zookeeper"] = {"BACKEND": "zookeeper", "LOCATION": ZOOKEEPER_HOSTS}
 if METRICS_TOKEN := env.str("METRICS_TOKEN", default=""):
@@ -318,6 +319,8 @@ CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = True
 # Remote control would let any client of the broker stop workers, and nothing here uses it.
 CELERY_WORKER_ENABLE_REMOTE_CONTROL = False
 CELERY_WORKER_SEND_TASK_EVENTS = False
+if DEMO_ATOMIC:
+    CELERY_IMPORTS = ["examples.bank.loyalty"]
 
 # Only services that call this project's tasks by name need a result backend.
 if env.str("RESULT_BACKEND_URL", default=""):

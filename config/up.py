@@ -29,7 +29,7 @@ _USER = "demo"
 _ACCOUNTS = 200
 _MANAGE = (sys.executable, "manage.py")
 _WORKERS = (
-    *(*_MANAGE, "concord", "run", "--queues", "celery"),
+    *(*_MANAGE, "concord", "run", "--queues", "celery,loyalty"),
     *("--concurrency", "2,call=1", "--drain-timeout", "6"),
 )
 _TRAFFIC = (*_MANAGE, "demo", f"--accounts={_ACCOUNTS}", "--clerks=6", "--letters=6")

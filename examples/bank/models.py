@@ -78,3 +78,16 @@ class Visits(models.Model):
 
     def __str__(self) -> str:
         return f"customer {self.pk}: {self.count} visits"
+
+
+class LoyaltyCard(models.Model):
+    """A customer's loyalty points, which a Celery task adds. They are not money."""
+
+    customer = models.PositiveBigIntegerField(primary_key=True)
+    points = models.IntegerField(default=0)
+
+    class Meta:
+        db_table = "bank_loyalty_card"
+
+    def __str__(self) -> str:
+        return f"customer {self.pk}: {self.points} points"

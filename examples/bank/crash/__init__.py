@@ -1,1 +1,1 @@
-"""Lets a visitor of the demo kill a transfer in mid-commit, or leave a lock stuck."""
+"""Lets a visitor of the demo kill a transfer in mid-commit, leave a lock stuck, or lose tasks."""

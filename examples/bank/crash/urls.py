@@ -2,9 +2,10 @@
 
 from django.urls import path
 
-from examples.bank.crash.views import crash, stuck_lock
+from examples.bank.crash.views import crash, emptied_queue, stuck_lock
 
 urlpatterns = [
     path("crash", crash, name="demo-crash"),
     path("lock", stuck_lock, name="demo-lock"),
+    path("queue", emptied_queue, name="demo-queue"),
 ]

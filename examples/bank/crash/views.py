@@ -14,7 +14,10 @@ from coordination.audit.actions import Action
 from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.translatable import Text
 from examples.bank.crash.drill import FAILPOINTS, Drill
+from examples.bank.crash.emptied_queue import EmptiedQueue
 from examples.bank.crash.stuck_lock import StuckLock
+
+AnyDrill = Drill | StuckLock | EmptiedQueue
 
 
 class DrillRunner:
@@ -22,9 +25,9 @@ class DrillRunner:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self.latest: Drill | StuckLock | None = None
+        self.latest: AnyDrill | None = None
 
-    def start(self, drill: Drill | StuckLock) -> None:
+    def start(self, drill: AnyDrill) -> None:
         """Start a drill in the background, unless one is running."""
         with self._lock:
             if self.latest is None or self.latest.is_over:
@@ -34,6 +37,7 @@ class DrillRunner:
 
 runner = DrillRunner()
 lock_runner = DrillRunner()
+queue_runner = DrillRunner()
 
 
 @never_cache
@@ -60,6 +64,17 @@ def stuck_lock(request: HttpRequest) -> HttpResponse:
     if request.method == "POST":
         lock_runner.start(StuckLock())
     return render(request, "bank/stuck-lock.html", {"drill": copy(lock_runner.latest)})
+
+
+@never_cache
+@require_http_methods(["GET", "POST"])
+def emptied_queue(request: HttpRequest) -> HttpResponse:
+    """Render the latest purge as a part of the card. A POST sends tasks and purges them first."""
+    if cause := _refusal(request, Action.RETRY_TASK):
+        return _error(cause, HTTPStatus.FORBIDDEN)
+    if request.method == "POST":
+        queue_runner.start(EmptiedQueue())
+    return render(request, "bank/emptied-queue.html", {"drill": copy(queue_runner.latest)})
 
 
 def _refusal(request: HttpRequest, repair: Action) -> Text | None:

@@ -20,7 +20,7 @@ __all__ = ["up"]
 PARTS = {
     "config.asgi:application",
     "--queues=bank.prepare",
-    "--queues=bank.call,celery",
+    "--queues=bank.call,celery,loyalty",
     "observe",
     "sweep",
     "bank.reminders",

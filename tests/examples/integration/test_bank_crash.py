@@ -1,5 +1,6 @@
-"""A visitor of the demo kills a transfer or leaves a lock stuck, and sees the repair."""
+"""A visitor of the demo kills a transfer, hangs a job or loses tasks, and sees the repair."""
 
+import os
 import re
 from copy import deepcopy
 
@@ -9,15 +10,21 @@ from django.contrib.auth.models import Permission
 from django.db.transaction import atomic
 from django.urls import include, path
 
+from config.celery import app
 from coordination import lock
+from coordination.celery_outbox import celery_hooks
+from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.sweeper.job import sweep_all
+from coordination.celery_outbox.tables import CeleryWorker
 from examples.bank.books import Books
-from examples.bank.crash import stuck_lock, views
+from examples.bank.crash import emptied_queue, stuck_lock, views
 from examples.bank.crash.drill import Balances
 from examples.bank.databases import ALIASES, DATABASES
 from examples.bank.models import InterestRate
 from examples.bank.seed_data import VISITOR_ACCOUNTS, seed
 from examples.bank.totals import settled_total, total
 from tests.support.connections.own_redis import own, own_redis
+from tests.support.examples.bank_worker import bank_worker
 from tests.support.locks.observers import observe
 from tests.support.transactions.block.writes import list_databases
 from tests.support.waiting import until
@@ -28,6 +35,7 @@ pytestmark = pytest.mark.django_db(databases=["default", *ALIASES], transaction=
 
 URL = "/demo/crash"
 LOCK_URL = "/demo/lock"
+QUEUE_URL = "/demo/queue"
 OPENING = Balances(50_000, 50_000)
 
 
@@ -47,6 +55,7 @@ def _demo(settings, monkeypatch, process_environment):
     settings.ROOT_URLCONF = Routes
     monkeypatch.setattr(views, "runner", views.DrillRunner())
     monkeypatch.setattr(views, "lock_runner", views.DrillRunner())
+    monkeypatch.setattr(views, "queue_runner", views.DrillRunner())
     for name, value in (process_environment | {"DEMO_ATOMIC": "1"}).items():
         monkeypatch.setenv(name, value)
 
@@ -109,13 +118,16 @@ def test_refused_requests_start_no_drill(client, admin_client, django_user_model
     assert client.get(URL).status_code == 200
     assert client.post(URL, {"when": "between"}).status_code == 403
     assert client.post(LOCK_URL).status_code == 403
+    assert client.post(QUEUE_URL).status_code == 403
     assert admin_client.post(URL, {"when": "later"}).status_code == 400
     settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
     assert admin_client.post(URL, {"when": "between"}).status_code == 403
     assert admin_client.post(LOCK_URL).status_code == 403
+    assert admin_client.post(QUEUE_URL).status_code == 403
 
     assert views.runner.latest is None
     assert views.lock_runner.latest is None
+    assert views.queue_runner.latest is None
 
 
 @pytest.mark.slow
@@ -146,3 +158,32 @@ def test_stuck_lock_leads_to_the_admin_and_its_release_frees_the_next_job(admin_
         until(lambda: views.lock_runner.latest.is_over, within_s=60)
         assert "rejected its stale" in admin_client.get(LOCK_URL).text
         assert InterestRate.objects.using("bank_a").get().basis_points == 125
+
+
+@pytest.mark.slow
+@pytest.mark.core
+def test_purged_tasks_come_back_and_each_adds_one_point(
+    admin_client, settings, monkeypatch, tmp_path
+):
+    settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": True}
+    celery_hooks.adopt(app)
+    monkeypatch.setattr(emptied_queue, "TASKS", 3)
+    admin_client.post(QUEUE_URL)
+    drill = views.queue_runner.latest
+    assert until(lambda: drill.removed or drill.error, "the purge") == 3
+    assert "Waiting for Concord" in admin_client.post(QUEUE_URL).text
+
+    def sweep_without_waiting_for_leases():
+        messages("default").filter(state="sent", sends=1).update(due_us=0)
+        sweep_all()
+        return drill.is_over
+
+    workers = CeleryWorker.objects.filter(queue=emptied_queue.QUEUE)
+    with bank_worker(os.environ, tmp_path / "worker.log"):
+        # It starts late so that it takes no task, but must count as having served the queue.
+        until(lambda: workers.update(since_us=0), "the worker's record", within_s=60)
+        until(sweep_without_waiting_for_leases, "the drill is over", within_s=60)
+
+    text = admin_client.get(QUEUE_URL).text
+    assert "sent 3 of them again" in text
+    assert "has 3 of 3 points" in text

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
-QUEUES = "bank.prepare,bank.finish,bank.decide,bank.call,celery"
+QUEUES = "bank.prepare,bank.finish,bank.decide,bank.call,celery,loyalty"
 
 
 @contextmanager

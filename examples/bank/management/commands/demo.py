@@ -17,6 +17,7 @@ from examples.bank.demo.actors import Actor
 from examples.bank.demo.clerks import Clerks
 from examples.bank.demo.mail_room import MailRoom
 from examples.bank.demo.scenes import Scenes
+from examples.bank.demo.shoppers import Shoppers
 from examples.bank.load import Load
 from examples.bank.money import in_units
 from examples.bank.seed_data import seed
@@ -142,6 +143,8 @@ def _actors(*, clerks: int, letters: float) -> list[Actor]:
         from examples.bank.demo.back_office import BackOffice  # needs the TASKS setting
 
         actors.append(BackOffice())
+    if getattr(settings, "DEMO_ATOMIC", False):
+        actors.append(Shoppers())
     return actors
 
 

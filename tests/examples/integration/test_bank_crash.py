@@ -162,6 +162,7 @@ def test_stuck_lock_leads_to_the_admin_and_its_release_frees_the_next_job(admin_
 
 @pytest.mark.slow
 @pytest.mark.core
+@pytest.mark.guarantee(name="celery-outbox")
 def test_purged_tasks_come_back_and_each_adds_one_point(
     admin_client, settings, monkeypatch, tmp_path
 ):

@@ -72,7 +72,7 @@ class EmptiedQueue:
 
 def _send_tasks() -> list[str]:
     with transaction.atomic():
-        return [award_point.apply_async([CUSTOMER], queue=QUEUE).id for _number in range(TASKS)]
+        return [award_point.apply_async((CUSTOMER,), queue=QUEUE).id for _number in range(TASKS)]
 
 
 def _purge() -> int:

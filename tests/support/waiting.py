@@ -36,6 +36,19 @@ def until(condition, what="", *, within_s=DEADLINE_S, retry_on=()):
         pass_time(min(0.005 + waited_s / 20, 0.25))
 
 
+async def auntil(condition):
+    """Like `until`, but let the event loop run, and let it cancel the wait."""
+    __tracebackhide__ = True
+    deadline = time.monotonic() + DEADLINE_S
+    while True:
+        is_late = time.monotonic() > deadline
+        if value := condition():
+            return value
+        if is_late:
+            raise AssertionError(f"still {value!r} after {DEADLINE_S} s: {_source(condition)}")
+        await apass_time(0.02)
+
+
 def pass_time(seconds):
     """Sleep, for example until a lease expires. To wait for a condition, use `until`."""
     time.sleep(max(0, seconds))

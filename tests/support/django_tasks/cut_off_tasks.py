@@ -11,7 +11,7 @@ from coordination.django_tasks import TaskCancelled, report_progress, stop, task
 from coordination.django_tasks.framework import task
 from coordination.testing.child_processes import die
 from tests.support.django_tasks.long_tasks import log
-from tests.support.waiting import apass_time, pass_time, until
+from tests.support.waiting import auntil, pass_time, until
 
 
 def lines(path):
@@ -82,8 +82,7 @@ async def aexporting(path, *, swallows=False):
     log(path, "start")
     log(path, "locked")
     with suppress(*[asyncio.CancelledError] * swallows):
-        while not is_released(path):
-            await apass_time(0.02)
+        await auntil(lambda: is_released(path))
     await Group.objects.acreate(name="result")
     return "done"
 

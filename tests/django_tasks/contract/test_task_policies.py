@@ -173,6 +173,15 @@ def test_own_timeout_replaces_a_shorter_one(database, name, worker, pool):
 
 
 @pytest.mark.slow
+def test_worker_prefers_the_retry_on_of_its_queue(database, name, worker):
+    by_queue = {name: {"RETRY_ON": [KeyError], "MAX_ATTEMPTS": 2, "BACKOFF": 0.01}}
+    database.options = database.options | {"RETRY_ON": [], "QUEUES": by_queue}
+    result = enqueue(task_bodies.broken, name)
+    worker(database)
+    assert summary(finished(result)) == ["FAILED", 2, KeyError, KeyError]
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", POOLS)
 def test_empty_retry_on_retries_a_killed_task_and_nothing_else(database, name, worker, pool):
     database.options = database.options | {"RETRY_ON": []}

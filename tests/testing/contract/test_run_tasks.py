@@ -162,6 +162,18 @@ def test_timeout_is_raised_inside_the_task(concord, settings, tmp_path):
     assert log.read_text().split() == ["HandlerTimeout", "CancelledError"]
 
 
+@on([TEST_CASE])
+def test_tasks_follow_the_retry_on_of_their_backend_or_queue(concord, settings):
+    by_queue = {"bills": {"RETRY_ON": [KeyError]}}
+    store = task_backends["default"].store
+    settings.TASKS = {"default": backend(USING=store, RETRY_ON=[], QUEUES=by_queue)}
+    enqueued = [enqueue(name, fail, queue_name=name) for name in ("default", "bills")]
+
+    concord.run_tasks()
+
+    assert [summary(result)[:2] for result in enqueued] == [["FAILED", 1], ["SUCCESSFUL", 2]]
+
+
 @on(EVERY_STORE)
 def test_tasks_follow_their_own_options(concord):
     enqueued = [policy_tasks.patient.enqueue(), policy_tasks.choosy.enqueue()]

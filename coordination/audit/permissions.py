@@ -114,9 +114,19 @@ PERMISSIONS: Final = (
         "change_queuerecord",
         actions=(Action.STOP_BULK, Action.RESUME_BULK),
     ),
-    NamedPermission("cancel_task", "taskrow", "Can cancel tasks", actions=(Action.CANCEL_TASK,)),
+    NamedPermission(
+        "cancel_task",
+        "taskrow",
+        "Can cancel tasks",
+        actions=(Action.CANCEL_TASK, Action.DISCARD_CELERY_TASK),
+    ),
     NamedPermission("stop_task", "taskrow", "Can stop tasks", actions=(Action.STOP_TASK,)),
-    NamedPermission("retry_task", "taskrow", "Can retry tasks", actions=(Action.RETRY_TASK,)),
+    NamedPermission(
+        "retry_task",
+        "taskrow",
+        "Can retry tasks",
+        actions=(Action.RETRY_TASK, Action.RESEND_CELERY_TASK),
+    ),
     NamedPermission(
         "run_schedule", "taskrow", "Can run a periodic task now", actions=(Action.RUN_SCHEDULE,)
     ),

@@ -14,6 +14,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 from coordination import conf
+from coordination.celery_outbox.operator.databases import needs_table as needs_celery_table
 from coordination.connections.django_db.own_atomic import OwnAtomic
 from coordination.connections.postgresql.pooler_detection import (
     is_transaction_pooler,
@@ -40,6 +41,8 @@ _TABLES: Mapping[str, tuple[str, ...]] = {
         *("concord_lock_floor", "concord_counter", "concord_counter_answer"),
     ),
 }
+_CELERY_TABLES = ("concord_celery_message", "concord_celery_worker", "concord_celery_broker")
+_CELERY_SAVE = "concord_celery_save"
 _ENTER = "concord_enter"
 """The name of the SQL function that starts a participant's part (branch) of a transaction.
 
@@ -113,6 +116,8 @@ def probe(alias: str, roles: frozenset[str], needs: Needs | None = None) -> Prob
             ):
                 cursor.execute("SELECT to_regproc(%s) IS NULL", [_ENTER])
                 missing = [f"{_ENTER}()"] if cursor.fetchone()[0] else []
+            if not missing and needs_celery_table(alias):
+                missing = _missing_celery_objects(cursor, tables, vendor=connection.vendor)
             if not missing and roles:
                 missing = [f"the migration {name}" for name in unapplied_migrations(connection)]
             messages += [_missing_schema_warning(alias, missing)] if missing else []
@@ -294,6 +299,14 @@ def required_tables(roles: Iterable[str]) -> list[str]:
 
 def _missing_tables(roles: frozenset[str], present: list[str]) -> list[str]:
     return [table for table in required_tables(roles) if table not in present]
+
+
+def _missing_celery_objects(cursor: Any, present: list[str], *, vendor: str) -> list[str]:
+    missing = [table for table in _CELERY_TABLES if table not in present]
+    if vendor == "postgresql":
+        cursor.execute("SELECT to_regproc(%s) IS NULL", [_CELERY_SAVE])
+        missing += [f"{_CELERY_SAVE}()"] if cursor.fetchone()[0] else []
+    return missing
 
 
 def known_migrations() -> list[str]:

@@ -71,6 +71,11 @@ def blocking_sessions() -> Mapping[str, Sequence[SessionBlocker]]:
     return _shared.get().blocking_sessions()
 
 
+def uses_celery_outbox() -> bool:
+    """Return whether CELERY_OUTBOX is set, or `read_health` has found its rows. Does no I/O."""
+    return bool(conf.current().celery_outbox) or _shared.get().has_celery_rows()
+
+
 def reset_health() -> None:
     """Discard the cached health and recent problems, and stop the threads that check servers."""
     for thread in _shared.close():

@@ -102,7 +102,15 @@ class Cause(StrEnum):
     CACHE_DEAD_LETTERS = "cache_dead_letters"
     """A write-back cache's source has rejected changes. The subject is the cache's alias."""
     OUTBOX_STALLED = "outbox_stalled"
-    """The problem's subject is the database's alias in `DATABASES`."""
+    """The subject is the database's alias in `DATABASES`, or `<alias> celery` for Celery tasks."""
+    CELERY_WORKER_MISSING = "celery_worker_missing"
+    """Due tasks of CELERY_OUTBOX wait without a worker. The subject is the Celery queue."""
+    CELERY_TASKS_HELD = "celery_tasks_held"
+    """Tasks have vanished in what looks like a purge. The subject is the Celery queue."""
+    CELERY_TASKS_LOST = "celery_tasks_lost"
+    """Unfinished tasks are not sent again. The subject is the Celery queue."""
+    CELERY_TASK_FAILING = "celery_task_failing"
+    """A task of CELERY_OUTBOX mostly fails. The subject is its name."""
     SCHEDULE_OVERDUE = "schedule_overdue"
     """A periodic task's run was not enqueued. The subject is the task's dotted path."""
     SCHEDULE_FAILED = "schedule_failed"
@@ -145,6 +153,14 @@ SERVER_CAUSES: Final = frozenset(
     }
 )
 QUEUE_CAUSES: Final = frozenset({Cause.CONSUMER_MISSING, Cause.BACKLOG, Cause.DEAD_LETTERS})
+CELERY_TASK_CAUSES: Final = frozenset(
+    {
+        Cause.CELERY_WORKER_MISSING,
+        Cause.CELERY_TASKS_HELD,
+        Cause.CELERY_TASKS_LOST,
+        Cause.CELERY_TASK_FAILING,
+    }
+)
 WRITE_BACK_CAUSES: Final = frozenset({Cause.CACHE_UNFLUSHED, Cause.CACHE_DEAD_LETTERS})
 ABORT_CAUSES: Final = frozenset(
     {Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING, Cause.PARTICIPANT_FAILING}
@@ -157,6 +173,8 @@ DELAY_CAUSES: Final = TRANSACTION_CAUSES | {
     Cause.OBSERVER_LAGGING,
     Cause.VERDICT_OVERDUE,
     Cause.OUTBOX_STALLED,
+    Cause.CELERY_WORKER_MISSING,
+    Cause.CELERY_TASK_FAILING,
     Cause.QUEUE_STALLED,
     Cause.CONSUMER_MISSING,
     Cause.QUEUE_FAILING,

@@ -19,8 +19,9 @@ from coordination.health.facts import (
 )
 from coordination.health.findings import RawProblem
 from coordination.health.probes.background_probe import HUNG_S, BackgroundProbe
+from coordination.health.probes.celery_inspection import CeleryInspection
 from coordination.health.probes.commit_inspection import CommitInspection
-from coordination.health.probes.database_inspection import PostgreSQLInspection
+from coordination.health.probes.database_inspection import DatabaseInspection, PostgreSQLInspection
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection, ServerCheck
 from coordination.health.probes.visiting_probe import VisitingProbe
 from coordination.health.reachability import ProbeHistory
@@ -91,6 +92,11 @@ class HealthMonitor:
             if isinstance(probe.inspection, PostgreSQLInspection)
         }
 
+    def has_celery_rows(self) -> bool:
+        """Return whether the latest inspection of any database found rows of CELERY_OUTBOX."""
+        inspections = (probe.inspection for probe in self._probes)
+        return any(isinstance(each, CeleryInspection) and each.has_rows for each in inspections)
+
     def close(self) -> list[threading.Thread]:
         """Tell the threads that check servers to exit, and return those that are still running."""
         return [thread for probe in self._probes if (thread := probe.close()) is not None]
@@ -138,7 +144,7 @@ class HealthMonitor:
     ) -> None:
         for probe in self._probes:
             # A follower may need the inspection of a database that no setting names.
-            if fresh and isinstance(probe.inspection, PostgreSQLInspection):
+            if fresh and isinstance(probe.inspection, DatabaseInspection):
                 probe.wait(until)
         for probe in followers:
             probe.request()

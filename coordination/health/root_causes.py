@@ -22,7 +22,12 @@ from coordination.health.rules.text_parts import (
 from coordination.health.types import Problem, ProblemKey
 
 _ORDER: Final = {cause: index for index, cause in enumerate(Cause)}
-_FAILURE_CAUSES: Final = (Cause.SCHEDULE_FAILED, Cause.QUEUE_FAILING, Cause.DEAD_LETTERS)
+_FAILURE_CAUSES: Final = (
+    Cause.SCHEDULE_FAILED,
+    Cause.QUEUE_FAILING,
+    Cause.DEAD_LETTERS,
+    Cause.CELERY_TASK_FAILING,
+)
 _OUTAGE_EXCEPTIONS: Final = {
     Cause.DATABASE_UNREACHABLE: (
         "OperationalError",
@@ -38,7 +43,8 @@ _OUTAGE_EXCEPTIONS: Final = {
 
 def explains(root: Problem, symptom: Problem) -> bool:
     """Return whether `root` is enough to cause `symptom`."""
-    if root.cause in SERVER_CAUSES and _server_explains(root, symptom):
+    is_outage = root.cause in SERVER_CAUSES and _server_explains(root, symptom)
+    if is_outage or _holds_up_celery(root, symptom):
         return True
     if symptom.cause is Cause.OUTBOX_STALLED:
         return root.cause is Cause.SWEEPER_MISSING and not symptom.params["error"]
@@ -61,6 +67,19 @@ def explains(root: Problem, symptom: Problem) -> bool:
         root.status is not HealthStatus.DOWN
     )
     return not is_bystander and symptom.cause in DEFINITIONS[root.cause].explains
+
+
+def _holds_up_celery(root: Problem, symptom: Problem) -> bool:
+    """Return whether `root` makes Celery tasks wait, or only seem to."""
+    is_broker = root.cause is Cause.BROKER_UNREACHABLE
+    if alias := symptom.params.get("celery_database"):
+        is_its_database = root.key == (Cause.DATABASE_UNREACHABLE, alias)
+        return is_its_database or (is_broker and not symptom.params.get("is_unreadable"))
+    if symptom.cause is not Cause.CELERY_WORKER_MISSING:
+        return False
+    if root.cause is Cause.SWEEPER_MISSING:  # only it sees that another service drains a queue
+        return not symptom.params["had_worker"]
+    return is_broker or bool(root.params.get("is_coordinator"))
 
 
 def _is_same_work(root: Problem, symptom: Problem) -> bool:

@@ -26,9 +26,14 @@ from coordination.health.probes import database_pings, store_pings
 from coordination.health.probes.attempt_inspection import AttemptInspection
 from coordination.health.probes.block_databases import BlockDatabases
 from coordination.health.probes.broker_check import BrokerConnection, WaitingTaskInspection
+from coordination.health.probes.celery_inspection import CeleryInspection
 from coordination.health.probes.commit_inspection import CommitInspection
 from coordination.health.probes.connection_trial import CONNECT_MS
-from coordination.health.probes.database_inspection import OutboxInspection, PostgreSQLInspection
+from coordination.health.probes.database_inspection import (
+    DatabaseInspection,
+    OutboxInspection,
+    PostgreSQLInspection,
+)
 from coordination.health.probes.ending_inspection import EndingInspection
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.probes.key_inspection import KeyInspection
@@ -64,6 +69,8 @@ def configured_checks() -> list[ServerCheck]:
     inspections = [check.inspection for check in checks]
     databases = [each for each in inspections if isinstance(each, PostgreSQLInspection)]
     checks.append(ServerCheck(None, inspection=CommitInspection(databases)))
+    of_databases = [each for each in inspections if isinstance(each, DatabaseInspection)]
+    checks.append(ServerCheck(None, inspection=CeleryInspection(of_databases)))
     if len(settings.atomic_databases) > 1:
         checks.append(ServerCheck(None, inspection=SharedCommitInspection(databases)))
     if application.has_broker():

@@ -39,6 +39,13 @@ BACKLOG_SHARE_TO_CLEAR: Final = 0.5
 This applies only if the queue's store does not report the age of the oldest message.
 """
 OUTBOX_MS: Final = 30_000
+CELERY_WAIT_MS: Final = 45_000
+"""How long a due Celery task may wait without a known worker.
+
+The sweeper needs about half a minute to see that another service has taken it.
+"""
+CELERY_IDLE_MS: Final = 300_000
+"""A Celery queue without a worker is only degraded if no task has become due for this long."""
 VERDICT_MS: Final = 45_000
 """A verdict is overdue if its auditor has not saved it for this long."""
 OBSERVER_START_MS: Final = 30_000

@@ -35,6 +35,7 @@ def read_facts(*, strict: bool = False) -> ProjectFacts:
         consumers={key: each.path for key, each in declared_consumers(strict=strict).items()},
         has_celery_app=application.project_has_app(),
         has_celery_tasks=celery_worker.project_has_tasks(),
+        has_celery_outbox=bool(settings.celery_outbox),
         default_queue=current_app.conf.task_default_queue,
         worker_concurrency=int(concurrency) if concurrency.isdecimal() else None,
     )

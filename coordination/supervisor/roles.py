@@ -88,6 +88,7 @@ class ProjectFacts:
     has_celery_app: bool = False
     has_celery_tasks: bool = False
     """Whether the project defines Celery tasks of its own."""
+    has_celery_outbox: bool = False
     default_queue: str = "celery"
     """The queue to which Celery sends the project's own tasks."""
     worker_concurrency: int | None = None
@@ -152,7 +153,8 @@ def why_not_needed(role: Role, facts: ProjectFacts) -> str | None:
 def needed_roles(facts: ProjectFacts) -> list[Role]:
     """Return the kinds of background process that must be running for this project to work."""
     # Without PostgreSQL, many projects have no work for a sweeper.
-    optional = on_demand_roles(facts) + ([] if facts.has_postgresql else [Role.SWEEP])
+    needs_sweeper = facts.has_postgresql or facts.has_celery_outbox
+    optional = on_demand_roles(facts) + ([] if needs_sweeper else [Role.SWEEP])
     return [role for role in Role if why_not_needed(role, facts) is None and role not in optional]
 
 

@@ -8,12 +8,12 @@ from django.utils.translation import gettext as _
 
 from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError, OperatorAction
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.admin_base.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.audit.actions import Action
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator import actions
-from coordination.django_tasks.operator.operations import audit_name
-from coordination.django_tasks.operator.selection import TaskSelection, select_tasks, tasks_with_ids
+from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids
 from coordination.django_tasks.schedule import actions as schedule_actions
 
 from ..database import QueryTimeoutError, query_timeout
@@ -81,7 +81,7 @@ def _confirmation_view(action: OperatorAction, route: str) -> ViewFunction[...]:
 def _select(attempt: ActionAttempt, states: tuple[str, ...]) -> TaskSelection:
     backends = task_backends()
     if "matching" not in attempt.form or not backends.usable:
-        return select_tasks(tasks_with_ids(actions.posted_task_ids(attempt)), states)
+        return select_tasks(tasks_with_ids(posted_task_ids(attempt)), states)
     row_filter = parse_filter(attempt.form["matching"], GRAMMAR)
     return to_task_filter(row_filter, filtered_database(row_filter, backends)).select(states)
 

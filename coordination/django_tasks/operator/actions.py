@@ -2,40 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
-from django.contrib import messages
-from django.utils.functional import lazy
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
-from django.utils.translation import ngettext, ngettext_lazy
+from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.error_messages import describe_error
 from coordination.admin_base.operator_actions import (
     ActionAttempt,
-    ActionInputError,
     ActionResult,
     AdminAction,
     operator_action,
 )
+from coordination.admin_base.task_actions import TaskChange, bulk_result, posted_task_ids
 from coordination.audit.actions import Action
 from coordination.django_tasks.operator import operations
-from coordination.django_tasks.operator.selection import TASKS_MAX
 from coordination.django_tasks.operator.states import FAILED_STATES, READY_STATES
-from coordination.translatable import Text
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TaskChange:
-    """The states to which Cancel, Stop or Retry applies, and its texts."""
-
-    states: tuple[str, ...]
-    rule: Text
-    effect: Text
-    title: Text
-    done: Text
-
 
 CHANGES: Final = {
     Action.CANCEL_TASK: TaskChange(
@@ -70,48 +52,9 @@ CHANGES: Final = {
 }
 
 
-def posted_task_ids(attempt: ActionAttempt) -> list[str]:
-    """Return the ids in the form's field `ids`. One field each would exceed Django's limit."""
-    ids = list(dict.fromkeys(attempt.form.get("ids", "").split()))
-    if not ids:
-        raise ActionInputError(_("Select at least one row."))
-    if len(ids) > TASKS_MAX:
-        raise ActionInputError(format_lazy(_("Select at most {count} rows."), count=TASKS_MAX))
-    if not all(map(str.isprintable, ids)):
-        raise ActionInputError(_("The selection contains an invalid id. Reload the page."))
-    return ids
-
-
 def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionResult:
     outcome = operations.change_tasks(attempt.action, ids, **attempt.audit)
-    if outcome.remaining or not outcome.changed:
-        level = messages.ERROR
-    elif outcome.skipped:
-        level = messages.WARNING
-    else:
-        level = messages.SUCCESS
-    text = lazy(_describe, str)(CHANGES[attempt.action], outcome)
-    return ActionResult(text, level=level, changed=bool(outcome.changed), value=outcome.changed)
-
-
-def _describe(change: TaskChange, outcome: operations.BulkOutcome) -> str:
-    sentences = []
-    if outcome.changed:
-        sentences.append(change.done.format(count=len(outcome.changed)))
-    if outcome.skipped:
-        skipped = ngettext("Skipped {count} task.", "Skipped {count} tasks.", outcome.skipped)
-        sentences += [skipped.format(count=outcome.skipped), str(change.rule)]
-    if outcome.remaining and sentences:
-        remaining = ngettext(
-            "Repeat the action for the remaining {count} task.",
-            "Repeat the action for the remaining {count} tasks.",
-            outcome.remaining,
-        )
-        sentences.append(remaining.format(count=outcome.remaining))
-    if outcome.error:
-        # "Nothing was done" would be untrue after the first batch.
-        sentences.append(str(outcome.error) if outcome.changed else describe_error(outcome.error))
-    return " ".join(sentences)
+    return bulk_result(CHANGES[attempt.action], outcome)
 
 
 cancel = operator_action(

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Final
 
+from coordination.admin_base.task_actions import BulkOutcome, audit_name
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
 from coordination.django_tasks.configured_backends import task_backends
@@ -15,22 +15,6 @@ from coordination.runtime.clock import monotonic
 BATCH: Final = 200
 TIME_LIMIT_S: Final = 20
 """No further batch starts after this long, so that the page responds before a proxy times out."""
-
-
-@dataclass(slots=True)
-class BulkOutcome:
-    """What became of the tasks of one action."""
-
-    remaining: int
-    """The number of tasks that an error or the time limit left unfinished."""
-    changed: list[str] = field(default_factory=list)
-    skipped: int = 0
-    error: CoordinationError | None = None
-
-
-def audit_name(ids: Sequence[str]) -> str:
-    """Return the name under which the audit log records an action on these tasks."""
-    return ids[0] if len(ids) == 1 else f"{len(ids)} tasks"
 
 
 def change_tasks(action: Action, ids: Sequence[str], *, actor: str, reason: str) -> BulkOutcome:

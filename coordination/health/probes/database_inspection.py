@@ -13,6 +13,8 @@ from django.db.models import Count, Max, Min
 from django.db.models.functions import Now
 
 from coordination import conf
+from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.row_sql import TABLE as CELERY_TABLE
 from coordination.connections import visits
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import has_table
@@ -119,6 +121,9 @@ SELECT json_build_object(
         AND NOT current_setting('transaction_read_only')::bool
         AND NOT EXISTS (SELECT FROM locks WHERE relation = to_regclass('concord_outbox')
             AND database = (TABLE this) AND mode = 'AccessExclusiveLock'),
+    'has_celery_rows', CASE WHEN NOT EXISTS (SELECT FROM locks WHERE database = (TABLE this)
+            AND relation = to_regclass('{CELERY_TABLE}') AND mode = 'AccessExclusiveLock')
+        THEN coalesce(pg_relation_size(to_regclass('{CELERY_TABLE}')), 0) > 0 END,
     'defaults', ARRAY(SELECT setrole || each FROM pg_db_role_setting, unnest(setconfig) AS each
         WHERE setdatabase IN (0, (TABLE this))
             AND starts_with(each, 'default_transaction_read_only=') ORDER BY 1))"""
@@ -129,7 +134,17 @@ FROM (SELECT * FROM concord_outbox ORDER BY id LIMIT {OUTBOX_ROWS_MAX}) AS o
 WHERE created_at < {sql_ago(thresholds.OUTBOX_MS)} GROUP BY store, queue"""
 
 
-class PostgreSQLInspection(Inspection):
+class DatabaseInspection(Inspection):
+    """The inspection of one database."""
+
+    def __init__(self, alias: str) -> None:
+        super().__init__()
+        self.alias = alias
+        self.has_celery_rows: bool | None = None
+        """Whether the table of CELERY_OUTBOX is in use. None if that is unknown."""
+
+
+class PostgreSQLInspection(DatabaseInspection):
     """Inspects a PostgreSQL database with two statements, and more if they show a problem.
 
     Unless the settings name the database (`is_used`), only its outbox is inspected, and the grants
@@ -156,8 +171,7 @@ class PostgreSQLInspection(Inspection):
         has_inbox: bool = False,
         is_needed: Callable[[], object] = lambda: False,
     ) -> None:
-        super().__init__()
-        self._alias = alias
+        super().__init__(alias)
         self._pool = pool
         self._is_used = is_used
         self._is_needed = is_needed
@@ -179,11 +193,6 @@ class PostgreSQLInspection(Inspection):
             self.every_s = OTHER_DATABASES_S
 
     @property
-    def alias(self) -> str:
-        """The database's alias."""
-        return self._alias
-
-    @property
     def current_blockers(self) -> Sequence[SessionBlocker]:
         """The sessions that have kept others waiting for more than a moment, if they are known."""
         blockers = () if self._are_blockers_stale else self._blockers
@@ -203,11 +212,12 @@ class PostgreSQLInspection(Inspection):
             raise
         self._are_blockers_stale = False
         if is_watched:
-            yield from blocked_sessions(self._alias, self._blockers)
+            yield from blocked_sessions(self.alias, self._blockers)
             if not conf.is_silenced(SLOW_CHECK_ID):
                 round_trip_ms = confirm_round_trip_ms(self._pool, statement_ms)
                 yield from self._round_trips.update(round_trip_ms, now_ms)
         self.has_old_branches = row["has_old_branches"]
+        self.has_celery_rows = row["has_celery_rows"]
         self.prepared_max = row["prepared_max"]
         self.missing_block_tables = tuple(row["missing_block_tables"])
         if row["has_outbox"]:
@@ -217,17 +227,17 @@ class PostgreSQLInspection(Inspection):
                     OutboxRows(store, queue, int(count), now_ms - int(age_ms), error)
                     for store, queue, count, age_ms, error in rows
                 ]
-        yield from database_problems.stalled_outbox(self._alias, self._outbox)
+        yield from database_problems.stalled_outbox(self.alias, self._outbox)
         # ALTER DATABASE and ALTER ROLE make only new sessions read-only.
         if row["defaults"] != self._defaults:
             self._defaults = row["defaults"]
             self._pool.drop()
         grants = self._needed(row["grants"] or ())
         self.denied = {name for _, _, name in grants}
-        yield from database_problems.missing_grants(self._alias, row["role"], grants)
+        yield from database_problems.missing_grants(self.alias, row["role"], grants)
         if self._is_used:
-            if not (row["has_marks"] or grants) and _is_separate_store(self._alias):
-                yield server_problems.unmigrated_store(self._alias)
+            if not (row["has_marks"] or grants) and _is_separate_store(self.alias):
+                yield server_problems.unmigrated_store(self.alias)
             dead = DeadRows(**row["dead_rows"])
             holder = self._read_oldest_holder() if dead.total >= thresholds.DEAD_ROWS else None
             yield from self._vacuum.update(holder, dead, now_ms)
@@ -241,7 +251,7 @@ class PostgreSQLInspection(Inspection):
         if not grants or conf.is_silenced(GRANT_CHECK_ID):
             return []
         if self._is_used:
-            unused = _unused_tables(self._alias)
+            unused = _unused_tables(self.alias)
             return [grant for grant in grants if grant[2] not in unused]
         if self._has_inbox:
             return [grant for grant in grants if grant[1] == "SCHEMA" or grant[2] in _INBOX_OBJECTS]
@@ -274,26 +284,27 @@ def _unused_tables(alias: str) -> set[str]:
     }
 
 
-class OutboxInspection(Inspection):
+class OutboxInspection(DatabaseInspection):
     """Inspects the outbox of a database other than PostgreSQL."""
 
     causes = frozenset({Cause.OUTBOX_STALLED})
 
     def __init__(self, alias: str) -> None:
-        super().__init__()
-        self._alias = alias
+        super().__init__(alias)
         self._outbox: list[OutboxRows] = []
 
     def _find(self) -> Iterator[RawProblem]:
         try:
-            if has_table(self._alias, OutboxMessage._meta.db_table):
+            if has_table(self.alias, OutboxMessage._meta.db_table):
                 self._outbox = self._read()
+            is_migrated = has_table(self.alias, CELERY_TABLE)
+            self.has_celery_rows = is_migrated and messages(self.alias).exists()
         except DatabaseError:  # a busy SQLite file is no outage, and the ping reports the rest
-            connections[self._alias].close()
-        return database_problems.stalled_outbox(self._alias, self._outbox)
+            connections[self.alias].close()
+        return database_problems.stalled_outbox(self.alias, self._outbox)
 
     def _read(self) -> list[OutboxRows]:
-        rows = OutboxMessage.objects.using(self._alias)
+        rows = OutboxMessage.objects.using(self.alias)
         if beyond := list(rows.order_by("id").values_list("id", flat=True)[OUTBOX_ROWS_MAX:][:1]):
             rows = rows.filter(id__lt=beyond[0])
         old = rows.filter(created_at__lt=Now() - timedelta(milliseconds=thresholds.OUTBOX_MS))

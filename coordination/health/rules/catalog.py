@@ -10,6 +10,7 @@ from coordination.health.rules import (
     abort_problems,
     attempt_problems,
     cache_problems,
+    celery_problems,
     database_problems,
     format_problems,
     hanging_problems,
@@ -50,6 +51,7 @@ RULE_SETS: Final = (
     cache_problems.RULES,
     queue_problems.RULES,
     attempt_problems.RULES,
+    celery_problems.RULES,
     schedule_problems.RULES,
     vacuum_problems.RULES,
 )

@@ -75,6 +75,8 @@ ALLOWED = {
     "cancel_task": {"cancel_task", OPERATOR},
     "stop_task": {"stop_task", OPERATOR},
     "retry_task": {"retry_task", OPERATOR},
+    "resend_celery_task": {"retry_task", OPERATOR},
+    "discard_celery_task": {"cancel_task", OPERATOR},
     "run_schedule": {"run_schedule", OPERATOR},
     "pause_schedule": {"pause_schedule", OPERATOR},
     "resume_schedule": {"pause_schedule", OPERATOR},

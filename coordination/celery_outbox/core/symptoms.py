@@ -1,0 +1,42 @@
+"""What the rows show to health. An age is in milliseconds before the database's present."""
+
+from typing import NamedTuple
+
+
+class RowGroup(NamedTuple):
+    """Rows of one queue that need attention."""
+
+    queue: str
+    rows: int
+    is_capped: bool
+    age_ms: int
+    tasks: tuple[str, ...]
+    """Their names, the most frequent first."""
+    error: str
+
+
+class FailedRun(NamedTuple):
+    """A run that has raised an exception, or asked for a retry."""
+
+    task: str
+    task_id: str
+    age_ms: int
+    error: str
+    is_retry: bool
+    is_final: bool
+
+
+class SuccessfulRuns(NamedTuple):
+    """The successes of one name within a second."""
+
+    task: str
+    runs: int
+    age_ms: int
+
+
+class QueueWait(NamedTuple):
+    """The due messages that no worker has taken from a queue."""
+
+    queue: str
+    oldest_ms: int
+    newest_ms: int

@@ -1,0 +1,52 @@
+"""Finds the latest rows of a state through the index on `due_us`."""
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from django.db.models import QuerySet
+
+from coordination import conf
+from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.tables import CeleryMessage
+
+
+class EndedSample(NamedTuple):
+    """Queries for the rows that have ended since some time."""
+
+    parts: list[QuerySet[CeleryMessage]]
+    complete_from_us: int
+    """Earlier rows are left out by the limit. It is 0 if none is."""
+
+    def rows(self, *columns: str) -> list[Any]:
+        """Read these columns as named tuples."""
+        return [row for part in self.parts for row in part.values_list(*columns, named=True)]
+
+
+def by_due(using: str, state: CeleryState) -> QuerySet[CeleryMessage]:
+    """Return the rows of a state in the order of the index."""
+    return messages(using).filter(state=state).order_by("due_us")
+
+
+def ended_since(
+    using: str, states: Iterable[CeleryState], *, since_us: int, now_us: int, limit: int
+) -> EndedSample:
+    """Return about the latest `limit` rows of each of these `ENDED` states.
+
+    Such a row is due at a fixed time after its end. That time is longer if the message was sent
+    twice, so those rows form a second range, which must not crowd out the first.
+    """
+    ttl_us = conf.current().op_id_ttl_ms * 1000
+    parts, complete_from_us = [], 0
+    for state in states:
+        latest = by_due(using, state).reverse()
+        ranges = ({"due_us__lte": now_us + ttl_us}, {})
+        for start_us, end in zip((since_us + ttl_us, now_us + ttl_us + 1), ranges, strict=True):
+            candidates = latest.filter(due_us__gte=start_us, **end)
+            # This reads only the index, and the second query then at most one row of the table.
+            for due_us in candidates.values_list("due_us", flat=True)[limit : limit + 1]:
+                cut = latest.filter(due_us=due_us).values_list("ended_us", flat=True).first() or 0
+                complete_from_us = max(complete_from_us, cut if cut >= since_us else 0)
+                candidates = latest.filter(due_us__gt=due_us, **end)
+            parts.append(candidates.filter(ended_us__gte=since_us).order_by())
+    return EndedSample(parts, complete_from_us)

@@ -1,0 +1,216 @@
+"""Describes the Celery tasks of CELERY_OUTBOX that fail, wait, are lost or are held."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
+
+from coordination.celery_outbox.core.symptoms import QueueWait, RowGroup
+from coordination.health import thresholds
+from coordination.health.causes import Cause, HealthStatus
+from coordination.health.core.failure_rules import WorkFailure
+from coordination.health.findings import PageLink, ProblemDescription, RawProblem
+from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
+from coordination.health.rules.text_parts import (
+    DOCTOR_COMMAND,
+    concord_command,
+    name_list,
+    with_detail,
+    with_error,
+)
+from coordination.translatable import Text
+
+AWAITED_STATES: Final = {Cause.CELERY_TASKS_LOST: "lost", Cause.CELERY_TASKS_HELD: "held"}
+"""The state of the rows that a problem with this cause is about."""
+
+
+def filter_text(**terms: str) -> str:
+    """Return the filter of the dashboard's list of Celery tasks."""
+    quoted = {key: f'"{value}"' if " " in value else value for key, value in terms.items()}
+    return " ".join(f"{key}:{value}" for key, value in quoted.items() if value)
+
+
+def _link(label: Text, **terms: str) -> PageLink:
+    return PageLink(label, "celery-tasks", f"?{urlencode({'q': filter_text(**terms)})}")
+
+
+def _group_params(groups: Sequence[RowGroup]) -> dict[str, Any]:
+    tasks = dict.fromkeys(task for group in groups for task in group.tasks)
+    return {
+        "count": sum(group.rows for group in groups),
+        "is_capped": any(group.is_capped for group in groups),
+        "task": name_list(list(tasks)),
+        "error": max(group.error for group in groups),
+    }
+
+
+def _counted(text: Text, params: Params) -> Text:
+    count = f"{params.get('count', 1):,}{'+' if params.get('is_capped') else ''}"
+    return format_lazy(text, count=count)
+
+
+def _outbox_problem(alias: str, *, since_ms: int, **params: Any) -> RawProblem:
+    return RawProblem(
+        cause=Cause.OUTBOX_STALLED,
+        subject=f"{alias} celery",
+        status=HealthStatus.DEGRADED,
+        params={"celery_database": alias, "store": "", **params},
+        since_ms=since_ms,
+    )
+
+
+def stalled_outbox(alias: str, groups: Sequence[RowGroup], now_ms: int) -> Iterator[RawProblem]:
+    """Yield a problem if a database has saved rows that have waited too long."""
+    if groups:
+        since_ms = now_ms - max(group.age_ms for group in groups)
+        yield _outbox_problem(alias, since_ms=since_ms, **_group_params(groups))
+
+
+def unreadable_outbox(alias: str, error: str, *, since_ms: int) -> RawProblem:
+    """Return the problem of a database whose rows cannot be checked."""
+    return _outbox_problem(alias, since_ms=since_ms, error=error, is_unreadable=True)
+
+
+def describe_outbox(params: Params) -> ProblemDescription:
+    """Describe a problem of `stalled_outbox` or `unreadable_outbox`."""
+    alias, error = params["celery_database"], params.get("error", "")
+    if params.get("is_unreadable"):
+        return ProblemDescription(
+            format_lazy(_("The Celery tasks in the database {name} cannot be read"), name=alias),
+            with_error(_("Until they can, they may be neither sent nor run."), error),
+            _("Restore the database, or Concord's access to its tables."),
+            DOCTOR_COMMAND,
+        )
+    effect = ngettext_lazy(
+        "{count} committed task has not reached the broker.",
+        "{count} committed tasks have not reached the broker.",
+        params.get("count", 1),
+    )
+    fix = _("Start the sweeper, which publishes them. If it is running, read its log.")
+    if error:
+        fix = _("Fix the cause. The sweeper then publishes them within a minute.")
+    return ProblemDescription(
+        format_lazy(_("Celery tasks wait in the outbox of the database {name}"), name=alias),
+        _counted(effect, params),
+        with_error(fix, error),
+        "" if error else concord_command("run", "--only", "sweep"),
+        link=_link(_("View tasks"), state="saved"),
+    )
+
+
+def awaiting_operator(
+    cause: Cause, groups: Sequence[RowGroup], now_ms: int
+) -> Iterator[RawProblem]:
+    """Yield a problem for each queue with lost tasks, or with held ones."""
+    by_queue = defaultdict(list)
+    for group in groups:
+        by_queue[group.queue].append(group)
+    for queue, of_queue in by_queue.items():
+        yield RawProblem(
+            cause=cause,
+            subject=queue,
+            status=HealthStatus.DEGRADED,
+            params=_group_params(of_queue),
+            since_ms=now_ms - max(group.age_ms for group in of_queue),
+        )
+
+
+def _list_command(state: str, queue: str) -> str:
+    return concord_command("celery-tasks", "--state", state, *(("--queue", queue) if queue else ()))
+
+
+def _describe_lost(queue: str, params: Params) -> ProblemDescription:
+    title = format_lazy(_("Celery tasks of the queue {name} were lost"), name=queue or "?")
+    effect = ngettext_lazy(
+        "{count} task has not finished, and Concord will not repeat it.",
+        "{count} tasks have not finished, and Concord will not repeat them.",
+        params.get("count", 1),
+    )
+    return ProblemDescription(
+        with_detail(title, params.get("task", "")),
+        with_error(_counted(effect, params), params.get("error", "")),
+        _("Check what each task has done so far. Then send it again, or discard it."),
+        _list_command("lost", queue),
+        link=_link(_("Review lost tasks"), state="lost", queue=queue),
+    )
+
+
+def _describe_held(queue: str, params: Params) -> ProblemDescription:
+    effect = ngettext_lazy(
+        "{count} task has vanished from the broker, probably in a purge, and is held.",
+        "{count} tasks have vanished from the broker, probably in a purge, and are held.",
+        params.get("count", 1),
+    )
+    return ProblemDescription(
+        format_lazy(_("Celery tasks of the queue {name} are held"), name=queue),
+        _counted(effect, params),
+        _("If the queue was purged on purpose, discard them. Otherwise send them again."),
+        _list_command("held", queue),
+        link=_link(_("Review held tasks"), state="held", queue=queue),
+    )
+
+
+def unserved_queues(
+    waits: Sequence[QueueWait], silences: Mapping[str, int], now_ms: int
+) -> Iterator[RawProblem]:
+    """Yield a problem for each queue. `silences` says how long ago it last had a worker."""
+    for queue in dict.fromkeys(wait.queue for wait in waits):
+        of_queue = [wait for wait in waits if wait.queue == queue]
+        age_ms = max(wait.oldest_ms for wait in of_queue)
+        is_in_use = any(wait.newest_ms < thresholds.CELERY_IDLE_MS for wait in of_queue)
+        yield RawProblem(
+            cause=Cause.CELERY_WORKER_MISSING,
+            subject=queue,
+            status=HealthStatus.DOWN if is_in_use else HealthStatus.DEGRADED,
+            params={"had_worker": queue in silences},
+            since_ms=now_ms - min(age_ms, silences.get(queue, age_ms)),
+        )
+
+
+def _describe_worker(queue: str, _params: Params) -> ProblemDescription:
+    return ProblemDescription(
+        format_lazy(_("No worker runs the Celery queue {name}"), name=queue),
+        _("Tasks that are due wait in the broker."),
+        _("Start a Celery worker for this queue, or correct the route of its tasks."),
+        link=_link(_("View tasks"), state="sent", queue=queue),
+    )
+
+
+def failing_task(task: str, failure: WorkFailure, now_ms: int) -> RawProblem:
+    """Return the problem of a name that mostly fails. In `failure`, the present is time 0."""
+    return RawProblem(
+        cause=Cause.CELERY_TASK_FAILING,
+        subject=task,
+        status=HealthStatus.DOWN if failure.is_stopped else HealthStatus.DEGRADED,
+        params={"failed": failure.failed, "attempts": failure.attempts, "error": failure.error},
+        since_ms=now_ms + failure.since_ms,
+    )
+
+
+def _describe_failing(task: str, params: Params) -> ProblemDescription:
+    title = format_lazy(_("The Celery task {name} is failing"), name=task)
+    effect = format_lazy(
+        _("{failed:,} of the last {attempts:,} attempts have failed."),
+        failed=params.get("failed", 0),
+        attempts=params.get("attempts", 0),
+    )
+    return ProblemDescription(
+        with_detail(title, params.get("error", "")),
+        effect,
+        _("Read the tracebacks in the log of Celery's workers, and fix the cause."),
+        link=_link(_("View failing tasks"), state="failed,retried", task=task),
+    )
+
+
+RULES: Final = RuleSet(
+    causes={
+        Cause.CELERY_WORKER_MISSING: CauseDefinition(_describe_worker, recovers_slowly=True),
+        Cause.CELERY_TASKS_HELD: CauseDefinition(_describe_held),
+        Cause.CELERY_TASKS_LOST: CauseDefinition(_describe_lost),
+        Cause.CELERY_TASK_FAILING: CauseDefinition(_describe_failing),
+    }
+)

@@ -1,0 +1,200 @@
+"""List the lost, held or waiting tasks of CELERY_OUTBOX, send them again or discard them."""
+
+import json
+import sys
+from argparse import ArgumentParser
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from django.core.management.base import CommandError
+from django.db.models import Count, Q
+
+from coordination.admin_base.reasons import require_reason
+from coordination.admin_base.task_actions import BulkOutcome
+from coordination.audit.actions import Action
+from coordination.audit.api import record_refusal, system_user
+from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.operator.databases import in_each
+from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT, change_messages
+from coordination.connections.django_db.connecting import one_line
+from coordination.exceptions import InvalidArgument
+from coordination.management.command_origin import command_origin
+
+_STATES: Final = {
+    "lost": (CeleryState.LOST,),
+    "held": (CeleryState.HELD,),
+    "waiting": (CeleryState.SAVED, CeleryState.SENT),
+}
+_FILTERS: Final = ("queue", "task", "task_id")
+_COLUMNS: Final = ("database", "state", "queue", "task", "error")
+
+
+@dataclass(slots=True)
+class _MatchingTasks:
+    """The ids of the matching rows by database, and their number for each value of `_COLUMNS`."""
+
+    ids: dict[str, list[str]] = field(default_factory=dict)
+    counts: Counter[tuple[str, ...]] = field(default_factory=Counter)
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Add the command's options."""
+    parser.epilog = (
+        "It covers every database. Without an action, the exit status is 1 if it lists a lost or "
+        "held task. Before `celery purge`, run it with `--discard --state waiting --queue NAME`, "
+        "or the purged tasks come back."
+    )
+    actions = parser.add_mutually_exclusive_group()
+    actions.add_argument(
+        "--send-again",
+        dest="action",
+        action="store_const",
+        const=Action.RESEND_CELERY_TASK,
+        help="Make the sweeper send the tasks again. A lost task may have done part of its work.",
+    )
+    actions.add_argument(
+        "--discard",
+        dest="action",
+        action="store_const",
+        const=Action.DISCARD_CELERY_TASK,
+        help="Delete the tasks' arguments. They never run, even if the broker still has them.",
+    )
+    parser.add_argument(
+        "--state",
+        choices=list(_STATES),
+        action="append",
+        help="Only tasks in this state. Can be repeated (default: `lost` and `held`). `waiting` "
+        "covers those that are saved or sent, also with a countdown.",
+    )
+    parser.add_argument("--queue", metavar="NAME", help="Only the tasks of this Celery queue.")
+    parser.add_argument("--task", metavar="NAME", help="Only the tasks with this name.")
+    parser.add_argument("--id", dest="task_id", metavar="ID", help="Only the task with this id.")
+    parser.add_argument(
+        "--reason", default="", help="Reason to record in the audit log (at least ten characters)."
+    )
+    parser.add_argument("--no-input", action="store_true", help="Do not ask for confirmation.")
+    parser.add_argument("--json", action="store_true", help="Print one JSON document.")
+
+
+def handle(options: Mapping[str, Any]) -> int:
+    """List the matching tasks, and apply the action to exactly those."""
+    names = options["state"] or ["lost", "held"]
+    states = list(dict.fromkeys(state for name in names for state in _STATES[name]))
+    filters = {key: options[key] for key in _FILTERS if options[key] is not None}
+    with command_origin():
+        if options["action"]:
+            _check_action(options, names, filters)
+        tasks = _MatchingTasks()
+        condition = Q(state__in=states, **filters)
+        errors = in_each(partial(_find, tasks, condition, with_ids=bool(options["action"]))).errors
+        if not options["json"]:
+            sys.stdout.write(_as_text(tasks))
+        outcome = _apply(options, tasks, states, filters) if options["action"] else None
+    if options["json"]:
+        sys.stdout.write(json.dumps(_as_json(tasks, outcome, list(errors)), indent=2) + "\n")
+    elif outcome is not None:
+        sys.stdout.write(f"{_describe(options['action'], outcome)}\n")
+    if outcome is not None and outcome.error is not None:
+        raise CommandError(f"{outcome.error} Run the command again.", returncode=2)
+    if errors:
+        failures = " ".join(f"{using!r}: {one_line(error)}" for using, error in errors.items())
+        raise CommandError(f"The tasks of a database are left out. {failures}", returncode=2)
+    has_problem = any(state not in _STATES["waiting"] for _using, state, *_rest in tasks.counts)
+    return int(has_problem and not options["action"])
+
+
+def _check_action(
+    options: Mapping[str, Any], names: Sequence[str], filters: Mapping[str, str]
+) -> None:
+    try:
+        if "waiting" in names and options["action"] is Action.RESEND_CELERY_TASK:
+            raise InvalidArgument(
+                "--state waiting cannot be sent again, because it is on its way. Use lost or held."
+            )
+        if "waiting" in names and not filters:
+            raise InvalidArgument(
+                "--state waiting would empty every queue. Add --queue, --task or --id."
+            )
+        require_reason(options["reason"])
+    except InvalidArgument as error:
+        record_refusal(options["action"], object=AUDIT_OBJECT, cause=error, **_audit(options))
+        raise CommandError(str(error)) from error
+
+
+def _audit(options: Mapping[str, Any]) -> dict[str, Any]:
+    name = options["task_id"] or options["task"] or options["queue"] or "all queues"
+    return {"name": name, "actor": system_user(), "reason": options["reason"]}
+
+
+def _find(tasks: _MatchingTasks, condition: Q, using: str, *, with_ids: bool) -> None:
+    rows = messages(using).filter(condition)
+    groups = list(rows.values_list(*_COLUMNS[1:]).annotate(count=Count("*")))
+    if groups and with_ids:
+        tasks.ids[using] = list(rows.values_list("pk", flat=True))
+    for *group, count in groups:
+        tasks.counts[using, *group] = count
+
+
+def _apply(
+    options: Mapping[str, Any],
+    tasks: _MatchingTasks,
+    states: Sequence[str],
+    filters: Mapping[str, str],
+) -> BulkOutcome | None:
+    if not tasks.ids:
+        return None
+    if not options["no_input"]:
+        _confirm(options["action"], sum(map(len, tasks.ids.values())))
+    before = {"states": states, **filters}
+    return change_messages(
+        options["action"], tasks.ids, states=states, before=before, **_audit(options)
+    )
+
+
+def _confirm(action: Action, count: int) -> None:
+    if not sys.stdin.isatty():
+        raise CommandError("There is no terminal on which to confirm. Add --no-input.")
+    verb = "Discard" if action is Action.DISCARD_CELERY_TASK else "Send again"
+    sys.stdout.flush()
+    sys.stderr.write(f"{verb}: {_count(count)}. Type 'yes' to continue: ")
+    sys.stderr.flush()
+    if sys.stdin.readline().strip() != "yes":
+        raise CommandError("Nothing was changed.")
+
+
+def _count(count: int) -> str:
+    return f"{count:,} task{'' if count == 1 else 's'}"
+
+
+def _as_text(tasks: _MatchingTasks) -> str:
+    if not tasks.counts:
+        return "No task matches.\n"
+    rows = [("count", *_COLUMNS)]
+    rows += [(f"{count:,}", *group) for group, count in sorted(tasks.counts.items())]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return "".join("  ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows)
+
+
+def _describe(action: Action, outcome: BulkOutcome) -> str:
+    count = _count(len(outcome.changed))
+    text = f"The sweeper will send {count} again."
+    if action is Action.DISCARD_CELERY_TASK:
+        text = f"Discarded {count}."
+    if outcome.skipped:
+        text += f" Skipped {_count(outcome.skipped)} whose state has changed, or without arguments."
+    return text
+
+
+def _as_json(
+    tasks: _MatchingTasks, outcome: BulkOutcome | None, unreadable: list[str]
+) -> dict[str, Any]:
+    groups = [
+        dict(zip(_COLUMNS, group, strict=True), count=count)
+        for group, count in sorted(tasks.counts.items())
+    ]
+    changed = len(outcome.changed) if outcome else 0
+    return {"tasks": groups, "changed": changed, "unreadable_databases": unreadable}

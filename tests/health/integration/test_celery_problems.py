@@ -1,0 +1,175 @@
+"""Health and the doctor name the Celery tasks that fail, wait, are lost or are held."""
+
+import pytest
+from django.db import connections
+
+from coordination.celery_outbox.operator import health_queries, sweeper_presence
+from coordination.celery_outbox.operator.databases import now_us
+from coordination.doctor import database, health_messages
+from coordination.health.api import read_health, reset_health, uses_celery_outbox
+from coordination.health.types import Cause, HealthStatus
+from coordination.supervisor.roles import ProjectFacts, Role, needed_roles
+from tests.support.celery_rows import SECOND_US, celery_outbox, see_worker, store_messages
+from tests.support.databases import ALIASES
+from tests.support.health import all_processes_running
+
+__all__ = ["celery_outbox"]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+
+FAILING = (Cause.CELERY_TASK_FAILING, "shop.send")
+UNSERVED = (Cause.CELERY_WORKER_MISSING, "mail")
+STALLED = (Cause.OUTBOX_STALLED, "bank_a celery")
+
+
+@pytest.fixture(autouse=True)
+def _running():
+    with all_processes_running():
+        yield
+    reset_health()
+
+
+def problems():
+    return {problem.key: problem for problem in read_health(fresh=True).problems}
+
+
+def test_a_task_that_keeps_retrying_is_named_beside_healthy_ones():
+    store_messages("succeeded", 50, task="shop.fine")
+    store_messages("retried", 3, ago_s=10, error="OSError", using="bank_a")
+    store_messages("retried", 3, ago_s=5, error="OSError")
+    assert problems() == {}, "a failover could still explain these"
+    store_messages("retried", ago_s=35, error="OSError")
+
+    assert set(problems()) == {FAILING}
+    (message,) = health_messages.messages(read_health())
+    assert "shop.send is failing: OSError. 7 of the last 7 attempts" in message.msg
+
+
+def test_successes_in_another_database_and_after_a_resend_outweigh_failures():
+    for ago_s in (50, 40, 30, 20, 10, 2):
+        store_messages("failed", ago_s=ago_s, error="OSError")
+        store_messages("succeeded", 2, ago_s=ago_s - 1, using="bank_a", sends=2)
+
+    assert problems() == {}
+
+
+def test_failures_are_compared_only_with_successes_of_the_same_time(monkeypatch):
+    monkeypatch.setattr(health_queries, "ENDED_ROWS", 4)
+    for ago_s in (50, 45, 40, 35, 30, 25, 20):
+        store_messages("failed", ago_s=ago_s, error="OSError")
+        store_messages("succeeded", 3, ago_s=ago_s - 1)
+    store_messages("succeeded", 5, task="shop.busy")
+
+    assert problems() == {}
+
+
+def test_a_burst_of_failures_ends_with_later_successes():
+    store_messages("failed", 95, ago_s=20, error="KeyError")
+    assert problems()[FAILING].status is HealthStatus.DOWN
+
+    store_messages("succeeded", 3)
+
+    assert problems() == {}
+
+
+def test_due_tasks_without_a_worker_are_named_behind_other_backlogs_and_countdowns(monkeypatch):
+    monkeypatch.setattr(health_queries, "SAMPLE_ROWS", 3)
+    store_messages("sent", 5, ago_s=900, queue="busy")
+    see_worker("busy", is_receiving=False)
+    store_messages("sent", 5, ago_s=600, due_us=now_us("default") + 3600 * SECOND_US)
+    store_messages("sent", ago_s=20, queue="new")
+    see_worker(ago_s=40)
+    assert problems() == {}
+
+    store_messages("sent", ago_s=50)
+
+    assert {key: each.status for key, each in problems().items()} == {UNSERVED: HealthStatus.DOWN}
+
+
+def test_another_services_queue_is_in_order_while_it_drains():
+    store_messages("sent", ago_s=600, using="bank_a")
+    store_messages("handed_over", ago_s=60, using="bank_a")
+    assert problems()[UNSERVED].status is HealthStatus.DEGRADED
+
+    store_messages("handed_over", ago_s=10)
+
+    assert problems() == {}
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(
+    ("ago_s", "sends", "due_in_s", "error", "is_stalled"),
+    [
+        (10, 0, 0, "", False),
+        (40, 0, 1, "", True),
+        (40, 0, 1, "StoreUnavailable", True),
+        (900, 1, -1, "MessageVanished", False),
+        (900, 1, -40, "MessageVanished", True),
+        (900, 1, 1, "StoreUnavailable", True),
+    ],
+)
+def test_a_saved_row_is_stalled_after_waiting(ago_s, sends, due_in_s, error, is_stalled):
+    now = now_us("bank_a")
+    created = now - ago_s * SECOND_US
+    times = {
+        "created_us": created,
+        "sent_us": created * sends,
+        "due_us": now + due_in_s * SECOND_US,
+    }
+    store_messages("saved", using="bank_a", sends=sends, error=error, **times)
+
+    assert set(problems()) == ({STALLED} if is_stalled else set())
+
+
+def test_lost_and_held_tasks_of_all_databases_are_counted_without_the_setting():
+    store_messages("held", 2)
+    store_messages("held", 3, using="bank_b")
+    store_messages("lost", error="WorkerLostError", using="bank_a")
+    store_messages("lost", node="another", queue="theirs")
+
+    found = problems()
+
+    assert set(found) == {(Cause.CELERY_TASKS_HELD, "mail"), (Cause.CELERY_TASKS_LOST, "mail")}
+    held = found[Cause.CELERY_TASKS_HELD, "mail"]
+    assert str(held.effect).startswith("5 tasks have vanished")
+    assert held.command.endswith("celery-tasks --state held --queue mail")
+    assert uses_celery_outbox()
+
+
+def test_rows_that_cannot_be_read_are_no_green_light():
+    store_messages("succeeded", using="bank_a")
+    with connections["bank_a"].cursor() as cursor:
+        cursor.execute("ALTER TABLE concord_celery_message RENAME error TO gone")
+        try:
+            found = problems()
+        finally:
+            cursor.execute("ALTER TABLE concord_celery_message RENAME gone TO error")
+
+    assert "cannot be read" in str(found[STALLED].title)
+
+
+def test_the_setting_needs_a_sweeper_on_any_database():
+    assert Role.SWEEP not in needed_roles(ProjectFacts(node="shop"))
+    assert Role.SWEEP in needed_roles(ProjectFacts(node="shop", has_celery_outbox=True))
+
+
+@pytest.mark.usefixtures("celery_outbox")
+def test_a_missing_sweeper_is_reported_without_heartbeats(monkeypatch):
+    monkeypatch.setattr(sweeper_presence, "sends_heartbeats", lambda: False)
+    assert set(problems()) == {(Cause.SWEEPER_MISSING, "")}
+
+    sweeper_presence.report()
+
+    assert problems() == {}
+
+
+@pytest.mark.usefixtures("celery_outbox")
+def test_the_doctor_names_a_missing_table_and_function():
+    with connections["bank_a"].cursor() as cursor:
+        cursor.execute("BEGIN; DROP TABLE concord_celery_worker; DROP FUNCTION concord_celery_save")
+        try:
+            (message,) = database.probe("bank_a", frozenset()).messages
+        finally:
+            cursor.execute("ROLLBACK")
+
+    assert message.id == "concord.W123"
+    assert "concord_celery_worker, concord_celery_save()" in message.msg

@@ -1,11 +1,15 @@
 """Models, stand-ins and checks for the guide "Keep Celery". Its tasks run in a real worker."""
 
+import shlex
+
 import pytest
 from celery import current_app
 from celery.contrib.testing.worker import start_worker
+from django.core.management import call_command
 from django.db import models, transaction
 
 from coordination.celery_outbox import celery_hooks
+from coordination.celery_outbox.core.states import UNFINISHED
 from coordination.celery_outbox.operations import messages
 from tests.support.waiting import until
 
@@ -43,7 +47,7 @@ def _use_the_broker():
 
 def _run_waiting_tasks():
     with start_worker(current_app._get_current_object(), perform_ping_check=False):
-        until(lambda: not messages("default").exclude(state="succeeded"), "the tasks' ends")
+        until(lambda: not messages("default").filter(state__in=UNFINISHED), "the tasks' ends")
 
 
 def _queue_length():
@@ -61,6 +65,15 @@ def check_checkout(checkout):
     assert _queue_length() == 1
     _run_waiting_tasks()
     assert receipts == [500]
+
+
+def check_discard(options):
+    waiting = current_app.send_task("shop.tasks.send_receipt", [1])
+
+    call_command("concord", "celery-tasks", *shlex.split(options), "--no-input")
+
+    assert messages("default").get(task_id=waiting.id).state == "discarded"
+    assert current_app.control.purge() == 1
 
 
 def check_credit(credit):

@@ -15,6 +15,7 @@ PACKAGES: tuple[str, ...] = (
     "coordination.locks.continuations",
     "coordination.queues",
     "coordination.django_tasks",
+    "coordination.celery_outbox",
     "coordination.versions",
     "coordination.fencing",
     "coordination.caches",

@@ -93,6 +93,8 @@ KINDS = (
     ("0.7.0", "KilledTask", BACKENDS),
     ("0.7.0", "StoppedTask", BACKENDS),
     ("0.7.0", "LockedTask", BACKENDS),
+    ("0.8.0", "CeleryTask", ("saved", "sent")),
+    ("0.8.0", "OnceResult", ("all",)),
     ("0.1.0", "Transaction", ("committed", "undecided", "decided", "dispatched", "saga")),
     ("0.2.0", "SignedBranches", ("prepare",)),
     ("0.2.0", "Ciphertext", CIPHERTEXTS),

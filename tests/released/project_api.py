@@ -66,6 +66,7 @@ SETTINGS = {
         "CONTINUATIONS": ["reports.*"],
         "DURABLE_DATABASES": ["default"],
         "ATOMIC_DATABASES": ["default"],
+        "CELERY_OUTBOX": ["shop.*", "!shop.tasks.alert"],
         "NEVER_PREPARE": ["default"],
         "UNSAFE_SEQUENTIAL_COMMIT": False,
         "METRICS_TOKEN": SECRET,

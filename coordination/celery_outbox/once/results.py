@@ -6,6 +6,7 @@ from uuid import UUID
 
 from celery.exceptions import Ignore
 
+from coordination.celery_outbox.encryption_contexts import of_result
 from coordination.connections import celery_messages
 from coordination.queues.inbox.tables import InboxRecord
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
@@ -28,11 +29,6 @@ class OnceOutcome:
         return self.value
 
 
-def context_of(key: UUID) -> str:
-    """Return the context that binds an encrypted result to its record."""
-    return f"celery result {key.hex}"
-
-
 def save(key: UUID, outcome: OnceOutcome, *, app: Any, using: str) -> None:
     """Store an outcome in the open transaction. One that cannot be serialized counts as None."""
     if outcome.ignore is not None:
@@ -40,7 +36,7 @@ def save(key: UUID, outcome: OnceOutcome, *, app: Any, using: str) -> None:
     else:
         data = None if outcome.value is None else celery_messages.dump_result(outcome.value, app)
     if data is not None:
-        stored = encrypt_bytes(data, context_of(key))
+        stored = encrypt_bytes(data, of_result(key))
         InboxRecord.objects.using(using).filter(key=key).update(result=stored)
 
 
@@ -49,7 +45,7 @@ def load(key: UUID, *, app: Any, using: str) -> OnceOutcome:
     records = InboxRecord.objects.using(using).filter(key=key)
     if (stored := records.values_list("result", flat=True).first()) is None:
         return OnceOutcome()
-    data = decrypt_bytes(bytes(stored), context_of(key))
+    data = decrypt_bytes(bytes(stored), of_result(key))
     if data == _IGNORED:
         return OnceOutcome(ignore=Ignore("The task was replaced or ignored in its first run."))
     return OnceOutcome(celery_messages.load_result(data, app))

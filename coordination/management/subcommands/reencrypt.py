@@ -14,6 +14,7 @@ from django.core.management.base import CommandError
 
 from coordination import conf
 from coordination.caches import reencryption as caches
+from coordination.celery_outbox import reencryption as celery_outbox
 from coordination.connections.django_db.database import UNREACHABLE, StatementError
 from coordination.django_tasks import reencryption as task_results
 from coordination.exceptions import CoordinationError
@@ -35,6 +36,7 @@ PRIMITIVES = {
     "continuations": continuations.locations,
     "queues": queues.locations,
     "task results": task_results.locations,
+    "Celery tasks": celery_outbox.locations,
     "optimistic values": versions.locations,
     "fenced values": fencing.locations,
     "caches": caches.locations,

@@ -20,7 +20,7 @@ import coordination
 MODULES = (
     *("scenarios", "security", "monitoring", "failures"),
     *("open_transactions", "queued_work", "packed_history", "interrupted_work"),
-    *("shared_commits", "deferred_work", "controlled_tasks", "store_upkeep"),
+    *("shared_commits", "deferred_work", "controlled_tasks", "store_upkeep", "celery_outbox"),
 )
 FENCE_TRIGGER = """
 from django.db import migrations

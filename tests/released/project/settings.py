@@ -88,3 +88,6 @@ if HAS_TASK_OPTIONS:
     for backend in TASKS.values():
         backend["QUEUES"] += ["unique", "prefetched", "killed"]
 CELERY_BROKER_URL = f"{SERVERS['redis']}/2"
+HAS_CELERY_OUTBOX = HAS_TASK_OPTIONS and SERVERS["version"] != "0.7.0"
+if HAS_CELERY_OUTBOX:
+    COORDINATION["CELERY_OUTBOX"] = ["shop.saved_*"]

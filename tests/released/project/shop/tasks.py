@@ -91,3 +91,15 @@ if settings.HAS_TASK_OPTIONS:
     @coordination.locked("{scenario}", on_busy="skip", ttl=900)
     def export_alone(scenario, name):
         hang_until_upgraded(scenario, name)
+
+
+if settings.HAS_CELERY_OUTBOX:
+
+    @shared_task(name="shop.saved_step")
+    def saved_step(scenario, name):
+        Step.objects.create(scenario=scenario, name=name)
+
+    @shared_task(name="shop.step_once")
+    @coordination.once
+    def step_once(scenario, name):
+        return Step.objects.create(scenario=scenario, name=name).name

@@ -91,6 +91,6 @@ class Migration(OnlineMigration):
         CopyGrants("concord_celery_broker", like="concord_outbox"),
         CopyGrants("concord_celery_worker", like="concord_outbox"),
         CopyGrants("concord_celery_message", like="concord_outbox"),
-        ReplaceFunctions("0089_celery_outbox.sql", requires="concord_inbox_claim"),
         AddFieldWhereMissing("inboxrecord", "result", models.BinaryField(null=True)),
+        ReplaceFunctions("0089_celery_outbox.sql", requires="concord_inbox_claim"),
     ]

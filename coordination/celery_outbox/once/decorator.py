@@ -57,7 +57,7 @@ def _validate(function: Any, using: object) -> None:
             f"@once takes no positional argument, such as {short_repr(function)}. To name a "
             "database, write @once(using=...)."
         )
-    if type(function).__module__.startswith("celery."):
+    if any(base.__module__.startswith("celery.") for base in type(function).__mro__):
         raise InvalidArgument(
             "@once is above the task's decorator, where a worker would never call it. Put it "
             "under @shared_task or @app.task."

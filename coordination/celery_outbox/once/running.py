@@ -13,6 +13,7 @@ from uuid import UUID
 import django.db
 from celery import current_task, signals
 from celery.exceptions import Ignore, Retry
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
 
 from coordination.celery_outbox import queue_workers
@@ -23,6 +24,7 @@ from coordination.celery_outbox.message_runs import MessageRun, current_run
 from coordination.celery_outbox.once import results, retention
 from coordination.celery_outbox.once.results import OnceOutcome
 from coordination.celery_outbox.outages import LOG_EVERY, PAUSE_S
+from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.sending import transactions
 from coordination.connections import celery_compat
 from coordination.connections.database_errors import (
@@ -32,6 +34,7 @@ from coordination.connections.database_errors import (
     is_transient,
 )
 from coordination.connections.django_db import atomic_blocks, database, transaction_events
+from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.lifecycle import reconnect_after
 from coordination.connections.error_origins import has_unknown_outcome
 from coordination.exceptions import HandlerCrashed, InvalidArgument
@@ -39,6 +42,7 @@ from coordination.failpoints import hit
 from coordination.kernel.callables import layers
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.repository import Claim
+from coordination.routers import migrate_advice
 from coordination.runtime import clock
 from coordination.security.encryption import for_logging
 
@@ -89,6 +93,14 @@ def _key_of_current_task(wrapper: Callable[..., Any]) -> UUID | None:
     steps = celery_compat.eager_chain_steps(request.id) if request.is_eager else []
     scope = f"celery {task.name} {request.replaced_task_nesting or 0} {steps}"
     return repository.key_of(scope, str(request.id))
+
+
+def _require_inbox(using: str) -> None:
+    if not has_table(using, TABLE):  # which came with the inbox's column for results
+        raise ImproperlyConfigured(
+            f"@once keeps its records in database {using!r}, which lacks Concord's current "
+            f"tables. {migrate_advice(using)}"
+        )
 
 
 @cache
@@ -146,6 +158,7 @@ class _OnceRun:
     def _try(self, attempt: _OnceAttempt) -> OnceOutcome | None:
         """Run the function unless it has committed. Return None while another run is at work."""
         key, using = self._key, self._using
+        _require_inbox(using)
         with transaction.atomic(using=using):
             claim = repository.claim(key, published_us=0, replaces_us=-1, using=using)
             if claim is not Claim.NEW:

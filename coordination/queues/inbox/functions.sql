@@ -15,7 +15,7 @@ BEGIN
     INSERT INTO concord_inbox AS i (key, published_us, forget_at)
     VALUES (p_key, p_published_us, now() + make_interval(days => p_days))
     ON CONFLICT (key) DO UPDATE
-        SET published_us = excluded.published_us, forget_at = excluded.forget_at
+        SET published_us = excluded.published_us, forget_at = excluded.forget_at, result = NULL
         WHERE i.forget_at < now() OR i.published_us <= p_replaces_us;
     RETURN CASE WHEN FOUND THEN 'new' ELSE 'done' END;
 END $$;

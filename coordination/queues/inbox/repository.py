@@ -81,7 +81,7 @@ def claim(key: UUID, *, published_us: int, replaces_us: int, using: str) -> Clai
             records.create(key=key, **fields)
     except IntegrityError:
         is_obsolete = Q(forget_at__lt=Now()) | Q(published_us__lte=replaces_us)
-        if not records.filter(is_obsolete, key=key).update(**fields):
+        if not records.filter(is_obsolete, key=key).update(**fields, result=None):
             return Claim.DONE
     return Claim.NEW
 

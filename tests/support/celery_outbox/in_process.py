@@ -7,6 +7,7 @@ import pytest
 from celery import Celery, current_app
 from celery.app.trace import build_tracer
 from django.apps import apps
+from kombu import Queue
 
 from coordination.celery_outbox.sending import interception, publishing
 from coordination.celery_outbox.sweeper import job
@@ -15,18 +16,14 @@ from tests.support.transactions import broker
 from tests.support.waiting import until
 
 
-class PlannedRollback(Exception):
-    pass
-
-
 def write(name):
     """Leave an effect in the database."""
-    apps.get_model("auth.Group").objects.create(name=f"{name} {secrets.token_hex(4)}")
+    apps.get_model("auth.Group").objects.create(name=f"effect:{secrets.token_hex(4)}:{name}")
 
 
 def effects():
-    names = apps.get_model("auth.Group").objects.values_list("name", flat=True)
-    return sorted(name.rpartition(" ")[0] for name in names)
+    groups = apps.get_model("auth.Group").objects.filter(name__startswith="effect:")
+    return sorted(group.name.rpartition(":")[2] for group in groups)
 
 
 def states(using="default"):
@@ -72,15 +69,13 @@ class LocalApp:
     def wait_for(self, *expected):
         """Wait until the queue has that many messages, and compare their last arguments."""
         until(lambda: len(self.waiting()) >= len(expected))
-        assert self.waiting() == list(expected)
+        assert self.waiting() == list(expected), self.waiting()
 
     def take(self):
         """Remove the next message from the queue, and return it."""
         with self.app.connection_for_read() as connection:
-            channel = connection.default_channel
-            message = until(lambda: channel.basic_get(self.queue, no_ack=True))
-            message.decode()
-            return message
+            queue = Queue(self.queue, channel=connection.default_channel)
+            return until(lambda: queue.get(no_ack=True))
 
     def run(self, message=None):
         """Run a message, or the next one, through a worker's tracer. Return its result."""

@@ -150,6 +150,7 @@ CONTEXTS = {
     **_jobs("task", jobs.django_task, jobs.start_task_worker),
     **_jobs("consumer", jobs.consumer, jobs.start_consumer),
     "celery_task": Context(run=jobs.celery_task, start_worker=jobs.start_celery),
+    "once_task": Context(run=jobs.once_task, start_worker=jobs.start_celery, has_outside=False),
     "run_locked": Context(run=jobs.run_locked, start_worker=jobs.start_celery, holds="lock"),
     # Distributed transactions
     "only_participant": _step(f"{INLINE}.prepared", steps.alone),

@@ -1,10 +1,11 @@
 """The contexts of Django's tasks, consumers and Celery tasks, which real workers run."""
 
 import secrets
+from functools import partial
 
-from celery import shared_task
+from celery import Task, shared_task, uuid
 
-from coordination import queue
+from coordination import once, queue
 from coordination.django_tasks.framework import task, task_backends
 from coordination.django_tasks.worker import run_worker
 from coordination.locks import tasks as lock_tasks
@@ -21,6 +22,8 @@ from tests.support.contexts.programs import (
 )
 from tests.support.django_tasks.task_queues import finished
 from tests.support.waiting import until
+
+DUPLICATE = "duplicate ended"
 
 
 def plain(data):
@@ -74,6 +77,25 @@ TASKS = dict(zip(FUNCTIONS, [plain_task, aplain_task, atomic_task, aatomic_task]
 @shared_task(name="test.contexts.program", ignore_result=True)
 def celery_program(data):
     plain(data)
+
+
+class NotedTask(Task):
+    """Notes how a program's first run has ended, and that a duplicate has."""
+
+    def after_return(self, status, retval, task_id, args, kwargs, einfo):
+        program = load(args[0])
+        if program.notes(CALLER):
+            program.note(DUPLICATE)
+        elif einfo is None:
+            _note_ending(program)
+        else:
+            _note_ending(program, type(retval), str(retval))
+
+
+@shared_task(name="test.contexts.once", base=NotedTask, ignore_result=True)
+@once
+def once_program(data):
+    in_transaction(data)
 
 
 def start_task_worker(site, *, is_atomic, pool, **_):
@@ -152,6 +174,16 @@ def start_celery(site):
 def celery_task(program, site):
     celery_program.apply_async([dump(program)], queue="celery")
     program.wait_for(CALLER)
+
+
+def once_task(program, site):
+    """Run the program under `@once`. If it commits, send a duplicate, which must not run it."""
+    send = partial(once_program.apply_async, [dump(program)], task_id=uuid(), queue="celery")
+    send()
+    program.wait_for(CALLER)
+    if program.notes(CALLER) == [None]:
+        send()
+        program.wait_for(DUPLICATE)
 
 
 def run_locked(program, site):

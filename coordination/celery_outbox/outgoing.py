@@ -30,7 +30,7 @@ class OutgoingTask:
     @property
     def task_id(self) -> str:
         """The id by which Celery knows the task."""
-        return str(self.message.options["correlation_id"])
+        return self.message.task_id
 
     @property
     def retries(self) -> int:

@@ -71,6 +71,11 @@ class EncodedMessage:
         return headers
 
     @property
+    def task_id(self) -> str:
+        """The id of the task. Protocol 1 has it only in the body and as the correlation id."""
+        return str(self.headers.get("id") or self.options["correlation_id"])
+
+    @property
     def priority(self) -> int:
         """The message's priority, within the range of any broker."""
         try:
@@ -94,7 +99,7 @@ class EncodedMessage:
 
     def mentions(self, task_id: str) -> bool:
         """Return whether this is that task, or carries it in a chain, a chord or a link."""
-        return task_id == self.options["correlation_id"] or task_id.encode() in self.uncompressed
+        return task_id == self.task_id or task_id.encode() in self.uncompressed
 
     def only_queue(self, app: Any) -> str:
         """Return the one queue from which a worker will get the message with its headers, or ""."""

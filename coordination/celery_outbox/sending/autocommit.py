@@ -14,6 +14,7 @@ from coordination.celery_outbox.sending import publishing
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.connections import celery_messages
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
+from coordination.connections.django_db.database import in_transaction
 from coordination.exceptions import StoreUnavailable
 
 logger = logging.getLogger(__name__)
@@ -23,7 +24,7 @@ def send(task: OutgoingTask) -> None:
     """Save a message and publish it. If it cannot be saved, only publish it, as Celery does."""
     using = conf.current().transactions.using
     # On SQLite, a second connection would wait for the caller's own transaction.
-    is_blocked = connections[using].vendor == "sqlite" and connections[using].in_atomic_block
+    is_blocked = connections[using].vendor == "sqlite" and in_transaction(using)
     if is_blocked or not portable_sql.is_supported(using):
         _publish_unsaved(task, row_in=None)
         return

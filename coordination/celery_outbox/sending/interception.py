@@ -58,7 +58,8 @@ def _send_task(app: Any, send_task: Callable[..., Any], name: str, *args: Any, *
     if not covers(name) or not _uses_projects_broker(app, options):
         return send_task(name, *args, **given)
     using = thread_pools.call_in_sync_caller(_database_to_join)
-    if testmode.active() and using is None:
+    is_mocked = not hasattr(send_task, "__self__")
+    if testmode.active() and (using is None or is_mocked):
         return send_task(name, *args, **given)
 
     producer = RecordingProducer()

@@ -4,7 +4,7 @@ import secrets
 from collections.abc import Sequence
 from typing import Any, Final
 
-from django.db import connections
+from django.db import DatabaseError, connections
 
 from coordination.celery_outbox import payloads, row_sql
 from coordination.celery_outbox.core.loss_rules import LEASE_US
@@ -12,6 +12,7 @@ from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import LEASE_END, TABLE, WAIT_END
+from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.statements import Row
 
 _SAVE_IN_POSTGRESQL: Final = """
@@ -63,10 +64,18 @@ class SavedMessages:
     def save_in_transaction(self, task: OutgoingTask, *, is_left_to_sweeper: bool) -> bool | None:
         """Like `save`, but on Django's connection."""
         params = _columns(task, lease_us=0 if is_left_to_sweeper else LEASE_US)
-        sql = _SAVE_IN_POSTGRESQL if self._sql.is_postgresql else _SAVE
         with connections[self.using].cursor() as cursor:
-            cursor.execute(*self._sql.render(sql, params))
-            return cursor.fetchone()[0] if self._sql.is_postgresql else bool(cursor.rowcount)
+            if self._sql.is_postgresql:
+                cursor.execute(*self._sql.render(_SAVE_IN_POSTGRESQL, params))
+                is_new: bool | None = cursor.fetchone()[0]
+                return is_new
+            try:
+                cursor.execute(*self._sql.render(_SAVE, params))
+            except DatabaseError as error:  # after which these databases keep the transaction
+                if classify(error) is ErrorKind.READ_ONLY:
+                    return None
+                raise
+            return bool(cursor.rowcount)
 
     def exists_in_transaction(self, row_id: str) -> bool:
         """Return whether the open transaction has a row, which a savepoint may have undone."""

@@ -1,7 +1,7 @@
 """Saves messages in the caller's transaction, and publishes those that it has committed."""
 
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
@@ -11,7 +11,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from coordination.celery_outbox import portable_sql
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.row_sql import TABLE
-from coordination.celery_outbox.sending import publishing
+from coordination.celery_outbox.sending import autocommit, publishing
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.connections import celery_messages
 from coordination.connections.django_db import atomic_blocks, patches, transaction_events
@@ -57,9 +57,7 @@ class _UncommittedTasks(transaction_events.EndCallback):
 def open_database() -> str | None:
     """Return the database whose commit publishes a task that this thread sends now, or None."""
     aliases = atomic_blocks.open_aliases() or [
-        each.alias
-        for each in connections.all(initialized_only=True)
-        if patches.trapped_alias(each) is None and has_transaction(each)
+        each.alias for each in _used_connections() if _commits_manually(each)
     ]
     if not aliases:
         return None
@@ -83,9 +81,14 @@ def save(task: OutgoingTask, using: str) -> bool:
     if SavedMessages(using).save_in_transaction(task, is_left_to_sweeper=is_left) is None:
         return False
     row = _UncommittedTask(task, using)
+    members = [connection]
     if (group := transaction_events.group_of(connection)) is not None:
         group.add_outbox_write(row)
-    pending = next(_pending_of(connection), None)
+        # One list for the whole block keeps its tasks in order.
+        members = [
+            each for each in _used_connections() if transaction_events.group_of(each) is group
+        ]
+    pending = next(_pending_of(members), None)
     if pending is None:
         transaction_events.subscribe_to_end(connection, pending := _UncommittedTasks(connection))
     pending.rows.append(row)
@@ -94,9 +97,7 @@ def save(task: OutgoingTask, using: str) -> bool:
 
 def send_awaited(task_ids: Collection[str]) -> None:
     """Send the uncommitted messages that lead to these results, or the wait would never end."""
-    opened = connections.all(initialized_only=True)
-    awake = [each for each in opened if patches.trapped_alias(each) is None]
-    for row in [row for each in awake for pending in _pending_of(each) for row in pending.rows]:
+    for row in [row for pending in _pending_of(_used_connections()) for row in pending.rows]:
         task, rows = row.task, SavedMessages(row.using)
         if row.is_sent or not any(map(task.message.mentions, task_ids)):
             continue
@@ -112,11 +113,25 @@ def send_awaited(task_ids: Collection[str]) -> None:
             rows.delete_in_transaction(task.id)
 
 
-def _pending_of(connection: BaseDatabaseWrapper) -> Iterator[_UncommittedTasks]:
-    state = patches.existing_state(connection)
-    if state is not None and state.events is not None:
-        callbacks = transaction_events.of(connection).end_callbacks
-        yield from (callback for callback in callbacks if isinstance(callback, _UncommittedTasks))
+def _commits_manually(connection: BaseDatabaseWrapper) -> bool:
+    # A project may only read from another database that has AUTOCOMMIT off, and never commit it.
+    may_stay_open = not connection.settings_dict["AUTOCOMMIT"]
+    if may_stay_open and connection.alias != DEFAULT_DB_ALIAS:
+        return False
+    return has_transaction(connection)
+
+
+def _used_connections() -> list[BaseDatabaseWrapper]:
+    opened = connections.all(initialized_only=True)
+    return [each for each in opened if patches.trapped_alias(each) is None]
+
+
+def _pending_of(members: Iterable[BaseDatabaseWrapper]) -> Iterator[_UncommittedTasks]:
+    for connection in members:
+        state = patches.existing_state(connection)
+        if state is not None and state.events is not None:
+            callbacks = transaction_events.of(connection).end_callbacks
+            yield from (each for each in callbacks if isinstance(each, _UncommittedTasks))
 
 
 def _is_doomed(connection: BaseDatabaseWrapper) -> bool:
@@ -131,11 +146,8 @@ def _send_from_hook(task: OutgoingTask, connection: BaseDatabaseWrapper) -> bool
     )
     if not transaction_events.accepts_hooks(connection):
         return False
-
-    def send() -> None:
-        task.publish(row_in=None)
-
-    transaction.on_commit(send, using=connection.alias, robust=True)
+    # Not a partial, because Django logs the failure of a hook by its name.
+    transaction.on_commit(lambda: autocommit.send(task), using=connection.alias, robust=True)
     return True
 
 

@@ -9,15 +9,14 @@ from dataclasses import dataclass
 from itertools import product
 
 import pytest
-from django.db import connection, connections
 
-from coordination.connections.postgresql import listener, pool
 from tests.support.contexts.catalog import CONTEXTS
 from tests.support.contexts.fixtures import context_servers, contexts
-from tests.support.django_tasks.enqueuer import BACKENDS, EARLIER_KEYS, SAVEPOINTS, Enqueuer
-from tests.support.transactions.ledger import execute
+from tests.support.contexts.isolation import default_level
+from tests.support.contexts.rollbacks import SAVEPOINTS
+from tests.support.django_tasks.enqueuer import BACKENDS, EARLIER_KEYS, Enqueuer
 
-__all__ = ["context_servers", "contexts"]
+__all__ = ["context_servers", "contexts", "default_level"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 FACTORS = {
@@ -29,10 +28,6 @@ FACTORS = {
     "savepoint": list(SAVEPOINTS),
     "ending": ["commit", "rollback"],
 }
-END_OTHER_SESSIONS = """
-SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity
-WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()
-"""
 
 
 @dataclass(frozen=True)
@@ -95,34 +90,6 @@ CASES = [
     pytest.param(cell, id=str(cell), marks=[pytest.mark.core] if cell in CORE else [])
     for cell in all_cells()
 ]
-
-
-class DefaultLevel:
-    """The isolation level of the default database, for every process and for the pooler."""
-
-    def __init__(self, workers):
-        self._workers = workers
-        self._level = "read committed"
-
-    def set(self, level):
-        if level == self._level:
-            return
-        self._level = level
-        self._workers.stop()
-        listener.stop_all()
-        pool.drop_all()
-        name = connection.settings_dict["NAME"]
-        execute("default", f"ALTER DATABASE {name} SET default_transaction_isolation = '{level}'")
-        execute("default", END_OTHER_SESSIONS)
-        connections.close_all()
-
-
-@pytest.fixture(scope="module")
-def default_level(context_servers, django_db_blocker):
-    level = DefaultLevel(context_servers.workers)
-    yield level
-    with django_db_blocker.unblock():
-        level.set("read committed")
 
 
 @pytest.mark.guarantee(name="unique-tasks")

@@ -1,11 +1,10 @@
 """A program that enqueues plain and unique tasks in any context, and a worker that races it."""
 
-from contextlib import contextmanager
 from dataclasses import dataclass
 
 from django.apps import apps
 from django.conf import settings
-from django.db import connections, transaction
+from django.db import connections
 from django.test import override_settings
 
 from coordination.django_tasks.framework import task, task_backends
@@ -13,6 +12,7 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.testing.queue_sandbox import sandbox
 from tests.support.contexts.fixtures import TASKS
 from tests.support.contexts.programs import Program
+from tests.support.contexts.rollbacks import SAVEPOINTS, PlannedRollback
 from tests.support.django_tasks import unique_tasks
 from tests.support.django_tasks.task_queues import attempt_next
 from tests.support.transactions.ledger import execute
@@ -30,30 +30,9 @@ EARLIER_KEYS = ("joined", "released")
 """The unique tasks that wait before the transaction begins."""
 
 
-class PlannedRollback(Exception):
-    pass
-
-
 @task
 def plain(key):
     return unique_tasks.index.call(key)
-
-
-@contextmanager
-def _rolled_back_atomic():
-    with transaction.atomic():
-        yield
-        transaction.set_rollback(True)
-
-
-@contextmanager
-def _rolled_back_savepoint():
-    savepoint = transaction.savepoint()
-    yield
-    transaction.savepoint_rollback(savepoint)
-
-
-SAVEPOINTS = {"atomic": _rolled_back_atomic, "savepoint_rollback": _rolled_back_savepoint}
 
 
 @dataclass(frozen=True, kw_only=True)

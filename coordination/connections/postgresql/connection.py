@@ -24,6 +24,7 @@ from coordination.connections.django_db.connecting import Host, one_line
 from coordination.connections.django_db.durability import MAKE_DURABLE
 from coordination.connections.django_db.errors import StatementError
 from coordination.connections.django_db.polling import poll_until
+from coordination.connections.postgresql.index_hint import PlannerSettings
 from coordination.connections.postgresql.session import DEADLINE_MS, ConnectFailed, open_session
 from coordination.connections.statements import Row
 from coordination.runtime import clock
@@ -67,6 +68,7 @@ class PostgreSQLConnection:
         self._poll = select.poll()
         self._poll.register(self._pgconn.socket, select.POLLIN)
         self.behind_pooler = session.behind_pooler
+        self._planner = PlannerSettings(behind_pooler=self.behind_pooler)
 
     def usable(self) -> bool:
         """Return whether the connection is idle and has nothing to read, not even an EOF."""
@@ -183,6 +185,7 @@ class PostgreSQLConnection:
             setup.append(f"{lost_sessions.limit_lock_waits(left_ms)}, {MAKE_DURABLE}")
         elif left_ms > DEADLINE_MS:
             setup.append(lost_sessions.limit_lock_waits(left_ms))
+        setup += self._planner.setup_for(sql)
         if setup:
             # Until the sync, all statements are one transaction, also behind a pooler.
             pgconn.enter_pipeline_mode()
@@ -208,6 +211,7 @@ class PostgreSQLConnection:
         return name
 
     def _rows(self, result: pq.abc.PGresult) -> list[Row]:
+        self._planner.confirm()
         if not result.ntuples:
             return []
         self._transformer.set_pgresult(result)

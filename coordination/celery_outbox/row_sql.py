@@ -9,8 +9,12 @@ from typing import Final
 from coordination import conf
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import COPY_DAYS, CeleryState
+from coordination.connections.postgresql.index_hint import BY_INDEX
 
 TABLE: Final = "concord_celery_message"
+INDEXED_TABLE: Final = f"{TABLE} {BY_INDEX}"
+STATE: Final = "COALESCE(state, '')"
+"""The state, for a statement that has a better index than those on the state."""
 LEASE_END: Final = f"{{now}} + {LEASE_US}"
 WAIT_END: Final = f"{{greatest}}(eta_us, {{now}}) + {LEASE_US}"
 """When a message that is sent now should have reached a worker's pool."""

@@ -1,4 +1,4 @@
-"""Decides what it means that messages have left a queue without starting."""
+"""Decides what the records of a queue's workers say about the messages that have left it."""
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -6,12 +6,6 @@ from typing import Final, NamedTuple
 from coordination.celery_outbox.core.states import LEASE_S
 
 LEASE_US: Final = LEASE_S * 1_000_000
-PURGE_SIZE: Final = 100
-"""More unexplained losses than this, at once in one queue, are taken for a purge."""
-PURGE_TAIL_US: Final = 3 * LEASE_US
-"""For how long further losses belong to a purge. Its newest messages become due last."""
-OVERTAKEN_US: Final = 5_000_000
-"""How much later a started message must have been saved, to show that an earlier one is gone."""
 FORGET_WORKER_US: Final = 24 * 3600 * 1_000_000
 NEVER: Final = 2**62
 
@@ -34,10 +28,20 @@ class QueueWorker(NamedTuple):
         return self.seen_us < now_us - LEASE_US
 
 
-def claimed_since_us(workers: Sequence[QueueWorker]) -> int:
-    """Return the time from which every message that was sent has reached a claiming worker."""
-    first_claim = min((each.since_us for each in workers if each.claims), default=NEVER)
-    return max([first_claim, *(each.seen_us + LEASE_US for each in workers if not each.claims)])
+def first_claim_us(workers: Sequence[QueueWorker]) -> int:
+    """Return when the first claiming worker began. A worker without Concord may precede it."""
+    return min((each.since_us for each in workers if each.claims), default=NEVER)
+
+
+def unclaimed_until_us(workers: Sequence[QueueWorker]) -> int:
+    """Return until when a known worker may have run messages without recording them."""
+    return max((each.seen_us + LEASE_US for each in workers if not each.claims), default=0)
+
+
+def last_crash_us(workers: Sequence[QueueWorker], *, now_us: int) -> int:
+    """Return until when a worker may have taken messages that it has not returned, or 0."""
+    dead = (each for each in workers if each.prefetch and each.is_silent(now_us))
+    return max((each.seen_us + LEASE_US for each in dead), default=0)
 
 
 def is_served(workers: Sequence[QueueWorker], *, now_us: int) -> bool:
@@ -54,13 +58,8 @@ def unseen_prefetch(workers: Sequence[QueueWorker], *, sent_us: int, now_us: int
     )
 
 
-def is_purge(*, unexplained: int, unseen: int, has_just_held: bool) -> bool:
-    """Return whether messages that no loss of the broker explains were removed on purpose."""
-    return has_just_held or unexplained - unseen > PURGE_SIZE
-
-
 def forgettable(workers: Sequence[QueueWorker], *, now_us: int) -> list[str]:
-    """Return the ids of a queue's former workers, except those that `claimed_since_us` needs."""
+    """Return the ids of former workers, except the first that claimed and the last that did not."""
     claiming = sorted((each.since_us, each.id) for each in workers if each.claims)
     others = sorted((each.seen_us, each.id) for each in workers if not each.claims)
     needed = {id_ for _, id_ in claiming[:1] + others[-1:]}

@@ -12,6 +12,7 @@ from coordination.celery_outbox.row_sql import TABLE
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.introspection import has_table, writable_aliases
 from coordination.connections.django_db.replicas import is_replica
+from coordination.connections.postgresql.index_hint import BY_INDEX
 from coordination.observing.database_jobs import DatabaseJob
 from coordination.observing.polling_loop import DueWork, PollIntervals, run_loop
 
@@ -21,16 +22,19 @@ BATCH_SIZE: Final = 100
 WATCH_S: Final = 3.0
 _STATES: Final = " UNION ALL ".join(f"SELECT '{state}' AS state" for state in UNFINISHED + ENDED)
 _NEXT_DUE_US: Final = f"""
-min((SELECT min(m.due_us) FROM {TABLE} m WHERE m.node = %(node)s AND m.state = s.state))"""
-_IS_DUE: Final = f"SELECT {_NEXT_DUE_US} <= {{now}} FROM ({_STATES}) s"
+min((SELECT due_us FROM {TABLE} WHERE node = %(node)s AND state = s.state
+    ORDER BY due_us LIMIT 1))"""
+_IS_DUE: Final = f"SELECT {_NEXT_DUE_US} <= {{now}} FROM ({_STATES}) s {BY_INDEX}"
 
 
 def job() -> DatabaseJob:
     """Return the job that sends, resends and prunes the Celery tasks of a database."""
     settings = conf.current()
     next_due_us = _NEXT_DUE_US % {"node": f"'{settings.node}'"}  # a node's name has no quotes
+    # The hint affects all that is polled with this, and only the setting makes the table grow.
+    hint = BY_INDEX if settings.celery_outbox else ""
     work = DueWork(
-        sql=f"SELECT to_timestamp({next_due_us} / 1e6) FROM ({_STATES}) s",
+        sql=f"SELECT to_timestamp({next_due_us} / 1e6) FROM ({_STATES}) s {hint}",
         poll_s=1.0 if settings.celery_outbox else 10.0,
         batch=BATCH_SIZE,
         table=TABLE,

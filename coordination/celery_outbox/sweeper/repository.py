@@ -1,34 +1,72 @@
 """The statements with which the sweeper finds lost messages, and prunes ended ones."""
 
 from collections import defaultdict
+from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 from coordination.celery_outbox import row_sql
 from coordination.celery_outbox.core.states import CRASHES_MAX, ENDED, CeleryState, LossReason
+from coordination.celery_outbox.core.vanishing import GoneMessage
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import LEASE_END, TABLE, listed
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, STATE, listed
 
 BATCH_SIZE: Final = 1_000
+LOOK_ROWS: Final = 5_000
+"""How many messages of one queue and priority a look considers."""
 SUSPECT: Final = f"is_suspect = true, due_us = {LEASE_END}"
 """The first look's assignments. A worker that has the message clears them within the lease."""
 RESEND: Final = "is_suspect = false, owner = '', due_us = {now}, state = 'saved'"
 
-_OF_NODE: Final = f"FROM {TABLE} WHERE node = %(node)s"
-_LAPSED: Final = "state = 'running' AND due_us <= %(now_us)s"
+# Each SELECT has the order of one index, so that no statistics can make it read a whole backlog.
+_OF_NODE: Final = f"FROM {INDEXED_TABLE} WHERE node = %(node)s"
+_SENT: Final = f"{_OF_NODE} AND state = 'sent'"
+# An equal priority would drop out of the order, which the index on `created_us` would then have.
+_IN_LANE: Final = "queue = %(queue)s AND priority BETWEEN %(priority)s AND %(priority)s"
+_OLDEST_FIRST: Final = "ORDER BY priority, created_us"
+_NEWEST_FIRST: Final = "ORDER BY priority DESC, created_us DESC"
+
+_LAPSED: Final = f"""
+SELECT id {_OF_NODE} AND state = 'running' AND due_us <= %(now_us)s ORDER BY due_us"""
 _MAY_RERUN: Final = f"may_rerun AND payload IS NOT NULL AND crashes < {CRASHES_MAX}"
-_NEXT_LANE: Final = f"""
-SELECT queue, priority {_OF_NODE} AND state = 'sent'
-    AND (queue, priority) > (%(queue)s, %(priority)s) ORDER BY queue, priority LIMIT 1"""
-_IS_ANY_DUE: Final = f"SELECT min(due_us) <= %(now_us)s {_OF_NODE} AND state = 'sent'"
-_IN_LANE: Final = "queue = %(queue)s AND priority = %(priority)s"
-_STARTED: Final = ("running", "succeeded", "failed", "retried", "ignored")
+_FIRST_DUE: Final = f"SELECT due_us {_SENT} ORDER BY due_us LIMIT 1"
+_NEXT_PRIORITY: Final = f"""
+SELECT priority {_SENT} AND queue = %(queue)s AND priority > %(priority)s {_OLDEST_FIRST} LIMIT 1"""
+_NEXT_QUEUE: Final = f"SELECT queue {_SENT} AND queue > %(queue)s ORDER BY queue LIMIT 1"
 _LAST_STARTED: Final = " UNION ALL ".join(
-    f"SELECT max(created_us) {_OF_NODE} AND state = '{state}' AND {_IN_LANE}" for state in _STARTED
+    f"SELECT (SELECT created_us {_OF_NODE} AND state = '{state}' AND {_IN_LANE} "
+    f"{_NEWEST_FIRST} LIMIT 1)"
+    for state in ("running", "succeeded", "failed", "retried", "ignored")
 )
 _NTH_NEWEST: Final = f"""
-SELECT created_us {_OF_NODE} AND state = 'sent' AND {_IN_LANE}
-ORDER BY created_us DESC LIMIT 1 OFFSET %(depth)s"""
-_EXPIRED: Final = f"state IN {listed(ENDED)} AND due_us <= {{now}}"
+SELECT created_us {_SENT} AND {_IN_LANE} AND sent_us <= %(now_us)s
+{_NEWEST_FIRST} LIMIT 1 OFFSET %(skipped)s"""
+_PURGED: Final = "'purged'"
+"""The `owner` of a sent row that may have been in the queue during a purge."""
+# `created_us` is the earliest time at which a copy was published, and `sent_us` the latest.
+# The index cannot end this scan at `before_us`, so later rows count towards the limit.
+_GONE: Final = f"""
+SELECT id, is_suspect, due_us, sent_us, eta_us, expires_us, losses, has_payload, owner = {_PURGED}
+FROM (
+    SELECT id, is_suspect, due_us, sent_us, eta_us, expires_us, losses, owner, created_us,
+        payload IS NOT NULL AS has_payload
+    {_SENT} AND {_IN_LANE} AND (is_suspect OR due_us <= %(now_us)s)
+        AND (sent_us < %(before_us)s OR created_us >= %(before_us)s)
+    {_OLDEST_FIRST} LIMIT %(limit)s
+) oldest WHERE created_us < %(before_us)s"""
+_NEWEST: Final = f"""
+SELECT id {_SENT} AND {_IN_LANE} AND created_us < %(before_us)s {_NEWEST_FIRST} LIMIT %(limit)s"""
+_COUNT_SENT: Final = f"""
+SELECT count(*) FROM (SELECT 1 {_SENT} AND queue = %(queue)s {_OLDEST_FIRST} LIMIT %(limit)s) found
+"""
+_EXPIRED: Final = " UNION ALL ".join(
+    f"SELECT id FROM (SELECT id {_OF_NODE} AND state = '{state}' AND due_us <= {{now}} "
+    f"ORDER BY due_us LIMIT %(limit)s) of_{state}"
+    for state in ENDED
+)
+_PRUNE: Final = f"""
+DELETE FROM {INDEXED_TABLE}
+WHERE id {{among}} AND {STATE} IN {listed(ENDED)} AND due_us + 0 <= {{now}}"""
 
 
 class DueMessages:
@@ -43,22 +81,27 @@ class DueMessages:
 
     def expire_runs(self, now_us: int) -> tuple[int, int]:
         """Look at the runs whose lease has ended. Return how many are resent, and how many lost."""
+        ids = self._ids(_LAPSED, now_us=now_us)
+        change = partial(self._change, ids, now_us=now_us)
         crashed = f"error = '{LossReason.WORKER}', crashes = crashes + 1"
-        suspects = f"{_LAPSED} AND is_suspect"
-        resent = self.update(f"{crashed}, {RESEND}", f"{suspects} AND {_MAY_RERUN}", now_us=now_us)
-        ending = row_sql.ending(CeleryState.LOST)
-        lost = self.update(f"{crashed}, {ending}", suspects, now_us=now_us)
-        self.update(SUSPECT, _LAPSED, now_us=now_us)
+        lapsed = _is_overdue(CeleryState.RUNNING)
+        resent = change(f"{crashed}, {RESEND}", f"{lapsed} AND is_suspect AND {_MAY_RERUN}")
+        lost = change(f"{crashed}, {row_sql.ending(CeleryState.LOST)}", f"{lapsed} AND is_suspect")
+        change(SUSPECT, lapsed)
         return resent, lost
 
     def waiting_queues(self, now_us: int) -> dict[str, list[int]]:
         """Return the priorities of the sent messages of each queue, if any message is overdue."""
         lanes: dict[str, list[int]] = defaultdict(list)
-        if self._sql.value(_IS_ANY_DUE, now_us=now_us):
-            queue, priority = "", 0
-            # One step in the index for each lane, where DISTINCT would read a whole backlog.
-            while rows := self._sql.rows(_NEXT_LANE, queue=queue, priority=priority):
-                queue, priority = rows[0]
+        due_us = self._sql.value(_FIRST_DUE)
+        if due_us is None or due_us > now_us:
+            return lanes
+        # One step in the index for each lane, where DISTINCT would read a whole backlog.
+        queue = ""
+        while queue := self._sql.value(_NEXT_QUEUE, queue=queue):
+            priority = -1
+            while rows := self._sql.rows(_NEXT_PRIORITY, queue=queue, priority=priority):
+                ((priority,),) = rows
                 lanes[queue].append(priority)
         return lanes
 
@@ -67,34 +110,46 @@ class DueMessages:
         rows = self._sql.rows(_LAST_STARTED, queue=queue, priority=priority)
         return max(int(created_us or 0) for (created_us,) in rows)
 
-    def nth_newest_us(self, queue: str, priority: int, depth: int) -> int:
-        """Return when the newest sent message beyond that many was saved, or 0."""
-        return int(self._sql.value(_NTH_NEWEST, queue=queue, priority=priority, depth=depth) or 0)
+    def nth_newest_us(self, queue: str, priority: int, number: int, *, now_us: int) -> int:
+        """Return when that one of the messages sent by `now_us` was saved, or 0."""
+        params = {"queue": queue, "priority": priority, "skipped": number - 1, "now_us": now_us}
+        return int(self._sql.value(_NTH_NEWEST, **params) or 0)
 
-    def count(self, where: str, *, limit: int, **params: Any) -> tuple[int, int]:
-        """Return the number of rows, up to the limit, and their earliest `sent_us`."""
-        found = f"SELECT sent_us {_OF_NODE} AND {where} LIMIT {limit}"
-        ((count, sent_us),) = self._sql.rows(
-            f"SELECT count(*), min(sent_us) FROM ({found}) found", **params
-        )
-        return int(count), int(sent_us or 0)
+    def gone(self, queue: str, priority: int, *, before_us: int, now_us: int) -> list[GoneMessage]:
+        """Return the oldest overdue or suspect messages that were sent before a time."""
+        params = {"queue": queue, "priority": priority, "before_us": before_us, "now_us": now_us}
+        return [GoneMessage(*row) for row in self._sql.rows(_GONE, limit=LOOK_ROWS, **params)]
 
-    def update(self, changes: str, where: str, **params: Any) -> int:
-        """Change all rows that meet a condition, in batches. They must then cease to meet it."""
-        total = 0
-        while ids := self._find(where, **params):
-            sql = f"UPDATE {TABLE} SET {changes} WHERE id {{among}} AND {where}"
-            total += self._sql.change(sql, among=ids, **params)
-            if len(ids) < BATCH_SIZE:
-                break
-        return total
+    def count_sent(self, queue: str, *, limit: int) -> int:
+        """Return the number of a queue's sent rows, up to the limit."""
+        return int(self._sql.value(_COUNT_SENT, queue=queue, limit=limit))
+
+    def note_purge(self, queue: str, priority: int, *, before_us: int) -> None:
+        """Mark the newest messages from before a purge. Older ones are too many to overlook."""
+        params = {"queue": queue, "priority": priority, "before_us": before_us}
+        ids = self._ids(_NEWEST, limit=LOOK_ROWS, **params)
+        where = f"{STATE} = 'sent' AND sent_us < %(before_us)s AND owner <> {_PURGED}"
+        self._change(ids, f"owner = {_PURGED}", where, before_us=before_us)
+
+    def change_overdue(self, ids: Sequence[str], changes: str, *, now_us: int) -> int:
+        """Change those of these sent rows that no worker has claimed or renewed meanwhile."""
+        return self._change(ids, changes, _is_overdue(CeleryState.SENT), now_us=now_us)
 
     def prune(self) -> int:
         """Delete a batch of the ended rows whose time is up, and return their number."""
-        if ids := self._find(_EXPIRED):
-            self._sql.change(f"DELETE FROM {TABLE} WHERE id {{among}} AND {_EXPIRED}", among=ids)
+        if ids := self._ids(f"{_EXPIRED} LIMIT %(limit)s", limit=BATCH_SIZE):
+            self._sql.change(_PRUNE, among=ids)
         return len(ids)
 
-    def _find(self, where: str, **params: Any) -> list[str]:
-        sql = f"SELECT id {_OF_NODE} AND {where} LIMIT {BATCH_SIZE}"
+    def _ids(self, sql: str, **params: Any) -> list[str]:
         return [id_ for (id_,) in self._sql.rows(sql, **params)]
+
+    def _change(self, ids: Sequence[str], changes: str, where: str, **params: Any) -> int:
+        sql = f"UPDATE {INDEXED_TABLE} SET {changes} WHERE id {{among}} AND {where}"
+        batches = (ids[start : start + BATCH_SIZE] for start in range(0, len(ids), BATCH_SIZE))
+        return sum(self._sql.change(sql, among=batch, **params) for batch in batches)
+
+
+def _is_overdue(state: CeleryState) -> str:
+    """Return a condition that, like `STATE`, leaves the choice of rows to the primary key."""
+    return f"{STATE} = '{state}' AND due_us + 0 <= %(now_us)s"

@@ -1,30 +1,34 @@
-"""Finds the messages that have left a queue without starting, and decides what becomes of them."""
+"""Finds the messages that have left a queue without starting, and applies their fates."""
 
 import logging
 from collections.abc import Sequence
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from coordination.celery_outbox import row_sql
-from coordination.celery_outbox.core import loss_rules
-from coordination.celery_outbox.core.loss_rules import NEVER, OVERTAKEN_US, PURGE_TAIL_US
-from coordination.celery_outbox.core.states import RESENDS_MAX, CeleryState, LossReason
+from coordination.celery_outbox.core import vanishing
+from coordination.celery_outbox.core.loss_rules import NEVER
+from coordination.celery_outbox.core.states import CeleryState, LossReason
+from coordination.celery_outbox.core.vanishing import GoneMessage, MessageFate, QueueEvidence
 from coordination.celery_outbox.sweeper.repository import RESEND, SUSPECT, DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
 
 logger = logging.getLogger(__name__)
 
-COUNT_MAX: Final = 100_000
+COUNT_MAX: Final = 20_000
+"""How many messages of a backlog one statement may count."""
+OVERTAKEN_US: Final = 5_000_000
+"""How much later a started message must have been saved, to show that an earlier one is gone."""
 
-# `created_us` is the earliest time at which a copy was published, and `sent_us` the latest.
-_GONE: Final = """state = 'sent' AND queue = %(queue)s AND priority = %(priority)s
-AND created_us < %(before_us)s AND sent_us < %(before_us)s AND due_us <= %(now_us)s"""
-_CONFIRMED: Final = f"{_GONE} AND is_suspect"
-_UNCLAIMED: Final = "sent_us < %(since_us)s"
-_IS_EXPLAINED: Final = "sent_us < %(loss_us)s"
-_UNEXPLAINED: Final = f"""
-state = 'sent' AND queue = %(queue)s AND is_suspect AND NOT ({_UNCLAIMED} OR {_IS_EXPLAINED})"""
-_JUST_HELD: Final = "state = 'held' AND due_us > %(tail_us)s AND queue = %(queue)s"
 _VANISHED: Final = f"error = '{LossReason.VANISHED}'"
+_WARNINGS: Final = {
+    MessageFate.RESEND: "%d tasks have vanished from the Celery queue %r, and are sent again.",
+    MessageFate.GIVE_UP: "%d tasks have vanished from the Celery queue %r, and are lost.",
+    MessageFate.HOLD: (
+        "%d tasks have vanished from the Celery queue %r, probably in a purge. They are held "
+        "until an operator sends them again or discards them."
+    ),
+}
 
 
 class QueueLook:
@@ -39,75 +43,61 @@ class QueueLook:
         now_us: int,
     ) -> None:
         """`now_us` is the time of the rows' database, from before `seen` was read."""
-        self._rows, self._queue, self._priorities = rows, queue, priorities
+        self._rows = rows
+        self._queue = queue
+        self._priorities = priorities
         self._depth = seen.depths[queue]
-        self._workers = seen.workers.get(queue, [])
-        self._seen_us = seen.now_us
-        self._params: dict[str, Any] = {
-            "queue": queue,
-            "now_us": now_us,
-            "tail_us": now_us - PURGE_TAIL_US,
-            "since_us": loss_rules.claimed_since_us(self._workers),
-            "loss_us": seen.loss_us,
-        }
+        self._now_us = now_us
+        self._evidence = QueueEvidence(
+            workers=seen.workers.get(queue, []), now_us=seen.now_us, loss_us=seen.loss_us
+        )
 
     def run(self) -> None:
         """Settle the messages that are gone for the second time, and mark those that are new."""
-        is_served = loss_rules.is_served(self._workers, now_us=self._seen_us)
-        for priority in self._priorities:
-            lane = {**self._params, "priority": priority, "before_us": self._gone_before(priority)}
-            if self._rows.count(_CONFIRMED, limit=1, **lane)[0]:
-                self._end_unclaimed(lane)
-                if is_served:
-                    self._settle(lane)
-            self._rows.update(SUSPECT, f"{_GONE} AND NOT is_suspect", **lane)
+        gone = [message for priority in self._priorities for message in self._gone(priority)]
+        verdict = vanishing.judge(
+            gone,
+            self._evidence,
+            now_us=self._now_us,
+            count_unidentified=partial(self._count_unidentified, len(gone)),
+        )
+        for priority in self._priorities if verdict.purge_us else ():
+            self._rows.note_purge(self._queue, priority, before_us=verdict.purge_us)
+        for fate, changes in _changes().items():
+            ids = [id_ for id_, each in verdict.fates.items() if each is fate]
+            changed = self._rows.change_overdue(ids, changes, now_us=self._now_us)
+            if changed and fate in _WARNINGS:
+                logger.warning(_WARNINGS[fate], changed, self._queue)
+
+    def _gone(self, priority: int) -> list[GoneMessage]:
+        before_us = self._gone_before(priority)
+        return self._rows.gone(self._queue, priority, before_us=before_us, now_us=self._now_us)
 
     def _gone_before(self, priority: int) -> int:
         """Return the time before which every message of this priority has left the queue."""
         if not self._depth:
             return NEVER
         before_us = self._rows.last_started_us(self._queue, priority) - OVERTAKEN_US
-        if self._params["since_us"] > self._seen_us and self._depth < COUNT_MAX:
-            # Another service's starts are unknown, but its queue can hold only the newest.
-            return max(before_us, self._rows.nth_newest_us(self._queue, priority, self._depth))
-        return before_us
-
-    def _end_unclaimed(self, lane: dict[str, Any]) -> None:
-        """End the messages that have expired, or that a worker may have run without a record."""
-        self._end(CeleryState.EXPIRED, "expires_us BETWEEN 1 AND %(now_us)s", lane)
-        # Only an operator can tell whether these ran before the broker lost its data.
-        self._end(CeleryState.LOST, f"{_UNCLAIMED} AND {_IS_EXPLAINED} AND eta_us = 0", lane)
-        self._end(CeleryState.HANDED_OVER, _UNCLAIMED, lane)
-
-    def _settle(self, lane: dict[str, Any]) -> None:
-        if self._is_purged() and (
-            held := self._end(CeleryState.HELD, f"NOT {_IS_EXPLAINED}", lane)
-        ):
-            logger.warning(
-                "%d tasks have vanished from the Celery queue %r, probably in a purge. They are "
-                "held until an operator sends them again or discards them.",
-                held,
-                self._queue,
-            )
-        self._end(CeleryState.LOST, f"(losses >= {RESENDS_MAX} OR payload IS NULL)", lane)
-        changes = f"{_VANISHED}, losses = losses + 1, {RESEND}"
-        if resent := self._rows.update(changes, _CONFIRMED, **lane):
-            logger.warning(
-                "%d tasks have vanished from the Celery queue %r, and are sent again.",
-                resent,
-                self._queue,
-            )
-
-    def _is_purged(self) -> bool:
-        unexplained, sent_us = self._rows.count(_UNEXPLAINED, limit=COUNT_MAX, **self._params)
-        return loss_rules.is_purge(
-            unexplained=unexplained,
-            unseen=loss_rules.unseen_prefetch(self._workers, sent_us=sent_us, now_us=self._seen_us),
-            has_just_held=bool(self._rows.count(_JUST_HELD, limit=1, **self._params)[0]),
+        if self._evidence.is_served or self._depth >= COUNT_MAX:
+            return before_us
+        # No worker records any start, but the queue can hold only the newest messages.
+        oldest_us = self._rows.nth_newest_us(
+            self._queue, priority, self._depth, now_us=self._now_us
         )
+        return max(before_us, oldest_us)
 
-    def _end(self, state: CeleryState, where: str, lane: dict[str, Any]) -> int:
-        changes = row_sql.ending(state)
-        if state in (CeleryState.LOST, CeleryState.HELD):
-            changes += f", {_VANISHED}"
-        return self._rows.update(changes, f"{_CONFIRMED} AND {where}", **lane)
+    def _count_unidentified(self, gone: int) -> int:
+        depth = min(self._depth, COUNT_MAX)
+        others = self._rows.count_sent(self._queue, limit=gone + depth) - gone
+        return depth - max(others, 0)
+
+
+def _changes() -> dict[MessageFate, str]:
+    return {
+        MessageFate.SUSPECT: SUSPECT,
+        MessageFate.RESEND: f"{_VANISHED}, losses = losses + 1, {RESEND}",
+        MessageFate.HOLD: f"{_VANISHED}, {row_sql.ending(CeleryState.HELD)}",
+        MessageFate.GIVE_UP: f"{_VANISHED}, {row_sql.ending(CeleryState.LOST)}",
+        MessageFate.EXPIRE: row_sql.ending(CeleryState.EXPIRED),
+        MessageFate.HAND_OVER: row_sql.ending(CeleryState.HANDED_OVER),
+    }

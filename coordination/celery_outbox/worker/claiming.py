@@ -68,6 +68,7 @@ def _claim_request(task: Any, request: dict[str, Any], row: RowHeader) -> ClaimR
         owner=secrets.token_hex(16),
         worker=request.get(requests.WORKER_KEY, ""),
         may_rerun=bool(task.acks_late) or has_once(task),
+        has_once=has_once(task),
         is_redelivered=bool(task.acks_late) and requests.is_redelivered(request),
     )
 

@@ -8,11 +8,14 @@ import os
 import secrets
 import threading
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from coordination import conf, runtime
 from coordination.celery_outbox import queue_workers
+from coordination.celery_outbox.core.row_header import RowHeader
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.repository import ClaimedMessages
@@ -38,7 +41,11 @@ class WorkerLeases:
         self._changes: dict[str, deque[RowChange]] = defaultdict(deque)
         self._revoked: dict[str, set[str]] = {conf.current().transactions.using: set()}
         """The revocations that each database of this worker's messages knows of."""
+        self._recent: deque[RowHeader] = deque()
+        """The messages that it had at the last report, or has received since."""
         self._blocking: list[Any] = []
+        self._restarts = 0
+        self._last_sighting: WorkerSighting | None = None
         self._failing: set[str] = set()
         self._wakeup = threading.Event()
         self._is_stopping = False
@@ -49,9 +56,10 @@ class WorkerLeases:
         self._changes[using].append(change)
         self._wakeup.set()
 
-    def note_database(self, using: str) -> None:
-        """Note that this worker receives messages whose rows are in a database."""
-        self._revoked.setdefault(using, set())
+    def note_received(self, row: RowHeader) -> None:
+        """Note that this worker has received a message."""
+        self._revoked.setdefault(row.using, set())
+        self._recent.append(row)
 
     def stop(self) -> None:
         """Report once more, as a worker that has returned its messages."""
@@ -72,12 +80,14 @@ class WorkerLeases:
             self._wakeup.wait(0 if is_last else renew_at - clock.monotonic())
 
     def _report(self) -> None:
-        ids = defaultdict(list)
-        for request in celery_compat.held_requests(self.consumer):
-            if (row := requests.row_of(request.request_dict)) is not None:
-                ids[row.using].append(row.id)
-        for using, held in ids.items():
-            self._try(f"renew leases in {using!r}", self._renew, using, held)
+        recent = [self._recent.popleft() for _ in range(len(self._recent))]
+        listed = celery_compat.held_requests(self.consumer)
+        held = [row for each in listed if (row := requests.row_of(each.request_dict))]
+        self._renew_all(held, worker=self.name)
+        # At a shutdown, Celery forgets its prefetched messages long before it returns them.
+        forgotten = {*recent} - {*held} if celery_compat.is_shutting_down() else set()
+        self._renew_all(forgotten, worker=None)
+        self._recent.extend([*held, *forgotten])
         self._try("announce its queues", self._announce)
         revoked = celery_compat.revoked_ids()
         for using in list(self._revoked):
@@ -103,8 +113,11 @@ class WorkerLeases:
         if changes:
             self._wakeup.set()
 
-    def _renew(self, using: str, ids: list[str]) -> None:
-        ClaimedMessages(using, is_urgent=True).renew(sorted(ids), worker=self.name)
+    def _renew_all(self, rows: Collection[RowHeader], *, worker: str | None) -> None:
+        for using in {row.using for row in rows}:
+            ids = sorted(row.id for row in rows if row.using == using)
+            renew = partial(ClaimedMessages(using, is_urgent=True).renew, ids, worker=worker)
+            self._try(f"renew leases in {using!r}", renew)
 
     def _revoke(self, using: str, revoked: set[str]) -> None:
         ClaimedMessages(using).revoke(sorted(revoked - self._revoked[using]))
@@ -122,4 +135,12 @@ class WorkerLeases:
             prefetch=0 if self._is_stopping else min(prefetch, PREFETCH_MAX),
             is_receiving=not is_blocked and not is_leaving,
         )
-        queue_workers.record(sighting, list(self.consumer.app.amqp.queues.consume_from))
+        queues = list(self.consumer.app.amqp.queues.consume_from)
+        restarts, last = self.consumer.restart_count, self._last_sighting
+        if last is not None and restarts != self._restarts:
+            # What a broken connection had prefetched is as lost as with a dead worker.
+            broken = replace(last, worker=f"{self.name}:{restarts}", is_receiving=False)
+            queue_workers.record(broken, queues)
+        self._restarts = restarts
+        self._last_sighting = sighting
+        queue_workers.record(sighting, queues)

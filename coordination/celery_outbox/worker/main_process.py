@@ -5,7 +5,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from celery import signals
-from celery.exceptions import WorkerLostError
+from celery.exceptions import NotRegistered, WorkerLostError
 
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.message_runs import current_run
@@ -40,7 +40,7 @@ def receive(consumer: Any, request: Any) -> None:
     """Note a message that has the outbox's header."""
     if (row := requests.row_of(request.request_dict)) is not None:
         leases = start(consumer)
-        leases.note_database(row.using)
+        leases.note_received(row)
         request.request_dict[requests.WORKER_KEY] = leases.name
         _received[request.id] = request
 
@@ -76,8 +76,12 @@ def _on_revoked(request: Any, terminated: bool = False, expired: bool = False, *
 
 
 @signals.task_unknown.connect(dispatch_uid=__name__)
+def _on_unknown(message: Any, **_: Any) -> None:
+    _end_unstarted(message.headers or {}, CeleryState.FAILED, NotRegistered.__name__)
+
+
 @signals.task_rejected.connect(dispatch_uid=__name__)
-def _on_refused(message: Any, exc: BaseException | None = None, **_: Any) -> None:
+def _on_rejected(message: Any, exc: BaseException | None = None, **_: Any) -> None:
     _end_unstarted(message.headers or {}, CeleryState.FAILED, type(exc).__name__)
 
 

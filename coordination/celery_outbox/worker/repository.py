@@ -13,13 +13,14 @@ from coordination.celery_outbox.core.states import (
     LossReason,
 )
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import LEASE_END, TABLE, listed
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, STATE, TABLE, listed
 
 BATCH_SIZE: Final = 500
 
 # This commit is flushed. If a crash of the database undid it, a plain task could run twice.
 _CLAIM: Final = f"""
-UPDATE {TABLE} SET crashes = crashes + CASE WHEN state = 'running' THEN 1 ELSE 0 END,
+UPDATE {INDEXED_TABLE}
+SET crashes = crashes + CASE WHEN state = 'running' THEN 1 ELSE 0 END,
     starts = starts + 1, previous_worker = worker, worker = %(worker)s, owner = %(owner)s,
     copy_id = %(copy_id)s, may_rerun = %(may_rerun)s, is_suspect = false, error = '',
     started_us = {{now}}, ended_us = 0, due_us = {LEASE_END}, state = 'running'
@@ -28,23 +29,26 @@ WHERE id = %(id)s AND owner <> %(owner)s AND (
     OR state = 'lost' AND (starts = 0 OR %(may_rerun)s)
     OR state IN ('running', 'failed') AND %(is_redelivered)s AND copy_id = %(copy_id)s)"""
 _CLAIMED: Final = "crashes, previous_worker"
-_READ: Final = f"SELECT owner, {_CLAIMED} FROM {TABLE} WHERE id = %(id)s"
+_READ: Final = f"SELECT owner, {_CLAIMED} FROM {INDEXED_TABLE} WHERE id = %(id)s"
 _INSERT: Final = f"""
 {{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, state, sends, created_us,
     sent_us, eta_us, expires_us, due_us)
 VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, '', 0, 'handed_over', 1, {{now}},
     {{now}}, 0, 0, {LEASE_END}) {{unless_present}}"""
 _REQUEUE: Final = f"""
-UPDATE {TABLE} SET sent_us = {{now}}, due_us = {LEASE_END}, state = 'sent'
-WHERE id = %(id)s AND owner = %(owner)s AND state = 'running'"""
-_IS_OPEN: Final = f"state IN {listed(UNFINISHED + AWAITING_OPERATOR)}"
-_IS_WAITING: Final = f"state IN {listed(DISCARDABLE)}"
-_IS_OWN: Final = "state = 'running' AND worker = %(worker)s"
-# A row is also lost if its worker was only cut off from the database for a while.
+UPDATE {INDEXED_TABLE} SET sent_us = {{now}}, due_us = {LEASE_END}, state = 'sent'
+WHERE id = %(id)s AND owner = %(owner)s AND {STATE} = 'running'"""
+_IS_OPEN: Final = f"{STATE} IN {listed(UNFINISHED + AWAITING_OPERATOR)}"
+_IS_WAITING: Final = f"{STATE} IN {listed(DISCARDABLE)}"
+_IS_OWN: Final = f"{STATE} = 'running' AND worker = %(worker)s"
+_REVOCABLE: Final = f"""
+task_id {{among}} AND COALESCE(node, '') = %(node)s AND {STATE} IN ('saved', 'sent', 'held')"""
+# A row is also lost or held if its worker was only cut off from the database for a while.
 _RENEW: Final = f"""
-UPDATE {TABLE} SET due_us = {{greatest}}(due_us, {LEASE_END}), is_suspect = false,
-    ended_us = 0, error = '', state = CASE WHEN state = 'lost' THEN 'running' ELSE state END
-WHERE id {{among}} AND {{unflushed}} AND (state = 'sent' OR {_IS_OWN}
+UPDATE {INDEXED_TABLE}
+SET due_us = {{greatest}}(due_us, {LEASE_END}), is_suspect = false, ended_us = 0,
+    error = '', state = CASE state WHEN 'lost' THEN 'running' WHEN 'held' THEN 'sent' ELSE state END
+WHERE id {{among}} AND {{unflushed}} AND (state IN ('sent', 'held') OR {_IS_OWN}
     OR state = 'lost' AND worker = %(worker)s AND error = '{LossReason.WORKER}')"""
 
 
@@ -60,6 +64,7 @@ class ClaimRequest:
     owner: str
     worker: str
     may_rerun: bool
+    has_once: bool
     is_redelivered: bool
     """Whether the broker itself repeats an `acks_late` task, which then runs as it always has."""
 
@@ -94,7 +99,10 @@ class ClaimedMessages:
 
     def end_run(self, request: ClaimRequest, state: CeleryState, error: str) -> None:
         """Record how a run has ended, also if it was given up for lost meanwhile."""
-        where = f"id = %(id)s AND (owner = %(owner)s OR {_IS_OPEN}) AND {{unflushed}}"
+        where = f"id = %(id)s AND (owner = %(owner)s OR {_IS_OPEN})"
+        # If a crash of the database undid this commit, the sweeper would repeat the task.
+        if request.has_once or not request.may_rerun:
+            where += " AND {unflushed}"
         self._end(state, where, error=error, id=request.id, owner=request.owner)
 
     def end_killed(self, row_id: str, state: CeleryState, error: str, *, worker: str) -> None:
@@ -109,14 +117,13 @@ class ClaimedMessages:
         """End the waiting rows of these tasks."""
         for start in range(0, len(task_ids), BATCH_SIZE):
             batch = task_ids[start : start + BATCH_SIZE]
-            where = "task_id {among} AND node = %(node)s AND state IN ('saved', 'sent', 'held')"
-            self._end(CeleryState.REVOKED, where, error="", among=batch)
+            self._end(CeleryState.REVOKED, _REVOCABLE, error="", among=batch)
 
-    def renew(self, ids: Sequence[str], *, worker: str) -> None:
-        """Renew the leases of the messages that a worker has prefetched or is running."""
+    def renew(self, ids: Sequence[str], *, worker: str | None) -> None:
+        """Renew the leases of prefetched messages, and of those that `worker` is running."""
         for start in range(0, len(ids), BATCH_SIZE):
             self._sql.change(_RENEW, among=ids[start : start + BATCH_SIZE], worker=worker)
 
     def _end(self, state: CeleryState, where: str, **params: object) -> None:
-        sql = f"UPDATE {TABLE} SET {row_sql.ending(state)}, error = %(error)s WHERE {where}"
+        sql = f"UPDATE {INDEXED_TABLE} SET {row_sql.ending(state)}, error = %(error)s WHERE {where}"
         self._sql.change(sql, **params)

@@ -1,0 +1,108 @@
+"""Runs that a worker's main process ends, or that Celery repeats. Each test has its own queue."""
+
+import pytest
+
+from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
+
+pytestmark = [ON_EACH_BROKER, pytest.mark.slow]
+
+
+def prepare(site):
+    site.sweeper()
+    site.worker("crashes,poison,successors,limits,refused,revived,terminated", slots=6).ready()
+
+
+@overlapping
+def test_killed_child_repeats_only_what_celery_requeues(site):
+    for task in ("plain", "late", "requeued", "atomic"):
+        errback = f"link_error=errback.si('{task} errback').set(queue='crashes')"
+        site.send(task, f"crash {task}", "crashes", crashes=1, options=errback)
+    site.wait(lambda: site.effects("plain errback") and site.effects("late errback"))
+
+    assert site.settled("crashes") == {"lost": 2, "succeeded": 4}
+    starts = [site.starts(f"crash {task}") for task in ("plain", "late", "requeued", "atomic")]
+    assert starts == [1, 1, 2, 2]
+    assert (site.effects("crash atomic"), site.starts("atomic errback")) == (1, 0)
+
+
+@overlapping
+def test_once_fails_after_five_crashes_and_only_then_calls_its_errback(site):
+    errback = "link_error=errback.si('poison errback').set(queue='poison')"
+    site.send("atomic", "poison", "poison", crashes=99, options=errback)
+
+    site.wait(lambda: site.starts("poison errback"), "poison")
+    assert site.starts("poison") == 5
+    assert site.settled("poison", "state, error") == {
+        ("failed", "HandlerCrashed"): 1,
+        ("succeeded", ""): 1,
+    }
+    assert (site.effects("poison"), site.effects("poison errback")) == (0, 1)
+
+
+@overlapping
+def test_repeated_task_repeats_no_successor(site):
+    site.call("""
+        def on(task, key):
+            return task.si(key).set(queue="successors")
+        on(atomic, "link!").apply_async(link=on(plain, "after link"))
+        (on(atomic, "chain!") | on(plain, "after chain") | on(plain, "after that")).delay()
+        fan = celery.group(on(plain, "in group"), on(plain, "in group"))
+        (on(atomic, "group!") | fan).delay()
+        fan = celery.group(on(plain, "in chord"), on(plain, "in chord"))
+        (on(atomic, "chord!") | fan | on(plain, "after chord")).delay()
+        celery.chord([on(atomic, "a!"), on(requeued, "b!")], on(plain, "body")).delay()
+        celery.chord([on(atomic, "only!")], on(plain, "only body")).delay().id
+    """)
+    expected = {"after link": 1, "after chain": 1, "after that": 1, "in group": 2, "in chord": 2}
+    expected |= {"after chord": 1, "body": 1, "only body": 1}
+    site.wait(lambda: all(map(site.starts, expected)), "successors")
+
+    # Celery 5.7 does not requeue a task that has stored its result, so the sweeper repeats it.
+    site.wait(lambda: site.hurry("successors") or not site.rows("successors")["running"])
+    assert site.settled("successors").keys() == {"succeeded"}
+    assert site.rows("successors", "starts")[2] == 7
+    assert {key: site.starts(key) for key in expected} == expected
+
+
+@overlapping
+def test_time_limits_fail_a_task_for_good(site):
+    site.send("plain", "soft", "limits", gate="never", options="soft_time_limit=1")
+    site.send("atomic", "hard", "limits", gate="never", options="time_limit=1")
+
+    assert site.settled("limits", "state, error, starts") == {
+        ("failed", "SoftTimeLimitExceeded", 1): 1,
+        ("failed", "TimeLimitExceeded", 1): 1,
+    }
+
+
+@overlapping
+def test_rejected_and_unknown_tasks_end_as_in_celery(site):
+    site.send("rejecting", "requeued", "refused", requeue=True)
+    site.send("rejecting", "dropped", "refused", requeue=False)
+    site.call("app.send_task('unknown', queue='refused').id")
+
+    assert site.settled("refused", "state, error, sends, starts") == {
+        ("succeeded", "", 1, 2): 1,
+        ("failed", "Reject", 1, 1): 1,
+        ("failed", "NotRegistered", 1, 0): 1,
+    }
+
+
+@overlapping
+def test_retry_on_worker_lost_replaces_the_message(site):
+    if not site.call("hasattr(celery.Task, 'retry_on_worker_lost')"):
+        pytest.skip("needs Celery 5.7")
+    site.send("revived", "revived", "revived", crashes=1)
+    site.wait(lambda: site.starts("revived") == 2)
+
+    assert site.settled("revived") == {"retried": 1, "succeeded": 1}
+
+
+@overlapping
+def test_terminated_task_is_not_repeated(site):
+    task_id = site.send("atomic", "terminated", "terminated", gate="never")
+    site.wait(lambda: site.starts("terminated"))
+
+    site.call(f"app.control.revoke({task_id!r}, terminate=True)")
+
+    assert site.settled("terminated", "state, sends, starts") == {("revoked", 1, 1): 1}

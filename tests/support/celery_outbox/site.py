@@ -1,0 +1,304 @@
+"""A project with CELERY_OUTBOX, its own database and broker, and real processes."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import textwrap
+import threading
+from collections import Counter
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from uuid import uuid4
+
+import psutil
+import psycopg
+from kombu import Connection
+
+from coordination.celery_support.backlog import count_messages
+from tests.released import ROOT
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.connections.rabbitmq_node import Node
+from tests.support.scratch_databases import drop_database, migrated_template
+from tests.support.waiting import until
+
+BROKERS = ("redis", "rabbitmq")
+APP = "tests.support.celery_outbox.site_tasks"
+#: Long enough for two looks of the sweeper and a worker's start, on a busy machine.
+PATIENCE_S = 120
+_HURRY = """
+UPDATE concord_celery_message SET due_us = due_us - 10000000
+WHERE queue = %s AND state IN ('saved', 'sent', 'running')"""
+
+
+class SiteProcess:
+    """A process and its children."""
+
+    def __init__(self, site, name, arguments, environment, **pipes):
+        self.site, self.name = site, name
+        with (site.folder / f"{name}.log").open("a") as log:
+            self.popen = subprocess.Popen(
+                [sys.executable, *arguments],
+                cwd=site.folder,
+                env=environment | {"SITE_PROCESS": name},
+                start_new_session=True,
+                text=True,
+                **{"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log} | pipes,
+            )
+
+    def ready(self):
+        """Wait until this worker consumes."""
+        self.site.wait(lambda: self.site.noted(f"ready {self.name}") or self.popen.poll())
+        assert self.popen.poll() is None, self.log()
+        return self
+
+    def log(self):
+        return (self.site.folder / f"{self.name}.log").read_text()
+
+    def children(self):
+        return psutil.Process(self.popen.pid).children(recursive=True)
+
+    def signal_all(self, number):
+        if self.popen.returncode is None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.popen.pid, number)
+
+    def stop(self):
+        """Shut down warmly."""
+        self.popen.terminate()
+        self.popen.wait(PATIENCE_S)
+
+    def kill(self):
+        # `concord run` gives each role a process group.
+        others = self.children() if self.popen.returncode is None else []
+        self.signal_all(signal.SIGKILL)
+        for child in others:
+            with suppress(psutil.NoSuchProcess):
+                child.kill()
+        self.popen.wait()
+        for pipe in filter(None, (self.popen.stdin, self.popen.stdout)):
+            with suppress(BrokenPipeError):
+                pipe.close()
+
+
+class SiteCaller(SiteProcess):
+    """Runs code that may use the names of `site_tasks`."""
+
+    def __init__(self, *args):
+        super().__init__(*args, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self._mutex = threading.Lock()
+
+    def __call__(self, code):
+        """Return the value of the last line."""
+        with self._mutex:
+            print(json.dumps(textwrap.dedent(code).strip()), file=self.popen.stdin, flush=True)
+            reply = json.loads(self.popen.stdout.readline() or '{"error": "the caller has died"}')
+        if "error" in reply:
+            raise ChildProcessError(reply["error"])
+        return reply["value"]
+
+
+class RedisBroker:
+    def __init__(self, folder):
+        self._server = OwnRedis(folder)
+        self.url = self._server.url
+
+    def flush(self, _queues):
+        with self._server.client() as client:
+            client.flushall()
+
+    def crash(self):
+        self._server.kill()
+        self._server.start()
+
+    def close(self):
+        self._server.kill()
+
+
+class RabbitBroker:
+    """A virtual host of the run's node."""
+
+    def __init__(self, node, name):
+        self._node, self._name = node, name
+        node.control("add_vhost", name)
+        node.control("set_permissions", "-p", name, "concord", ".*", ".*", ".*")
+        self.url = f"{node.url.rpartition('/')[0]}/{name}"
+
+    def flush(self, queues):
+        """Empty the marker's queue and these, as the loss of the node's disk would."""
+        with Connection(self.url) as connection:
+            for queue in (f"concord.{self._name}.marker", *queues):
+                connection.default_channel.queue_purge(queue)
+
+    def crash(self):
+        kill_server(self._node.servers, "rabbitmq")
+
+    def close(self):
+        self._node.control("delete_vhost", self._name)
+
+
+def kill_server(servers, name):
+    """Kill each process of one of the run's servers, and wait until it has been restarted."""
+    main = psutil.Process(servers.pid(name))
+    main.suspend()
+    for process in (*main.children(recursive=True), main):
+        with suppress(psutil.NoSuchProcess):
+            process.kill()
+    until(lambda: servers.pids().get(name, main.pid) != main.pid)
+    servers.await_ready(name)
+
+
+class CelerySite:
+    """Its methods are thread-safe, so that scenarios on different queues can overlap."""
+
+    def __init__(self, folder, name, broker, results_url):
+        self.folder, self.name, self.broker = folder, name, broker
+        self._processes, self._numbers = [], count()
+        self._connection, self._mutex = None, threading.Lock()
+        server = psycopg.conninfo.conninfo_to_dict(os.environ["DATABASE_URL"])
+        database = {
+            key.upper(): server.get(key, "") for key in ("host", "port", "user", "password")
+        }
+        self._settings = {
+            "SECRET_KEY": "only-for-tests",
+            "INSTALLED_APPS": ["coordination", APP],
+            "DATABASES": {
+                "default": {"ENGINE": "django.db.backends.postgresql", "NAME": name, **database}
+            },
+            "QUEUE": "celery",
+            "CELERY_BROKER_URL": broker.url,
+            "CELERY_RESULT_BACKEND": results_url,
+            "CELERY_WORKER_ENABLE_REMOTE_CONTROL": True,
+            "CELERY_WORKER_LOST_WAIT": 0.1,
+        }
+        (folder / "notes").touch()
+        self.sql("CREATE TABLE effect (key text)")
+
+    # Processes
+
+    def start(self, name, *arguments, kind=SiteProcess, outbox=True, path=ROOT, **settings):
+        """Start Python with the project's settings. `path` may hold another release."""
+        concord = {"NODE": self.name} | ({"CELERY_OUTBOX": outbox} if outbox else {})
+        environment = os.environ | {
+            "DJANGO_SETTINGS_MODULE": "tests.support.celery_outbox.site_settings",
+            "SITE_SETTINGS": json.dumps(self._settings | {"COORDINATION": concord} | settings),
+            "PYTHONPATH": f"{path}{os.pathsep}{ROOT}",
+            "C_FORCE_ROOT": "1",
+        }
+        environment.pop("CELERY_BROKER_URL", None)
+        process = kind(self, f"{name}-{next(self._numbers)}", arguments, environment)
+        self._processes.append(process)
+        return process
+
+    def caller(self, **settings):
+        module = "tests.support.celery_outbox.site_caller"
+        return self.start("caller", "-m", module, kind=SiteCaller, **settings)
+
+    def sweeper(self, **settings):
+        return self.start("sweeper", "-m", "django", "concord", "sweep", **settings)
+
+    def worker(self, queues, *options, pool="prefork", slots=1, prefetch=4, **settings):
+        """Start a `celery worker`, without waiting for it."""
+        return self.start(
+            queues.partition(",")[0],
+            *("-m", "celery", "--app", APP, "worker", "--loglevel=INFO", f"--queues={queues}"),
+            *(f"--pool={pool}", f"--concurrency={slots}", f"--prefetch-multiplier={prefetch}"),
+            *(f"--hostname={uuid4().hex[:8]}@site", "--without-mingle", "--without-gossip"),
+            *options,
+            **settings,
+        )
+
+    def close(self):
+        for process in self._processes:
+            process.kill()
+        self._connection.close()
+
+    # Actions
+
+    def send(self, task, key, queue, *, copies=None, options="", **kwargs):
+        """Send a task, or `copies` of it with the same key. Return the last id."""
+        call = f"{task}.apply_async([{key!r}], {kwargs!r}, queue={queue!r}, {options}).id"
+        return self.call(f"[{call} for _ in range({copies or 1})][-1]")
+
+    def open_gate(self, gate):
+        (self.folder / gate).touch()
+
+    def purge(self, queue):
+        with Connection(self.broker.url) as connection:
+            return connection.default_channel.queue_purge(queue)
+
+    def hurry(self, queue):
+        """End the leases of a queue's messages, as if ten seconds had passed."""
+        self.sql(_HURRY, queue)
+
+    # Observations
+
+    def sql(self, text, *params):
+        with self._mutex:
+            if self._connection is None or self._connection.closed:
+                url = os.environ["DATABASE_URL"]
+                self._connection = psycopg.connect(url, dbname=self.name, autocommit=True)
+            cursor = self._connection.execute(text, params)
+            return cursor.fetchall() if cursor.description else []
+
+    def rows(self, queue, columns="state"):
+        """Count a queue's rows by these columns."""
+        rows = self.sql(f"SELECT {columns} FROM concord_celery_message WHERE queue = %s", queue)
+        return Counter(row if "," in columns else row[0] for row in rows)
+
+    def settled(self, queue, columns="state"):
+        """Wait until no message of the queue is on its way, and return `rows`."""
+        self.wait(lambda: not self.rows(queue).keys() & {"saved", "sent", "running"}, queue)
+        return self.rows(queue, columns)
+
+    def effects(self, key):
+        return self.sql("SELECT count(*) FROM effect WHERE key = %s", key)[0][0]
+
+    def noted(self, text):
+        return (self.folder / "notes").read_text().splitlines().count(text)
+
+    def starts(self, key):
+        return self.noted(f"start {key}")
+
+    def depth(self, queue):
+        with Connection(self.broker.url) as connection:
+            return count_messages(connection, [queue])[queue]
+
+    def wait(self, condition, queue=None):
+        __tracebackhide__ = True
+        try:
+            return until(condition, within_s=PATIENCE_S, retry_on=psycopg.OperationalError)
+        except AssertionError as error:
+            if queue:
+                error.add_note(str(self.rows(queue, "task, state, sends, starts, error")))
+            raise
+
+
+@contextmanager
+def celery_site(request, broker):
+    """Yield a site with a `call`er, whose sweeper and workers the test starts."""
+    name, url = f"site_{uuid4().hex[:10]}", os.environ["DATABASE_URL"]
+    folder = request.getfixturevalue("tmp_path_factory").mktemp("site")
+    with ExitStack() as stack:
+        with psycopg.connect(url, autocommit=True) as admin:
+            admin.execute(f"CREATE DATABASE {name} TEMPLATE {migrated_template()}")
+        stack.callback(_drop, url, name)
+        if broker == "redis":
+            server = RedisBroker(folder)
+        else:
+            node = Node(*map(request.getfixturevalue, ("servers", "rabbitmq_url")))
+            server = RabbitBroker(node, name)
+        stack.callback(server.close)
+        results = OwnRedis(folder)
+        stack.callback(results.kill)
+        site = CelerySite(folder, name, server, results.url)
+        stack.callback(site.close)
+        site.call = site.caller()
+        yield site
+
+
+def _drop(url, name):
+    # A connection from before the test would not have survived a kill of the server.
+    with psycopg.connect(url, autocommit=True) as admin:
+        drop_database(admin, url, name)

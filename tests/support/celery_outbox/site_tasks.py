@@ -1,0 +1,177 @@
+"""The Celery app and tasks of a `CelerySite`. They also run on the last release.
+
+A task's `key` names its effect, a row that it inserts, and its lines in the file `notes`.
+"""
+
+import os
+import signal
+import threading
+from pathlib import Path
+
+from celery import Celery, signals
+from celery.exceptions import Reject
+from django.conf import settings
+from django.db import connection, transaction
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+
+import coordination
+from tests.support.waiting import pass_time, until
+
+once = getattr(coordination, "once", lambda function: function)
+
+app = Celery("site")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.conf.task_routes = {"routed": {"queue": f"{settings.QUEUE}.routed"}}
+app.conf.task_queues = [
+    Queue(settings.QUEUE, routing_key=settings.QUEUE),
+    Queue("ranked", routing_key="ranked", max_priority=9),
+    Queue("direct", Exchange("named"), routing_key="key"),
+    Queue("topic.a", Exchange("topics", "topic"), routing_key="news.#"),
+    Queue("topic.b", Exchange("topics", "topic"), routing_key="#.sport"),
+    Broadcast("everyone"),
+]
+app.conf.task_default_queue = settings.QUEUE
+
+
+def note(text):
+    with Path("notes").open("a") as notes:
+        notes.write(f"{text}\n")
+
+
+def count(text):
+    return Path("notes").read_text().splitlines().count(text)
+
+
+def insert(key):
+    with connection.cursor() as cursor:
+        cursor.execute("INSERT INTO effect VALUES (%s)", [key])
+
+
+def work(key, *, gate=None, crashes=0, takes_s=0, fails=False):
+    """Wait for the file `gate`, insert the effect, and die in the first `crashes` runs."""
+    note(f"start {key}")
+    if gate:
+        until(Path(gate).exists, within_s=600)
+    pass_time(takes_s)
+    insert(key)
+    if crashes and count(f"start {key}") <= crashes:
+        os.kill(os.getpid(), signal.SIGKILL)
+    if fails:
+        raise ValueError(key)
+    return key
+
+
+def declare(name, function=work, **options):
+    def run(*args, **kwargs):
+        return function(*args, **kwargs)
+
+    return app.task(name=name, **options)(once(run) if name.startswith("once") else run)
+
+
+plain = declare("plain")
+late = declare("late", acks_late=True)
+requeued = declare("requeued", acks_late=True, reject_on_worker_lost=True)
+atomic = declare("once")
+routed = declare("routed")
+limited = declare("limited", rate_limit="4/m")
+revived = declare("revived", retry_on_worker_lost=True, default_retry_delay=0)
+add = declare("add", lambda a, b: a + b)
+total = declare("total", sum)
+threads = declare("threads", lambda: [each.name for each in threading.enumerate()])
+
+
+@app.task(name="errback")
+def errback(key):
+    """Celery would call a function with more parameters in place, instead of sending a message."""
+    work(key)
+
+
+@app.task(name="retrying", bind=True)
+def retrying(self, key):
+    if self.request.retries < 2:
+        raise self.retry(countdown=0.1, exc=KeyError(key))
+    return work(key)
+
+
+@app.task(name="once.retrying", bind=True, max_retries=None)
+@once
+def atomic_retrying(self, key):
+    work(key)
+    if not self.request.retries:
+        raise self.retry(countdown=0.2)
+
+
+@app.task(name="once.parent")
+@once
+def atomic_parent(key):
+    atomic.delay(f"{key} child")
+    work(key)
+
+
+@app.task(name="replacing", bind=True)
+def replacing(self, a, b):
+    return self.replace(add.s(a, b))
+
+
+@app.task(name="rejecting", acks_late=True)
+def rejecting(key, *, requeue):
+    note(f"try {key}")
+    if count(f"try {key}") == 1:
+        raise Reject(requeue=requeue)
+    return work(key)
+
+
+@app.task(name="locking")
+def locking(key):
+    return coordination.locked(key, on_busy="retry")(work)(key)
+
+
+@app.task(name="headers", bind=True)
+def headers(self):
+    return self.request.headers or {}
+
+
+@signals.worker_ready.connect
+def _note_ready(**_):
+    note(f"ready {os.environ['SITE_PROCESS']}")
+
+
+@signals.task_received.connect
+def _note_received(request, **_):
+    note(f"received {request.id}")
+
+
+def _note_signal(signal, task_id=None, headers=None, **details):
+    id_ = task_id or (headers or {}).get("id") or details["sender"].request.id
+    note(f"{signal.name} {id_}")
+
+
+SIGNALS = [
+    "before_task_publish",
+    "after_task_publish",
+    "task_prerun",
+    "task_success",
+    "task_postrun",
+]
+for each in SIGNALS:
+    getattr(signals, each).connect(_note_signal)
+
+
+@signals.task_postrun.connect
+def _die_after_successors(args, **_):
+    """Kill the first run of a key that ends in "!", once Celery has sent its successors."""
+    if args and str(args[0]).endswith("!") and not count(f"died {args[0]}"):
+        note(f"died {args[0]}")
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+def place_order(key, *, commits=True):
+    """Send the random workload's tasks in one transaction."""
+    with transaction.atomic():
+        insert(f"order {key}")
+        atomic_parent.apply_async([f"{key} parent"], link=atomic.si(f"{key} link"))
+        (atomic.si(f"{key} first", takes_s=0.05) | atomic.si(f"{key} second")).delay()
+        atomic_retrying.delay(f"{key} retry")
+        plain.apply_async([f"{key} plain"], {"takes_s": 0.05}, task_id=key)
+        transaction.set_rollback(not commits)

@@ -86,7 +86,7 @@ class NotedTask(Task):
         program = load(args[0])
         if program.notes(CALLER):
             program.note(DUPLICATE)
-        elif einfo is None:
+        elif status == "SUCCESS":
             _note_ending(program)
         else:
             _note_ending(program, type(retval), str(retval))

@@ -3,6 +3,7 @@
 from coordination.admin_base.audit_admin import AuditEntryAdmin
 from coordination.admin_base.failure_admin import FailureAdmin
 from coordination.caches.admin import CacheRecordAdmin
+from coordination.celery_outbox.operator.admin import CeleryTaskAdmin
 from coordination.counters.admin import CounterRecordAdmin
 from coordination.django_tasks.operator.admin import TaskAdmin
 from coordination.django_tasks.operator.message_admin import TaskMessageAdmin
@@ -15,6 +16,7 @@ __all__ = [
     "AuditEntryAdmin",
     "BranchAdmin",
     "CacheRecordAdmin",
+    "CeleryTaskAdmin",
     "CounterRecordAdmin",
     "FailureAdmin",
     "LockGrantAdmin",

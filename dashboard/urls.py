@@ -8,6 +8,7 @@ from django.views.generic import RedirectView
 from coordination.admin_base.outage_page import with_outage_page
 
 from .caches import urls as cache_urls
+from .celery_tasks import urls as celery_task_urls
 from .commits import views as commit_views
 from .counters import urls as counter_urls
 from .feed import polling
@@ -51,6 +52,7 @@ _DATABASE_ROUTES = [
     path("verdicts/<slug:name>/", verdict_views.verdict_detail, name="verdict"),
     path("verdicts/<slug:name>/acknowledge", verdict_views.acknowledge, name="verdict-acknowledge"),
     *cache_urls.urlpatterns,
+    *celery_task_urls.urlpatterns,
     *counter_urls.urlpatterns,
     *history_urls.urlpatterns,
     *intervention_urls.urlpatterns,

@@ -86,12 +86,15 @@ class WindowedChangeList(ChangeList):
                 rows = rows if filtered is None else filtered
         return rows
 
-    def _cover(self, request: HttpRequest, exclude_parameters: Any = None) -> Coverage:
+    def _window(self, request: HttpRequest) -> RowWindow:
         try:
-            window = RowWindow.parse(request.GET.get(WINDOW_KEY, str(RowWindow())))
+            return RowWindow.parse(request.GET.get(WINDOW_KEY, str(RowWindow())))
         except ValueError as error:
             messages.error(request, str(error))
             raise IncorrectLookupParameters(error) from error
+
+    def _cover(self, request: HttpRequest, exclude_parameters: Any = None) -> Coverage:
+        window = self._window(request)
         scope = self._scope(request, exclude_parameters)
         also = self.model_admin.always_listed(self.query.strip().strip('"'), scope.db)
         return window.cover(scope, self.model_admin.window_column, also=also)

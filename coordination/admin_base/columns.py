@@ -92,6 +92,11 @@ def unmasked_value(column: Any, row: Any) -> Text | None:
     return None if _masked(column.__name__, value) == value else display_value(value)
 
 
+def encodable(value: Any) -> Any:
+    """Replace lone surrogates, which cannot be sent in a response."""
+    return json.loads(json.dumps(value, ensure_ascii=False, default=repr).encode(errors="replace"))
+
+
 def _masked(name: str, value: Any) -> Any:
     return redact_traceback(value) if name == "traceback" else redact_record({name: value})[name]
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ..caches import queries as cache_queries
+from ..celery_tasks import table as celery_table
 from ..counters import queries as counter_queries
 from ..format.timestamps import now_ms
 from ..limits import POLL_BACKOFF_FACTOR
@@ -27,6 +28,7 @@ COUNT_QUERIES: Final[dict[str, Callable[[int], dict[str, int]]]] = {
     "counters": counter_queries.count_by_state,
     "queues": queue_queries.count_by_state,
     "task-results": live_tasks.count_by_state,
+    "celery-tasks": celery_table.count_by_state,
 }
 DOCUMENT_QUERIES: Final[dict[str, Callable[[int], dict[str, Any]]]] = {
     "waits": lambda _now_ms: wait_graph_queries.waits_json(wait_graph_queries.read_wait_graph()),

@@ -77,7 +77,7 @@ def read_snapshot(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]
     if topic in DOCUMENT_QUERIES:
         return {"agg": _STATISTICS[topic].read(now_ms())}
     if topic in GRAMMARS:
-        read = _read_list if topic == "task-results" else _read_recorded_list
+        read = _read_list if topic in ("task-results", "celery-tasks") else _read_recorded_list
         rows = read(topic, filter_text, as_of_ms)
         return rows | {"agg": {"counts": _STATISTICS[topic].read(as_of_ms)}}
     kind, _, key = topic.partition(":")

@@ -6,6 +6,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ..caches import queries as cache_queries
+from ..celery_tasks import message_list as celery_list
+from ..celery_tasks.details import live_celery_task
+from ..celery_tasks.filter_terms import GRAMMAR as CELERY_GRAMMAR
 from ..counters import queries as counter_queries
 from ..counters.rows import COUNTER_GRAMMAR
 from ..history.charts import CHARTS
@@ -29,6 +32,7 @@ GRAMMARS: Final[dict[str, FilterGrammar]] = {
     "counters": COUNTER_GRAMMAR,
     "queues": QUEUE_GRAMMAR,
     "task-results": TASK_GRAMMAR,
+    "celery-tasks": CELERY_GRAMMAR,
 }
 """The filter grammar of each list topic."""
 LIST_QUERIES: Final[dict[str, FirstRowsQuery[Any]]] = {
@@ -37,6 +41,7 @@ LIST_QUERIES: Final[dict[str, FirstRowsQuery[Any]]] = {
     "counters": counter_queries.LIST.first,
     "queues": queue_queries.LIST.first,
     "task-results": live_tasks.first_rows,
+    "celery-tasks": celery_list.first_rows,
 }
 LIST_EVENTS: Final = {
     "transactions": ListEvents("transaction", lambda row: row.ended_ms is None, are_complete=True),
@@ -57,5 +62,6 @@ POLLED_QUERIES: Final[dict[str, Callable[[str, int], DetailData | None]]] = {
     "cache": cache_queries.cache_detail,
     "history": CHARTS.read,
     "task": live_tasks.live_task,
+    "celery-task": live_celery_task,
 }
 """The query for each type of detail page that must be polled, because no events update it."""

@@ -8,6 +8,7 @@ from typing import Final, TypeGuard
 _TOPIC: Final = re.compile(
     r"overview|transactions|locks|counters|queues|caches|waits|workers|transaction:[a-z0-9_-]{1,64}"
     r"|cache:\S{1,100}|(?:counter|queue):\S{1,100} .{1,204}|lock:\S{1,100} [a-z]{1,20} .{1,200}"
+    r"|celery-tasks|celery-task:.{1,255}"
     r"|task-results|task:.{1,255}|schedule|work|history:\S{1,27} [a-z]{1,12}(?: .{1,305})?"
 )
 

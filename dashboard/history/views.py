@@ -8,8 +8,10 @@ from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
+from coordination.health.rules.celery_problems import AWAITED_STATES, filter_text
 from coordination.health.types import Cause
 
+from ..celery_tasks.action_views import denied_actions
 from ..database import QueryTimeoutError
 from ..format.links import object_url
 from ..format.problems import problem_link
@@ -52,6 +54,7 @@ def incident_detail(request: HttpRequest, incident_id: int) -> HttpResponse:
     from_ms, to_ms = chart_period(incident)
     problem, is_loss = incident.problem, incident.cause == Cause.DATA_LOST
     affected = problem.affected if problem else ()
+    awaited = AWAITED_STATES.get(problem.cause) if problem and not incident.ended_ms else None
     return render_page(
         request,
         "incident.html",
@@ -62,8 +65,10 @@ def incident_detail(request: HttpRequest, incident_id: int) -> HttpResponse:
             "range": {"from": from_ms, "to": to_ms},
             "is_open": incident.ended_ms is None,
             "command": problem.command if problem else "",
+            "celery_filter": awaited and filter_text(state=awaited, queue_name=incident.subject),
         },
         incident=incident,
+        celery_denied=awaited and denied_actions(request),
         problem=problem,
         link=problem and problem_link(problem),
         affected=[(each.name, object_url(each.kind, each.key)) for each in affected],

@@ -101,6 +101,8 @@ class InterventionRow:
         try:
             if self.object == "task" and self.before.get("count") == 1:
                 return reverse_page("task-result", self.name)
+            if self.object == "celery_task" and "task_id" in self.before:
+                return reverse_page("celery-task", self.before["task_id"])
             if self.object == "schedule" and "result_id" in self.after:
                 return reverse_page("task-result", self.after["result_id"])
             return object_url(self.object, self.key) if self.key else ""

@@ -65,11 +65,19 @@ _TASKS: Final = MenuEntry(
         ("schedule", _("Schedule")),
     ),
 )
+_CELERY: Final = MenuEntry(
+    "celery-tasks",
+    _("Celery tasks"),
+    "send",
+    MenuFlag("stranded_tasks", "warning", "wait"),
+    tabs=(("celery-tasks", _("Tasks")), ("celery-summary", _("Summary"))),
+)
 _QUEUES: Final = MenuEntry("queues", _("Queues"), "queue", MenuFlag("queues", "mail", "wait"))
 _ENTRIES: Final = (
     MenuEntry("overview", _("Overview"), "overview"),
     _TRANSACTIONS,
     _TASKS,
+    _CELERY,
     MenuEntry("incidents", _("Incidents"), "warning"),
     MenuEntry("history", _("History"), "chart"),
     MenuEntry("workers", _("Workers"), "workers", MenuFlag("workers")),
@@ -84,12 +92,23 @@ _ENTRIES: Final = (
     MenuEntry("lab", _("Lab"), "lab"),
 )
 _SECTIONS: Final[tuple[tuple[Text, tuple[str, ...]], ...]] = (
-    ("", ("overview", "transactions", "task-results", "incidents", "history", "workers")),
+    (
+        "",
+        (
+            "overview",
+            "transactions",
+            "task-results",
+            "celery-tasks",
+            "incidents",
+            "history",
+            "workers",
+        ),
+    ),
     (_("Primitives"), ("locks", "counters", "queues", "caches", "rings")),
     (_("Evidence"), ("verdicts", "waits", "interventions")),
 )
 _PHONE_ORDER: Final = (
-    *("overview", "transactions", "task-results", "incidents"),
+    *("overview", "transactions", "task-results", "celery-tasks", "incidents"),
     *("locks", "queues", "counters", "caches", "workers", "history"),
 )
 _PHONE_ENTRIES: Final = 4

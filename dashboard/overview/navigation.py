@@ -8,6 +8,7 @@ from coordination.caches.observe.records import CacheRecord
 from coordination.counters.observe.records import CounterRecord
 from coordination.health.api import read_health
 from coordination.health.causes import QUEUE_CAUSES, WRITE_BACK_CAUSES, Cause
+from coordination.health.rules.celery_problems import AWAITED_STATES
 from coordination.health.types import Health
 from coordination.locks.observe.records import LockRecord
 from coordination.queues.observe.records import QueueRecord
@@ -28,7 +29,7 @@ from .unused_pages import is_task_queue, task_queue_prefixes
 NAVIGATION_COUNT_KEYS: Final[tuple[str, ...]] = (
     *("doubt", "broken", "disputed", "miscounted", "deadlocks", "queues", "caches", "workers"),
     *("total_locks", "total_counters", "total_queues", "total_caches", "total_transactions"),
-    *("total_workers", "message_queues", "commits", "failed_tasks"),
+    *("total_workers", "message_queues", "commits", "failed_tasks", "stranded_tasks"),
 )
 
 
@@ -50,6 +51,11 @@ def navigation_counts(as_of_ms: int) -> dict[str, int]:
         "workers": sum(cause in WORKER_CAUSES for cause, _ in problems),
         "total_workers": _count_processes(),
         "failed_tasks": _count_failed_tasks(health),
+        "stranded_tasks": sum(
+            problem.params["count"]
+            for problem in with_symptoms(health)
+            if problem.cause in AWAITED_STATES
+        ),
     }
 
 

@@ -11,6 +11,7 @@ from coordination import conf
 from coordination.connections.backend_settings import cache_aliases
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.health.abandoned.layouts import TASK_QUEUE_PREFIX
+from coordination.health.api import uses_celery_outbox
 from coordination.kernel.settings.values import DATABASE, RABBITMQ
 from coordination.transactions.participants.registry import project_participants
 
@@ -87,5 +88,6 @@ def _settings_by_page() -> dict[str, object]:
         "task-results": tasks.usable or tasks.errors,  # the page explains the errors
         "task-summary": tasks.usable,
         "schedule": tasks.usable,
+        **dict.fromkeys(("celery-tasks", "celery-summary"), uses_celery_outbox()),
         "lab": has_participants(),
     }

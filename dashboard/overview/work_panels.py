@@ -15,6 +15,8 @@ from coordination.django_tasks.core.run_summaries import RunCount, TaskRun, Task
 from coordination.transactions.core.endings import CommitSummary, EndingCount
 from coordination.translatable import Text
 
+from ..celery_tasks.rows import task_path
+from ..celery_tasks.summaries import CeleryActivity
 from ..format.humanize import capped, number
 from ..format.timestamps import epoch_ms
 from ..limits import COUNT_MAX, LONG_RUN_MS, WORK_NAMES
@@ -74,6 +76,9 @@ COMMITS: Final = WorkPanel(
 )
 TASKS: Final = WorkPanel(
     key="tasks", icon="check", title=_("Tasks"), link=WorkLink("task-summary", _RANGE)
+)
+CELERY: Final = WorkPanel(
+    key="celery", icon="send", title=_("Celery tasks"), link=WorkLink("celery-summary", _RANGE)
 )
 
 
@@ -138,6 +143,30 @@ def task_panel(
         for task_id, summary in failing_tasks(summaries).items()
     ]
     return replace(TASKS, figures=figures, rows=(*failing, *_long_runs(runs, now_ms)))
+
+
+def celery_panel(activity: CeleryActivity) -> WorkPanel:
+    """Build the panel of Celery tasks. A resent task shows that a broker or worker has lost it."""
+    count = activity.count
+    resent = RunCount(
+        activity.resent, is_capped=activity.resent > 0 and bool(activity.capped_states)
+    )
+    figures = (
+        _total(_("Runs"), [count("succeeded", "failed", "retried", "running")]),
+        _total(pgettext_lazy("task status", "Failed"), [count("failed")], alarm="bad"),
+        _total(_("Resent"), [resent], alarm="wait"),
+        _total(_("Lost or held"), [count("lost", "held")], alarm="bad"),
+        _total(pgettext_lazy("task status", "Waiting"), [count("saved", "sent")]),
+    )
+    errors = activity.last_errors
+    rows = [
+        replace(
+            _failing_task(summary, task_id=task_id, error=errors.get(summary.task, "")),
+            link=WorkLink("celery-tasks", task_path(task_id)),
+        )
+        for task_id, summary in failing_tasks(activity.summaries()).items()
+    ]
+    return replace(CELERY, figures=figures, rows=tuple(rows))
 
 
 def _total(label: Text, counts: Sequence[RunCount], *, alarm: str = "") -> WorkFigure:

@@ -17,8 +17,10 @@ from coordination.django_tasks.core.run_summaries import TaskRun, summarize
 from coordination.django_tasks.operator.last_errors import read_last_errors
 from coordination.django_tasks.operator.recent_runs import recent_runs
 from coordination.django_tasks.operator.scopes import count_by_state
+from coordination.health.api import uses_celery_outbox
 from coordination.transactions.endings import queries as ending_queries
 
+from ..celery_tasks.summaries import read_activity
 from ..database import query_timeout
 from ..format.timestamps import now_ms
 from ..limits import COUNT_MAX, SIDE_READ_S, WORK_REREAD_MS
@@ -26,10 +28,12 @@ from .background_reads import BackgroundReads
 from .last_readings import FigureReading, LastReadings
 from .unused_pages import has_participants
 from .work_panels import (
+    CELERY,
     COMMITS,
     TASKS,
     WINDOW_S,
     WorkPanel,
+    celery_panel,
     commit_panel,
     failing_tasks,
     task_panel,
@@ -37,6 +41,7 @@ from .work_panels import (
 
 _COMMIT_READS: Final = LastReadings[list[WorkPanel]]()
 _TASK_READS: Final = BackgroundReads[list[WorkPanel]](SIDE_READ_S)
+_CELERY_READS: Final = BackgroundReads[list[WorkPanel]](SIDE_READ_S)
 
 
 def read_work(at_ms: int) -> dict[str, Any]:
@@ -55,6 +60,8 @@ def _read_once(_period: int) -> dict[str, Any]:
     panels = _with_age(_COMMIT_READS.read("commits", _read_commits), unknown=COMMITS)
     if task_backends().usable:
         panels += _with_age(_TASK_READS.read({"tasks": _read_tasks})["tasks"], unknown=TASKS)
+    if uses_celery_outbox():
+        panels += _with_age(_CELERY_READS.read({"celery": _read_celery})["celery"], unknown=CELERY)
     return {"work": [asdict(panel) for panel in panels]}
 
 
@@ -72,6 +79,12 @@ def _read_commits() -> list[WorkPanel]:
             return []
         found = ending_queries.summaries(WINDOW_S)
     return [commit_panel(found.rows, is_capped=found.is_capped)]
+
+
+def _read_celery() -> list[WorkPanel] | None:
+    activity = read_activity(WINDOW_S)
+    # The figures of the other databases must not pass for the total.
+    return None if activity.unreadable else [celery_panel(activity)]
 
 
 def _read_tasks() -> list[WorkPanel]:

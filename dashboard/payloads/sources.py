@@ -22,6 +22,7 @@ from coordination.security import failures
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.translatable import Text
 
+from ..celery_tasks.details import find_celery_task
 from ..database import records_alias
 from ..event_log.queries import transaction_events
 from ..format.links import cache_url, lock_key_url, message_url
@@ -121,6 +122,12 @@ def _task(result_id: str) -> Values:
             yield error["exception_class_path"], error["traceback"]
 
 
+def _celery_task(task_id: str) -> Values:
+    if arguments := find_celery_task(task_id).arguments():
+        yield _("Positional arguments"), arguments.args
+        yield _("Keyword arguments"), arguments.kwargs
+
+
 SOURCES: Final[Mapping[str, PayloadSource]] = {
     "transaction": PayloadSource(
         gettext_lazy("Transactions"),
@@ -136,5 +143,11 @@ SOURCES: Final[Mapping[str, PayloadSource]] = {
         "task-results",
         lambda result_id: reverse_page("task-result", result_id),
         _task,
+    ),
+    "celery_task": PayloadSource(
+        gettext_lazy("Celery tasks"),
+        "celery-tasks",
+        lambda task_id: reverse_page("celery-task", task_id),
+        _celery_task,
     ),
 }

@@ -19,6 +19,7 @@ from coordination.admin_base.windows import RowWindow
 from coordination.caches.observe.records import CacheRecord
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError
+from coordination.health.api import uses_celery_outbox
 from coordination.health.records import Incident
 from coordination.kernel.transaction_ids import is_gid
 from coordination.queues.observe.records import QueueRecord
@@ -28,6 +29,7 @@ from coordination.transactions.observe.records import TransactionRecord
 from coordination.workers.heartbeat_store import get_heartbeat_store
 
 from ..caches.ring_queries import find_rings
+from ..celery_tasks.details import find_celery_task
 from ..counters import queries as counter_queries
 from ..database import QueryTimeoutError, query_timeout, records_alias
 from ..format import links
@@ -206,6 +208,19 @@ def _task_results(text: str, limit: int) -> Iterator[SearchResult]:
         )
 
 
+def _celery_tasks(text: str, limit: int) -> Iterator[SearchResult]:
+    if uses_celery_outbox():
+        for row in find_celery_task(text).rows[:1]:
+            yield SearchResult(
+                kind=_("Celery task"),
+                icon="send",
+                name=row.task_id,
+                url=row.url,
+                detail=row.task,
+                exact=True,
+            )
+
+
 def _messages(text: str, limit: int) -> Iterator[SearchResult]:
     for row in find_messages(text, limit=limit):
         url = links.message_url(row.store, row.message)
@@ -255,6 +270,6 @@ def _incidents(text: str, limit: int) -> Iterator[SearchResult]:
 
 _WINDOWED_FINDERS: Final = (_transactions, _transaction_names, _locks, _counters)
 _FINDERS: Final[tuple[Callable[[str, int], Iterator[SearchResult]], ...]] = (
-    *(_queues, _task_results, _messages),
+    *(_queues, _task_results, _celery_tasks, _messages),
     *(_caches, _rings, _workers, _incidents),
 )

@@ -28,6 +28,8 @@ _PAGES: Final[tuple[tuple[str, Text, str, Text], ...]] = (
     ("task-results", _("Task results"), "check", _("tasks, jobs")),
     ("task-summary", _("Task summary"), "chart", _("failing tasks, slow tasks")),
     ("schedule", _("Schedule"), "clock", _("cron, periodic tasks")),
+    ("celery-tasks", _("Celery tasks"), "send", _("outbox, lost tasks, held tasks")),
+    ("celery-summary", _("Celery summary"), "chart", _("failing tasks, slow tasks")),
     ("caches", _("Caches"), "cache", ""),
     ("rings", _("Rings"), "ring", _("consistent hashing, membership")),
     ("verdicts", _("Verdicts"), "verdict", _("guarantees, violations")),

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-from django.db import DatabaseError
-from django.http import HttpRequest, HttpResponse
-from django.utils.translation import gettext as _
+from django.http import HttpRequest
 
-from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError, OperatorAction
-from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.admin_base.operator_actions import ActionAttempt
 from coordination.admin_base.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.audit.actions import Action
-from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator import actions
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids
 from coordination.django_tasks.schedule import actions as schedule_actions
 
-from ..database import QueryTimeoutError, query_timeout
-from ..lists.filters import FilterError, parse_filter
+from ..lists.filters import parse_filter
 from ..package import reverse_page
-from ..web.actions import ActionPage, action_view, disabled_reason
-from ..web.permissions import ViewFunction
-from ..web.rendering import render_template
+from ..web.actions import ActionPage, disabled_reason
+from .confirmations import TaskDialogs
 from .filter_terms import to_task_filter
 from .result_list import GRAMMAR, filtered_database
 
@@ -46,38 +40,6 @@ def _return_url(attempt: ActionAttempt) -> str:
     return url if url.startswith(task_list) else task_list
 
 
-def _confirmation_view(action: OperatorAction, route: str) -> ViewFunction[...]:
-    """Return the view that renders an action's dialog, for the posted `ids` or `matching`."""
-    change = actions.CHANGES[action.audited_as]
-
-    @action_view(action.audited_as, _target)
-    def view(request: HttpRequest, attempt: ActionAttempt) -> HttpResponse:
-        try:
-            with statement_deadlines(), query_timeout():
-                selection = _select(attempt, change.states)
-        except (ActionInputError, FilterError, QueryTimeoutError) as error:
-            return _notice(request, str(error))
-        except DatabaseError:
-            return _notice(request, _("The task results cannot be read"))
-        if not selection.ids:
-            return _notice(request, f"{change.rule} {selection.omissions}".strip())
-        context = {
-            "id": "tasks",
-            "address": reverse_page(route),
-            "verb": change.title.format(count=len(selection.ids)),
-            "is_retry": action is actions.retry,
-            "change": change,
-            "selection": selection,
-            "matching": attempt.form.get("matching"),
-            "next": _return_url(attempt),
-            "reason_min": REASON_LENGTH_MIN,
-            "reason_max": REASON_LENGTH_MAX,
-        }
-        return render_template(request, "actions/tasks.html", context)
-
-    return view
-
-
 def _select(attempt: ActionAttempt, states: tuple[str, ...]) -> TaskSelection:
     backends = task_backends()
     if "matching" not in attempt.form or not backends.usable:
@@ -86,17 +48,14 @@ def _select(attempt: ActionAttempt, states: tuple[str, ...]) -> TaskSelection:
     return to_task_filter(row_filter, filtered_database(row_filter, backends)).select(states)
 
 
-def _notice(request: HttpRequest, text: str) -> HttpResponse:
-    return render_template(request, "actions/queue_notice.html", {"id": "tasks", "text": text})
-
-
 _PAGE = ActionPage(_target, _return_url)
+_DIALOGS = TaskDialogs(page=_PAGE, changes=actions.CHANGES, select=_select)
 cancel = _PAGE.view(actions.cancel)
 stop = _PAGE.view(actions.stop)
 retry = _PAGE.view(actions.retry)
-confirm_cancel = _confirmation_view(actions.cancel, "tasks-cancel")
-confirm_stop = _confirmation_view(actions.stop, "tasks-stop")
-confirm_retry = _confirmation_view(actions.retry, "tasks-retry")
+confirm_cancel = _DIALOGS.view(actions.cancel, "tasks-cancel")
+confirm_stop = _DIALOGS.view(actions.stop, "tasks-stop")
+confirm_retry = _DIALOGS.view(actions.retry, "tasks-retry", is_retry=True)
 _SCHEDULE_PAGE = ActionPage(
     target=lambda request: ("schedule", request.POST.get("name", "")),
     url=lambda _attempt: reverse_page("schedule"),

@@ -106,9 +106,9 @@ def _detail(stored: Any) -> TaskResultDetail:
         runs=_runs(stored, row),
         free_run_count=free_run_count,
         omitted_runs=free_run_count - len(stored.free_runs),
-        args=_format_value(values.args),
-        kwargs=_format_value(values.kwargs),
-        value=_format_value(values.value),
+        args=format_value(values.args),
+        kwargs=format_value(values.kwargs),
+        value=format_value(values.value),
         errors=_failures(stored),
     )
 
@@ -180,7 +180,8 @@ def _is_ending(error: dict[str, str]) -> bool:
     return error["exception_class_path"] in map(path_of, endings)
 
 
-def _format_value(value: Any) -> FormattedValue:
+def format_value(value: Any) -> FormattedValue:
+    """Return a value for display, with its secrets masked."""
     text = json.dumps(redact(value), ensure_ascii=False, indent=2)
     # A lone surrogate cannot be sent in a response.
     printable = text[:BODY_CHARS].encode(errors="backslashreplace").decode()

@@ -28,7 +28,7 @@ _FIGURES: Final = {
     "mean_ms": _("Mean duration"),
     "longest_ms": _("Longest duration"),
 }
-_SORTS: Final = tuple(
+SORTS: Final = tuple(
     SortColumn(key=name, label=label, by=name, descending=True, css="r")
     for name, label in _FIGURES.items()
 )
@@ -40,8 +40,10 @@ class SummaryItem:
 
     summary: TaskSummary
     error: str
+    error_url: str
     list_url: str
     """It ends with the filter, so that the template can add a term."""
+    longest_url: str = ""
 
     @property
     def percent(self) -> str:
@@ -57,10 +59,29 @@ def summary_context(query: QueryDict, backends: TaskBackends) -> dict[str, Any]:
 
     Raises FilterError, QueryTimeoutError or DatabaseError.
     """
-    options = SummaryOptions.parse(query, _SORTS)
+    options = SummaryOptions.parse(query, SORTS)
     since = datetime.now(UTC) - options.length
     tables = [_table(using, backends, since, options.order) for using in backends.databases]
     return options.controls("task-summary") | {"tables": tables}
+
+
+def in_order(summaries: list[TaskSummary], order: SortOrder | None) -> list[TaskSummary]:
+    """Return the summaries in the chosen order, or else as they are."""
+    if order is None:
+        return summaries
+    figure = order.column.key
+    return sorted(summaries, key=lambda each: getattr(each, figure) or 0, reverse=order.descending)
+
+
+def _item(summary: TaskSummary, errors: dict[str, str], list_url: str) -> SummaryItem:
+    failure_id = summary.last_failure_id
+    return SummaryItem(
+        summary=summary,
+        error=errors.get(failure_id or "", ""),
+        error_url=reverse_page("task-result", failure_id) if failure_id else "",
+        list_url=list_url,
+        longest_url=f"{list_url}&sort=-duration",
+    )
 
 
 def _table(
@@ -71,16 +92,13 @@ def _table(
         summaries = summarize(runs, group_max=group_max)
         failure_ids = [summary.last_failure_id for summary in summaries if summary.last_failure_id]
         errors = read_last_errors(failure_ids, using=using)
-    if order is not None:
-        figure = order.column.key
-        summaries.sort(key=lambda summary: getattr(summary, figure) or 0, reverse=order.descending)
     items = [
-        SummaryItem(
-            summary=summary,
-            error=errors.get(summary.last_failure_id or "", ""),
-            list_url=reverse_page("task-results") + list_query(summary.task, using, backends),
+        _item(
+            summary,
+            errors,
+            reverse_page("task-results") + list_query(summary.task, using, backends),
         )
-        for summary in summaries
+        for summary in in_order(summaries, order)
     ]
     is_capped = any(summary.runs.is_capped for summary in summaries)
     return {"database": using, "rows": items, "cap": group_max if is_capped else None}

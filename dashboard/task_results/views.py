@@ -110,6 +110,7 @@ def task_summary(request: HttpRequest) -> HttpResponse:
         current="task-summary",
         data={"snapshot": True},
         read_ms=now_ms(),
+        state_terms={state: f"status:{state}" for state in ("failed", "retrying", "running")},
         **context,
     )
 

@@ -112,6 +112,8 @@ def _script_settings(
         "workers": reverse_page("workers"),
         "task-results": reverse_page("task-results"),
         "task-summary": reverse_page("task-summary"),
+        "celery-tasks": reverse_page("celery-tasks"),
+        "celery-summary": reverse_page("celery-summary"),
         "commit-summary": reverse_page("commit-summary"),
         "schedule": reverse_page("schedule"),
         "verdicts": reverse_page("verdicts"),

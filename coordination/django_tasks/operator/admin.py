@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import json
+from collections.abc import Sequence
 from typing import Any
 
-from django.contrib import admin, messages
-from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.contrib import admin
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import QuerySet
-from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
-from django.utils import translation
+from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 
-from coordination.admin_base.columns import AdminColumns
-from coordination.admin_base.model_admins import InterventionAdmin
-from coordination.admin_base.operator_actions import AdminAction, OperatorAction
+from coordination.admin_base.columns import AdminColumns, encodable
+from coordination.admin_base.task_admin import BulkTaskAdmin
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids
@@ -26,13 +23,7 @@ from coordination.django_tasks.operator.states import (
     listed_tasks,
 )
 from coordination.django_tasks.tables import TaskRow
-from coordination.kernel.text_sanitizer import note_text
 from coordination.translatable import Text
-
-
-def _encodable(value: Any) -> Any:
-    """Replace lone surrogates, which cannot be sent in a response."""
-    return json.loads(json.dumps(value, ensure_ascii=False, default=repr).encode(errors="replace"))
 
 
 def _tracebacks(row: TaskRow) -> str:
@@ -65,9 +56,9 @@ TASK = AdminColumns(
     readers={
         "state": _state,
         "run_after": lambda row: due_at(row.call["run_after"]),
-        "args": lambda row: _encodable(task_values(row).args),
-        "kwargs": lambda row: _encodable(task_values(row).kwargs),
-        "result": lambda row: _encodable(task_values(row).value),
+        "args": lambda row: encodable(task_values(row).args),
+        "kwargs": lambda row: encodable(task_values(row).kwargs),
+        "result": lambda row: encodable(task_values(row).value),
         "traceback": _tracebacks,
     },
 )
@@ -126,7 +117,7 @@ def _listed_database(chosen: str | None) -> str:
 
 
 @admin.register(TaskRow)
-class TaskAdmin(InterventionAdmin):
+class TaskAdmin(BulkTaskAdmin):
     list_display = TASK.pick("task", "state", "queue_name", "enqueued_at")
     list_filter = (StateFilter, DatabaseFilter, TASK.filter("enqueued_at"), NameFilter)
     window_column = "enqueued_at"
@@ -141,7 +132,6 @@ class TaskAdmin(InterventionAdmin):
     )
     actions_module = "coordination.django_tasks.operator.actions"
     audit_object = "task"
-    confirmation_template = "admin/coordination/confirm_tasks.html"
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         if not super().has_view_permission(request, obj):
@@ -166,65 +156,11 @@ class TaskAdmin(InterventionAdmin):
 
         return TaskChangeList
 
-    def confirm_or_run(
-        self,
-        request: HttpRequest,
-        queryset: QuerySet[Any],
-        action: OperatorAction,
-        entry: AdminAction,
-    ) -> HttpResponse | None:
-        """Confirm and run an action on all selected tasks at once, as there may be thousands."""
-        ids = request.POST.get("ids", "").split() or request.POST.getlist(ACTION_CHECKBOX_NAME)
-        if "confirmed" in request.POST and self._check_reason(request, action):
-            self._change_tasks(request, ids, action, entry)
-            return HttpResponseRedirect(self._return_url(request, ids[0] if ids else ""))
-        return self._confirm_tasks(request, queryset, ids, action, entry)
-
-    def _confirm_tasks(
-        self,
-        request: HttpRequest,
-        queryset: QuerySet[Any],
-        ids: list[str],
-        action: OperatorAction,
-        entry: AdminAction,
-    ) -> HttpResponse | None:
-        from coordination.django_tasks.operator.actions import CHANGES  # see `actions_module`
+    def select(
+        self, request: HttpRequest, queryset: QuerySet[Any], ids: list[str], states: Sequence[str]
+    ) -> Any:
         from coordination.django_tasks.operator.change_list import requested_filter
 
-        change = CHANGES[action.audited_as]
         if request.POST.get("select_across") == "1":
-            selection = requested_filter(request, queryset).select(change.states)
-        else:
-            selection = select_tasks(tasks_with_ids(ids), change.states)
-        if not selection.ids:
-            self.message_user(
-                request, f"{change.rule} {selection.omissions}".strip(), messages.ERROR
-            )
-            return None
-        title = change.title.format(count=len(selection.ids))
-        return self._render_confirmation(
-            request,
-            entry,
-            title=title,
-            button_label=title,
-            rows=selection.groups,
-            return_url=self._return_url(request, selection.ids[0]),
-            selection=selection,
-            change=change,
-        )
-
-    def _change_tasks(
-        self, request: HttpRequest, ids: list[str], action: OperatorAction, entry: AdminAction
-    ) -> None:
-        from django.contrib.admin.models import CHANGE, LogEntry  # needs the admin to be installed
-
-        attempt = self._attempt(request, action, None)
-        result = self._run(attempt, action, {"ids": " ".join(ids)})
-        self.message_user(request, result.text, result.level)
-        if not result.value:
-            return
-        with translation.override(None):
-            text = note_text(f"{entry.description}. Reason: {attempt.reason}", what="reason")
-        changed: Any = [TaskRow(pk=task_id) for task_id in result.value]
-        user: Any = request.user
-        LogEntry.objects.log_actions(user.pk, changed, CHANGE, text)
+            return requested_filter(request, queryset).select(states)
+        return select_tasks(tasks_with_ids(ids), states)

@@ -135,7 +135,7 @@ def _describe_lost(queue: str, params: Params) -> ProblemDescription:
         with_error(_counted(effect, params), params.get("error", "")),
         _("Check what each task has done so far. Then send it again, or discard it."),
         _list_command("lost", queue),
-        link=_link(_("Review lost tasks"), state="lost", queue=queue),
+        link=_link(_("Review lost tasks"), state="lost", queue_name=queue),
     )
 
 
@@ -150,7 +150,7 @@ def _describe_held(queue: str, params: Params) -> ProblemDescription:
         _counted(effect, params),
         _("If the queue was purged on purpose, discard them. Otherwise send them again."),
         _list_command("held", queue),
-        link=_link(_("Review held tasks"), state="held", queue=queue),
+        link=_link(_("Review held tasks"), state="held", queue_name=queue),
     )
 
 
@@ -176,7 +176,7 @@ def _describe_worker(queue: str, _params: Params) -> ProblemDescription:
         format_lazy(_("No worker runs the Celery queue {name}"), name=queue),
         _("Tasks that are due wait in the broker."),
         _("Start a Celery worker for this queue, or correct the route of its tasks."),
-        link=_link(_("View tasks"), state="sent", queue=queue),
+        link=_link(_("View tasks"), state="sent", queue_name=queue),
     )
 
 

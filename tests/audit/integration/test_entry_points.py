@@ -30,6 +30,7 @@ from coordination.transactions.stores.tables import Transaction
 from dashboard import urls
 from tests.support.audit_log import outcomes
 from tests.support.caches.audit import entry as cache_entry
+from tests.support.celery_rows import store_messages
 from tests.support.consensus.fixtures import _quorum_servers, elect, servers_of_quorum
 from tests.support.dashboard import caches, counters, locks, queues
 from tests.support.dashboard.users import signed_in
@@ -128,6 +129,10 @@ ROUTES = {
     "tasks-confirm-stop": "stop_task",
     "tasks-retry": "retry_task",
     "tasks-confirm-retry": "retry_task",
+    "celery-resend": "resend_celery_task",
+    "tasks-confirm-resend": "resend_celery_task",
+    "celery-discard": "discard_celery_task",
+    "tasks-confirm-discard": "discard_celery_task",
     "schedule-run": "run_schedule",
     "schedule-pause": "pause_schedule",
     "schedule-resume": "resume_schedule",
@@ -137,7 +142,7 @@ POSTS_WITHOUT_EFFECT = {
     *("login", "logout", "language", "verdicts", "queue-export"),
     # A POST to a list exports the selected rows.
     *("locks", "counters", "queues", "caches", "transactions", "incidents"),
-    *("interventions", "task-results"),
+    *("interventions", "task-results", "celery-tasks"),
 }
 ADMIN_ACTIONS = {
     "lockrecord request_revoke": "revoke_lock",
@@ -155,6 +160,8 @@ ADMIN_ACTIONS = {
     "taskrow cancel": "cancel_task",
     "taskrow stop": "stop_task",
     "taskrow retry": "retry_task",
+    "celerymessage send_again": "resend_celery_task",
+    "celerymessage discard": "discard_celery_task",
     "schedulerow pause": "pause_schedule",
     "schedulerow resume": "resume_schedule",
     "cacherecord invalidate": "invalidate_cache",
@@ -182,6 +189,7 @@ def rows(backend, monkeypatch):
     made += [counters.record(NAME, 1, store="database"), Transaction.objects.get(gid=tx.gid)]
     backend("database")
     made.append(TaskRow.objects.get(pk=add.enqueue().id))
+    made += store_messages("held")
     TASK_MODULES.load()
     monkeypatch.setattr(declarations, "_declared", {})
     declarations.periodic(every=60)(add)

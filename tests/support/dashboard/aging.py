@@ -3,6 +3,7 @@
 from django.db import connection
 
 from coordination import counter, lock
+from tests.support.celery_rows import store_messages
 from tests.support.dashboard.history import record_history, record_incident, record_intervention
 from tests.support.dashboard.secret_scene import send_secret
 from tests.support.dashboard.task_results import every_status, scheduled
@@ -22,6 +23,7 @@ _GROWING = {
     "concord_event_row": ("object = 'transaction' AND version = 1", "name seq"),
     "concord_message_record": ("key LIKE 'database %'", "message"),
     "concord_task": ("status <> 'RUNNING'", "id"),
+    "concord_celery_message": ("true", "id task_id"),
     "concord_incident": ("ended_at IS NOT NULL", ""),
     "concord_audit_entry": ("true", "number source"),
     "concord_failure": ("true", "name"),
@@ -42,9 +44,12 @@ def create_site(backend, queue_name):
     observe(Story().committed())
     record_history("queues", dead=5)
     record_intervention("queue", "mails")
+    for state in ("sent", "held", "failed", "succeeded"):
+        (message,) = store_messages(state)
     queue = ("database", backend.queue(queue_name).name)
     return {
         "cache": ("rates",),
+        "celery-task": (message.task_id,),
         "counter": ("database", NAME),
         "dead-letters": queue,
         "incident": (record_incident().id,),
@@ -94,4 +99,6 @@ def _copy(name, kind, distinct):
         return f"{value} + n * 1000" if kind == "bigint" else f"{value} || '-' || n"
     if kind == "timestamp with time zone":
         return f"{value} - interval '2 days' - n * interval '1 minute'"
+    if name in ("created_us", "due_us", "ended_us"):
+        return f"{value} - (2 * 1440 + n) * 60000000::bigint"
     return value

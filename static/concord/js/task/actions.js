@@ -1,4 +1,4 @@
-// The buttons that cancel, stop and retry tasks.
+// The buttons that cancel, stop, retry, resend and discard tasks.
 import { openFetchedDialog } from "../parts/fetched_dialog.js";
 
 // Set up the buttons of one scope. `fields()` returns the `ids` or the `matching` filter to post.

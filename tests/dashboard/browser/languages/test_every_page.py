@@ -26,7 +26,7 @@ PAGES = {
     *("overview", "workers", "history", "incidents", "incident", "interventions", "verdict"),
     *("transactions", "transaction", "locks", "lock", "waits", "counters", "counter"),
     *("queues", "queue", "message", "caches", "cache", "rings", "ring", "lab", "find"),
-    *("task-results", "task-summary", "schedule"),
+    *("task-results", "task-summary", "schedule", "celery-tasks", "celery-summary"),
 }
 LINKS = "(all) => all.map((link) => link.getAttribute('href'))"
 

@@ -28,7 +28,8 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
 # Tasks, schedules and early failures of commits emit no events, so they are read while idle too.
 RECORDED_LISTS = sorted(
-    {*snapshots.GRAMMARS, *snapshots.DOCUMENT_QUERIES} - {"task-results", "schedule", "work"}
+    {*snapshots.GRAMMARS, *snapshots.DOCUMENT_QUERIES}
+    - {"task-results", "celery-tasks", "schedule", "work"}
 )
 
 

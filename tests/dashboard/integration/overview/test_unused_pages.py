@@ -16,6 +16,7 @@ from tests.support.databases import ALIASES
 
 COMMITS = {"transactions", "commit-summary"}
 WITHOUT_RECORDS = {"rings", "task-results", "task-summary", "schedule", "lab"}
+WITHOUT_RECORDS |= {"celery-tasks", "celery-summary"}
 OPTIONAL = {*COMMITS, *WITHOUT_RECORDS, "locks", "waits", "counters", "queues", "caches"}
 NO_RECORDS = dict.fromkeys(NAVIGATION_COUNT_KEYS, 0)
 NO_GRANT = "there has been no lock grant to check yet"
@@ -36,6 +37,11 @@ def bare(settings, monkeypatch):
     [
         ("TASKS", {"default": TASK_BACKEND}, {"task-results", "task-summary", "schedule"}),
         ("TASKS", {"default": TASK_BACKEND | {"OPTIONS": {"USING": "typo"}}}, {"task-results"}),
+        (
+            "COORDINATION",
+            DATABASE_ONLY | {"CELERY_OUTBOX": True},
+            {"celery-tasks", "celery-summary"},
+        ),
         ("CACHES", {"default": {"BACKEND": "coordination.caches.WriteNotifyCache"}}, {"caches"}),
         (
             "CACHES",

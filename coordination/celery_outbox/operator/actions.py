@@ -1,0 +1,83 @@
+"""The operator actions on Celery tasks, with their wording."""
+
+from typing import Final
+
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
+
+from coordination.admin_base.operator_actions import (
+    ActionAttempt,
+    ActionResult,
+    AdminAction,
+    operator_action,
+)
+from coordination.admin_base.task_actions import (
+    TaskChange,
+    audit_name,
+    bulk_result,
+    posted_task_ids,
+)
+from coordination.audit.actions import Action
+from coordination.celery_outbox.core.states import AWAITING_OPERATOR, DISCARDABLE
+from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.operator.databases import in_each
+from coordination.celery_outbox.operator.interventions import change_messages
+from coordination.connections.django_db.connecting import one_line
+from coordination.exceptions import StoreUnavailable
+
+CHANGES: Final = {
+    Action.RESEND_CELERY_TASK: TaskChange(
+        states=AWAITING_OPERATOR,
+        rule=_("Only lost and held tasks whose arguments are stored can be sent again."),
+        effect=_("A lost task may have done part of its work, which it then repeats."),
+        title=ngettext_lazy("Send {count} task again", "Send {count} tasks again", "count"),
+        done=ngettext_lazy(
+            "The sweeper will send {count} task again.",
+            "The sweeper will send {count} tasks again.",
+            "count",
+        ),
+    ),
+    Action.DISCARD_CELERY_TASK: TaskChange(
+        states=DISCARDABLE,
+        rule=_("Only saved, sent, lost and held tasks can be discarded."),
+        effect=_("A discarded task never runs, and its arguments are deleted."),
+        title=ngettext_lazy("Discard {count} task", "Discard {count} tasks", "count"),
+        done=ngettext_lazy("Discarded {count} task.", "Discarded {count} tasks.", "count"),
+    ),
+}
+
+
+def _change_tasks(attempt: ActionAttempt, ids: list[str]) -> ActionResult:
+    change = CHANGES[attempt.action]
+    located = in_each(
+        lambda using: dict(messages(using).filter(pk__in=ids).values_list("pk", "task_id"))
+    )
+    task_ids = [task_id for rows in located.found.values() for task_id in rows.values()]
+    if len(task_ids) < len(ids):
+        for using, error in located.errors.items():
+            failure = StoreUnavailable(f"The database {using!r} has failed: {one_line(error)}")
+            attempt.record_refusal(failure)
+            raise failure from error
+    outcome = change_messages(
+        attempt.action,
+        {using: list(rows) for using, rows in located.found.items() if rows},
+        states=change.states,
+        before={"task_id": task_ids[0]} if len(task_ids) == 1 else {},
+        name=audit_name(task_ids),
+        **attempt.audit,
+    )
+    outcome.skipped += len(ids) - len(task_ids)
+    return bulk_result(change, outcome)
+
+
+send_again = operator_action(
+    Action.RESEND_CELERY_TASK,
+    posted_task_ids,
+    AdminAction("send_again", _("Send again"), applies=lambda row: row.state in AWAITING_OPERATOR),
+)(_change_tasks)
+
+discard = operator_action(
+    Action.DISCARD_CELERY_TASK,
+    posted_task_ids,
+    AdminAction("discard", _("Discard"), applies=lambda row: row.state in DISCARDABLE),
+)(_change_tasks)

@@ -1,0 +1,168 @@
+"""The admin's list of the tasks of CELERY_OUTBOX, one database at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from django.contrib import admin
+from django.db.models import QuerySet
+from django.http import HttpRequest
+from django.utils.translation import gettext_lazy as _
+
+from coordination import conf
+from coordination.admin_base.columns import AdminColumns, encodable
+from coordination.admin_base.task_admin import BulkTaskAdmin
+from coordination.celery_outbox.operator.labels import STATE_LABELS
+from coordination.celery_outbox.tables import CeleryMessage
+from coordination.connections.django_db.introspection import writable_aliases
+from coordination.kernel.timestamps import from_us
+from coordination.translatable import Text
+
+CeleryMessage._meta.verbose_name = _("Celery task")
+CeleryMessage._meta.verbose_name_plural = _("Celery tasks")
+
+
+def _time(column: str) -> Callable[[Any], object]:
+    return lambda row: from_us(at_us) if (at_us := getattr(row, column)) else None
+
+
+def _argument(name: str) -> Callable[[Any], object]:
+    def read(row: CeleryMessage) -> object:
+        from coordination.celery_outbox.operator.arguments import read_arguments
+
+        return encodable(getattr(read_arguments(row), name, None))
+
+    return read
+
+
+# The names `args` and `kwargs` select how a value is masked.
+MESSAGE = AdminColumns(
+    {
+        "task_id": _("Id"),
+        "task": _("Task"),
+        "state": _("State"),
+        "queue": _("Queue"),
+        "retries": _("Retries"),
+        "sends": _("Sends"),
+        "starts": _("Starts"),
+        "error": _("Error"),
+        "worker": _("Worker"),
+        "args": _("Positional arguments"),
+        "kwargs": _("Keyword arguments"),
+        "created_us": _("Created"),
+        "eta_us": _("Not before"),
+        "sent_us": _("Last sent"),
+        "started_us": _("Started"),
+        "ended_us": _("Ended"),
+    },
+    labels={"state": STATE_LABELS},
+    readers={
+        **{name: _argument(name) for name in ("args", "kwargs")},
+        **{
+            column: _time(column)
+            for column in ("created_us", "eta_us", "sent_us", "started_us", "ended_us")
+        },
+    },
+)
+
+
+def _in_each(
+    call: Callable[[QuerySet[Any]], Any], aliases: list[str] | None = None
+) -> dict[str, Any]:
+    from coordination.celery_outbox.operations import messages  # not needed at start-up
+    from coordination.celery_outbox.operator.databases import in_each
+
+    return in_each(lambda using: call(messages(using)), aliases).found
+
+
+def _listed_database(chosen: str | None) -> str:
+    return chosen if chosen in writable_aliases() else conf.current().transactions.using
+
+
+class CeleryStateFilter(admin.SimpleListFilter):
+    title = _("status")
+    parameter_name = "state"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Text]]:
+        return list(STATE_LABELS.items())
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        return queryset.filter(state=self.value()) if self.value() in STATE_LABELS else queryset
+
+
+class CeleryDatabaseFilter(admin.SimpleListFilter):
+    """Offers each database with rows, if there are several. `get_queryset` applies the choice."""
+
+    title = _("database")
+    parameter_name = "database"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
+        used = [using for using, has_rows in _in_each(_has_rows).items() if has_rows]
+        aliases = dict.fromkeys([_listed_database(None), *used])
+        return [(using, using) for using in aliases] if len(aliases) > 1 else []
+
+    def value(self) -> str:
+        return _listed_database(super().value())
+
+    def choices(self, changelist: Any) -> Any:
+        return list(super().choices(changelist))[1:]  # without "All"
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        return queryset
+
+
+def _has_rows(rows: QuerySet[Any]) -> bool:
+    return bool(rows.order_by("state", "due_us").values_list("state")[:1])
+
+
+@admin.register(CeleryMessage)
+class CeleryTaskAdmin(BulkTaskAdmin):
+    list_display = MESSAGE.pick("task", "state", "queue", "sends", "starts", "error", "created_us")
+    list_filter = (CeleryStateFilter, CeleryDatabaseFilter, *map(MESSAGE.filter, ("queue", "task")))
+    window_column = "created_us"
+    show_facets = admin.ShowFacets.NEVER
+    search_fields = ("task_id__exact", "task", "error")
+    search_help_text = _("Search by id, task name or error.")
+    ordering = ("-created_us",)
+    fieldsets = (
+        MESSAGE.fieldset(None, "task_id", "task", "state", "error", "queue", "worker"),
+        MESSAGE.fieldset(None, "retries", "sends", "starts", "args", "kwargs"),
+        MESSAGE.fieldset(_("Times"), "created_us", "eta_us", "sent_us", "started_us", "ended_us"),
+    )
+    actions_module = "coordination.celery_outbox.operator.actions"
+    audit_object = "celery_task"
+
+    def has_module_permission(self, request: HttpRequest) -> bool:
+        """Leave the page out of the index of a project that has neither the setting nor rows."""
+        if not (super().has_module_permission(request) and self.has_view_permission(request)):
+            return False
+        own = [_listed_database(None)]
+        return bool(conf.current().celery_outbox) or any(_in_each(_has_rows, own).values())
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        from coordination.celery_outbox.operations import messages  # not needed at start-up
+
+        return messages(_listed_database(request.GET.get("database"))).defer("payload")
+
+    def get_object(self, request: HttpRequest, object_id: str, from_field: Any = None) -> Any:
+        if not object_id.isprintable():
+            return None
+        found = _in_each(lambda rows: rows.filter(pk=object_id).first())
+        return next(filter(None, found.values()), None)
+
+    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> Any:
+        from coordination.celery_outbox.operator.change_list import CeleryChangeList
+
+        return CeleryChangeList
+
+    def select(
+        self, request: HttpRequest, queryset: QuerySet[Any], ids: list[str], states: Sequence[str]
+    ) -> Any:
+        from coordination.celery_outbox.operator.listing import eligible_rows, to_selection
+
+        if request.POST.get("select_across") == "1":
+            return to_selection(eligible_rows(queryset, states))
+        keys = list(filter(str.isprintable, ids))
+        found = _in_each(lambda rows: eligible_rows(rows.filter(pk__in=keys), states))
+        return to_selection(row for rows in found.values() for row in rows)

@@ -1,0 +1,66 @@
+"""The views that confirm and perform *Send again* and *Discard*."""
+
+from __future__ import annotations
+
+from django.db.models import Q
+from django.http import HttpRequest
+from django.utils.translation import gettext as _
+
+from coordination.admin_base.operator_actions import ActionAttempt
+from coordination.admin_base.task_actions import TaskSelection, audit_name, posted_task_ids
+from coordination.audit.actions import Action
+from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.operator import actions
+from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT
+from coordination.celery_outbox.operator.listing import eligible_rows, to_selection
+
+from ..lists.filters import parse_filter
+from ..package import reverse_page
+from ..task_results.confirmations import TaskDialogs
+from ..web.actions import ActionPage, disabled_reason
+from .filter_terms import GRAMMAR, named_states, to_condition
+from .table import read_each
+
+
+def denied_actions(request: HttpRequest) -> dict[str, str]:
+    """Return why the user may not resend or discard tasks, or an empty string for each."""
+    return {
+        "resend": disabled_reason(request, Action.RESEND_CELERY_TASK),
+        "discard": disabled_reason(request, Action.DISCARD_CELERY_TASK),
+    }
+
+
+def _target(request: HttpRequest) -> tuple[str, str]:
+    ids = request.POST.get("ids", "").split()
+    return AUDIT_OBJECT, audit_name(ids) if ids else ""
+
+
+def _return_url(attempt: ActionAttempt) -> str:
+    url = attempt.form.get("next", "")
+    task_list = reverse_page("celery-tasks")
+    return url if url.startswith((task_list, reverse_page("incidents"))) else task_list
+
+
+def _select(attempt: ActionAttempt, states: tuple[str, ...]) -> TaskSelection:
+    if "matching" in attempt.form:
+        row_filter = parse_filter(attempt.form["matching"], GRAMMAR)
+        condition = to_condition(row_filter)
+        states = tuple(state for state in states if state in (named_states(row_filter) or states))
+    else:
+        condition = Q(pk__in=posted_task_ids(attempt))
+    results = read_each(lambda using: eligible_rows(messages(using).filter(condition), states))
+    omissions = ""
+    if results.errors:
+        message = _("These databases cannot be read, so their tasks are left out: {aliases}.")
+        omissions = message.format(aliases=", ".join(results.errors))
+    return to_selection(
+        (row for rows in results.found.values() for row in rows), omissions=omissions
+    )
+
+
+_PAGE = ActionPage(_target, _return_url)
+_DIALOGS = TaskDialogs(page=_PAGE, changes=actions.CHANGES, select=_select)
+resend = _PAGE.view(actions.send_again)
+discard = _PAGE.view(actions.discard)
+confirm_resend = _DIALOGS.view(actions.send_again, "celery-resend", is_retry=True)
+confirm_discard = _DIALOGS.view(actions.discard, "celery-discard")

@@ -1,0 +1,120 @@
+"""Defines the row that represents one message of a Celery task."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from typing import Any, Final, Self
+from urllib.parse import quote
+
+from coordination.celery_outbox.core.states import ENDED, CeleryState
+from coordination.celery_outbox.operator.labels import STATE_LABELS
+from coordination.celery_outbox.tables import CeleryMessage
+
+from ..package import reverse_page
+
+_LOOKS: Final[dict[str, tuple[str, str, bool]]] = {
+    CeleryState.SAVED: ("db", "idle", False),
+    CeleryState.SENT: ("send", "idle", False),
+    CeleryState.RUNNING: ("busy", "busy", False),
+    CeleryState.LOST: ("warning", "bad", False),
+    CeleryState.HELD: ("pause", "wait", False),
+    CeleryState.RETRIED: ("undo", "wait", False),
+    CeleryState.FAILED: ("bad", "bad", False),
+    CeleryState.SUCCEEDED: ("ok", "ok", True),
+}
+"""The icon and colour of a state, and whether only the icon is coloured."""
+_OTHER_ENDING: Final = ("ended", "idle", True)
+
+
+def badge(state: str) -> dict[str, Any]:
+    """Return the template data of a state's badge."""
+    icon, hue, muted = _LOOKS.get(state, _OTHER_ENDING)
+    return {"label": STATE_LABELS.get(state, state), "icon": icon, "hue": hue, "muted": muted}
+
+
+def task_path(task_id: str) -> str:
+    """Return the URL of a task's page, relative to the list."""
+    return f"{quote(task_id, safe='')}/"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CeleryMessageRow:
+    """One message, without its payload. A retry is another one with the same `task_id`."""
+
+    id: str
+    database: str
+    task_id: str
+    task: str
+    queue: str
+    state: str
+    error: str
+    worker: str
+    retries: int
+    sends: int
+    starts: int
+    created_us: int
+    eta_ms: int | None
+    sent_ms: int | None
+    started_ms: int | None
+    ended_ms: int | None
+
+    @classmethod
+    def of(cls, stored: CeleryMessage, database: str) -> Self:
+        """Build the row of a stored message."""
+        return cls(
+            id=stored.pk,
+            database=database,
+            task_id=stored.task_id,
+            task=stored.task,
+            queue=stored.queue,
+            state=stored.state,
+            error=stored.error,
+            worker=stored.worker,
+            retries=stored.retries,
+            sends=stored.sends,
+            starts=stored.starts,
+            created_us=stored.created_us,
+            eta_ms=stored.eta_us // 1000 or None,
+            sent_ms=stored.sent_us // 1000 or None,
+            started_ms=stored.started_us // 1000 or None,
+            ended_ms=stored.ended_us // 1000 if stored.state in ENDED else None,
+        )
+
+    @property
+    def created_ms(self) -> int:
+        return self.created_us // 1000
+
+    @property
+    def duration_ms(self) -> int | None:
+        """The time of the last run."""
+        if not (self.started_ms and self.ended_ms):
+            return None
+        return max(0, self.ended_ms - self.started_ms)
+
+    @property
+    def fingerprint(self) -> object:
+        return self
+
+    @property
+    def sort_key(self) -> tuple[int, str]:
+        return -self.created_us, self.id
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the row for the live list. It has no version: each update replaces the last."""
+        is_waiting = self.state in (CeleryState.SAVED, CeleryState.SENT)
+        return asdict(self) | {
+            "v": 0,
+            "created_ms": self.created_ms,
+            "duration_ms": self.duration_ms,
+            "due_ms": self.eta_ms if is_waiting else None,
+        }
+
+    @property
+    def url(self) -> str:
+        """The URL of the task's page."""
+        return reverse_page("celery-tasks") + task_path(self.task_id)
+
+    @property
+    def badge(self) -> dict[str, object]:
+        """The template data of the state's badge."""
+        return badge(self.state)

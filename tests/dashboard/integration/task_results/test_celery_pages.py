@@ -1,0 +1,179 @@
+"""The pages of Celery tasks, in the dashboard and the admin."""
+
+import pickle
+import re
+
+import pytest
+from django.db import connections
+
+from coordination.admin_base import windows
+from coordination.audit.tables import AuditEntry
+from coordination.celery_outbox.operator import recent_runs
+from dashboard.celery_tasks.summaries import read_activity
+from dashboard.lists import pagination
+from dashboard.overview.work_panels import celery_panel
+from tests.support.celery_rows import celery_outbox, states, store_messages
+from tests.support.dashboard.task_results import task_operator
+from tests.support.dashboard.users import make_user, signed_in
+from tests.support.databases import ALIASES
+
+__all__ = ["celery_outbox"]
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+
+REASON = "see incident OPS-4410"
+ADMIN = "/admin/coordination/celerymessage/"
+SECRET_CALL = ([4711], {"password": "hunter2"})
+
+
+@pytest.fixture
+def client():
+    return signed_in(task_operator())
+
+
+def listed(client, query=""):
+    return [item.row.id for item in client.get("/celery-tasks/", {"q": query}).context["rows"]]
+
+
+def ids(*groups):
+    return [row.pk for rows in groups for row in rows]
+
+
+def test_the_list_merges_all_databases_page_by_page(client, monkeypatch):
+    monkeypatch.setattr(pagination, "PAGE_ROWS", 2)
+    expected = ids(*(store_messages("sent", ago_s=n * 10, using=ALIASES[n % 3]) for n in range(5)))
+    store_messages("sent", node="another")
+
+    for address in ("/celery-tasks/", "/celery-tasks/?q=state:sent"):
+        found, following = [], address
+        while following:
+            page = client.get(following).context
+            found += [item.row.id for item in page["rows"]]
+            following = page["older"]
+        assert found == expected
+        assert [item.row.id for item in client.get(page["newer"]).context["rows"]] == expected[2:4]
+
+
+def test_filters_find_old_lost_tasks_and_ids_beyond_the_window(client, monkeypatch):
+    monkeypatch.setattr(windows, "WINDOW_ROWS", 2)
+    lost = store_messages("lost", ago_s=900, error="WorkerLostError", crashes=1, task="shop.pay")
+    old = store_messages("succeeded", ago_s=800, task_id="order-7")
+    for ago_s in (30, 20, 10):
+        store_messages("succeeded", ago_s=ago_s, sends=2)
+    resent = store_messages("succeeded", losses=1, queue="other")
+
+    assert listed(client, "task:shop.p*") == listed(client, "error:Worker*") == ids(lost)
+    assert listed(client, "state:lost") == ids(lost)
+    assert listed(client, "order-7") == listed(client, "until:10m -state:lost") == ids(old)
+    assert (
+        listed(client, "is:resent")
+        == listed(client, "state:succeeded queue_name:other")
+        == ids(resent)
+    )
+    assert "most recent rows" in client.get("/celery-tasks/?q=queue_name:mail").text
+    assert "most recent rows" not in client.get("/celery-tasks/?q=state:lost").text
+
+
+def test_a_database_that_fails_is_named(client):
+    rows = store_messages("held")
+    with connections["bank_a"].cursor() as cursor:
+        cursor.execute("ALTER TABLE concord_celery_message RENAME error TO gone")
+        try:
+            pages = [client.get(url) for url in ("/celery-tasks/", "/celery-summary/")]
+        finally:
+            cursor.execute("ALTER TABLE concord_celery_message RENAME gone TO error")
+
+    assert all("left out: bank_a." in page.text for page in pages)
+    assert rows[0].pk in pages[0].text
+
+
+def test_a_tasks_pages_mask_its_arguments_until_they_are_revealed(client):
+    store_messages("retried", ago_s=9, task_id="a/b", error="OSError", using="bank_a")
+    (row,) = store_messages("held", task_id="a/b", retries=1, call=SECRET_CALL)
+    page = client.get("/celery-tasks/a%2Fb/")
+    assert [each.state for each in page.context["task"].rows] == ["held", "retried"]
+    for text in (page.text, client.get(f"{ADMIN}{row.pk}/change/").text):
+        assert "4711" in text
+        assert "hunter2" not in text
+
+    form = {"name": "a/b", "reason": REASON}
+    assert client.post("/reveal/celery_task", form).status_code == 403
+    revealer = signed_in(make_user("rita", "view_dashboard", "view_payload"))
+    assert "hunter2" in revealer.post("/reveal/celery_task", form).text
+
+
+def test_a_pickled_body_is_not_loaded(client, monkeypatch):
+    (row,) = store_messages("held", serializer="pickle", call=SECRET_CALL)
+    monkeypatch.setattr(pickle, "load", None)
+
+    for address in (f"/celery-tasks/{row.task_id}/", f"{ADMIN}{row.pk}/change/"):
+        page = client.get(address)
+        assert page.status_code == 200
+        assert not re.search(r"\b4711\b|hunter2", page.text)
+
+
+def test_an_action_changes_the_confirmed_tasks_of_a_filter(client):
+    store_messages("held", 2, using="bank_a")
+    store_messages("held", queue="other")
+    store_messages("lost")
+    dialog = client.post("/celery-tasks/confirm-resend", {"matching": "state:held queue_name:mail"})
+    store_messages("held", using="bank_a")
+
+    form = {"ids": " ".join(dialog.context["selection"].ids), "reason": REASON}
+    assert "send 2 tasks again" in client.post("/celery-tasks/resend", form, follow=True).text
+
+    assert (states(), states("bank_a")) == (["held", "lost"], ["held", "saved", "saved"])
+    entry = AuditEntry.objects.get(status="done")
+    assert (entry.action, entry.actor, entry.after["changed"]) == ("resend_celery_task", "otto", 2)
+
+
+def test_the_admin_discards_all_tasks_of_a_filter(client):
+    rows = store_messages("lost", 2, using="bank_a")
+    store_messages("sent", using="bank_a")
+    store_messages("lost")
+    address = f"{ADMIN}?database=bank_a&state=lost"
+    form = {"action": "discard", "_selected_action": rows[0].pk}
+    selection = client.post(address, form | {"select_across": "1"}).context["selection"]
+
+    client.post(
+        address, form | {"ids": " ".join(selection.ids), "confirmed": "1", "reason": REASON}
+    )
+
+    assert (states(), states("bank_a")) == (["lost"], ["discarded", "discarded", "sent"])
+
+
+def test_the_admin_lists_the_page_only_with_rows(client):
+    assert ADMIN not in client.get("/admin/").text
+    store_messages("succeeded")
+    assert ADMIN in client.get("/admin/").text
+
+
+def test_the_summary_compares_runs_of_the_same_time(client, monkeypatch):
+    monkeypatch.setattr(recent_runs, "STATE_ROWS", 3)
+    store_messages("failed", 3, ago_s=600, error="KeyError")
+    store_messages("retried", error="OSError", using="bank_a")
+    for ago_s in (40, 30, 20, 10):
+        store_messages("succeeded", ago_s=ago_s)
+
+    (item,) = client.get("/celery-summary/").context["tables"][0]["rows"]
+
+    summary = item.summary
+    assert (summary.runs, summary.failed, summary.retrying) == ((7, True), (3, False), (1, False))
+    assert (item.percent, item.error) == ("25%", "OSError")
+
+
+def test_the_overview_counts_resent_tasks():
+    store_messages("succeeded", 2, losses=1, sends=2, using="bank_a")
+    store_messages("succeeded", losses=1, sends=2, ago_s=1000)
+    store_messages("running", crashes=1, sends=2)
+    store_messages("lost", crashes=1)
+    store_messages("sent")
+
+    figures = {str(each.label): each.value for each in celery_panel(read_activity(900)).figures}
+
+    assert figures == {
+        "Runs": "3",
+        "Failed": "0",
+        "Resent": "3",
+        "Lost or held": "1",
+        "Waiting": "1",
+    }

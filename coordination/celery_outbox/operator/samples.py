@@ -1,11 +1,13 @@
 """Finds the latest rows of a state through the index on `due_us`."""
 
 from collections.abc import Iterable
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from django.db.models import QuerySet
 
 from coordination import conf
+from coordination.celery_outbox.core.loss_rules import NEVER
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.tables import CeleryMessage
@@ -40,13 +42,12 @@ def ended_since(
     parts, complete_from_us = [], 0
     for state in states:
         latest = by_due(using, state).reverse()
-        ranges = ({"due_us__lte": now_us + ttl_us}, {})
-        for start_us, end in zip((since_us + ttl_us, now_us + ttl_us + 1), ranges, strict=True):
-            candidates = latest.filter(due_us__gte=start_us, **end)
+        for after_us, until_us in pairwise((since_us + ttl_us, now_us + ttl_us, NEVER)):
+            candidates = latest.filter(due_us__gt=after_us, due_us__lte=until_us)
             # This reads only the index, and the second query then at most one row of the table.
             for due_us in candidates.values_list("due_us", flat=True)[limit : limit + 1]:
                 cut = latest.filter(due_us=due_us).values_list("ended_us", flat=True).first() or 0
                 complete_from_us = max(complete_from_us, cut if cut >= since_us else 0)
-                candidates = latest.filter(due_us__gt=due_us, **end)
+                candidates = latest.filter(due_us__gt=due_us, due_us__lte=until_us)
             parts.append(candidates.filter(ended_us__gte=since_us).order_by())
     return EndedSample(parts, complete_from_us)

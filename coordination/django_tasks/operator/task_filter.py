@@ -10,6 +10,7 @@ from typing import Any
 from django.db.models import Q, QuerySet
 from django.utils.translation import gettext
 
+from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
 from coordination.admin_base.windows import Coverage, RowWindow
 from coordination.django_tasks.operator import selection
 from coordination.django_tasks.operator.scopes import TaskScope
@@ -48,7 +49,7 @@ class TaskFilter:
             return self.unindexed & self.coverage.condition
         return Q(pk__in=self.search.ids)
 
-    def select(self, states: Sequence[str]) -> selection.TaskSelection:
+    def select(self, states: Sequence[str]) -> TaskSelection:
         """Return the matching tasks in `states`. Only a search for text keeps to the window."""
         eligible = replace(self, scope=self.scope.within(states))
         if eligible.search is not None:
@@ -56,7 +57,7 @@ class TaskFilter:
         elif self.unindexed:
             matches = eligible.scope.everything()
         else:
-            matches = eligible.scope.first(selection.TASKS_MAX + 1, oldest=True)
+            matches = eligible.scope.first(TASKS_MAX + 1, oldest=True)
         selected = selection.select_tasks([self._tasks.filter(matches)], states)
         return replace(selected, omissions=eligible._omissions())
 

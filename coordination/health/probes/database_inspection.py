@@ -121,7 +121,7 @@ SELECT json_build_object(
         AND NOT current_setting('transaction_read_only')::bool
         AND NOT EXISTS (SELECT FROM locks WHERE relation = to_regclass('concord_outbox')
             AND database = (TABLE this) AND mode = 'AccessExclusiveLock'),
-    'has_celery_rows', CASE WHEN NOT EXISTS (SELECT FROM locks WHERE database = (TABLE this)
+    'has_celery_pages', CASE WHEN NOT EXISTS (SELECT FROM locks WHERE database = (TABLE this)
             AND relation = to_regclass('{CELERY_TABLE}') AND mode = 'AccessExclusiveLock')
         THEN coalesce(pg_relation_size(to_regclass('{CELERY_TABLE}')), 0) > 0 END,
     'defaults', ARRAY(SELECT setrole || each FROM pg_db_role_setting, unnest(setconfig) AS each
@@ -132,6 +132,8 @@ _OUTBOX: Final = f"""
 SELECT store, queue, count(*), {sql_ms("statement_timestamp() - min(created_at)")}, max(error)
 FROM (SELECT * FROM concord_outbox ORDER BY id LIMIT {OUTBOX_ROWS_MAX}) AS o
 WHERE created_at < {sql_ago(thresholds.OUTBOX_MS)} GROUP BY store, queue"""
+
+_CELERY_ROW: Final = f"SELECT 1 FROM {CELERY_TABLE} WHERE node = %s ORDER BY state, due_us LIMIT 1"
 
 
 class DatabaseInspection(Inspection):
@@ -217,7 +219,7 @@ class PostgreSQLInspection(DatabaseInspection):
                 round_trip_ms = confirm_round_trip_ms(self._pool, statement_ms)
                 yield from self._round_trips.update(round_trip_ms, now_ms)
         self.has_old_branches = row["has_old_branches"]
-        self.has_celery_rows = row["has_celery_rows"]
+        self.has_celery_rows = row["has_celery_pages"] and self._find_celery_row()
         self.prepared_max = row["prepared_max"]
         self.missing_block_tables = tuple(row["missing_block_tables"])
         if row["has_outbox"]:
@@ -241,6 +243,12 @@ class PostgreSQLInspection(DatabaseInspection):
             dead = DeadRows(**row["dead_rows"])
             holder = self._read_oldest_holder() if dead.total >= thresholds.DEAD_ROWS else None
             yield from self._vacuum.update(holder, dead, now_ms)
+
+    def _find_celery_row(self) -> bool:
+        with suppress(StoreUnavailable):
+            node = (conf.current().node,)
+            return bool(self._pool.rows(_CELERY_ROW, node, deadline_ms=DEADLINE_MS))
+        return True  # `CeleryInspection` reports why the rows cannot be read
 
     def _sample_blockers(self, now_ms: int) -> Sequence[SessionBlocker]:
         waiters, holders = read_lock_waits(self._pool)

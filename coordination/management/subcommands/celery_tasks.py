@@ -173,7 +173,7 @@ def _count(count: int) -> str:
 def _as_text(tasks: _MatchingTasks) -> str:
     if not tasks.counts:
         return "No task matches.\n"
-    rows = [("count", *_COLUMNS)]
+    rows: list[tuple[str, ...]] = [("count", *_COLUMNS)]
     rows += [(f"{count:,}", *group) for group, count in sorted(tasks.counts.items())]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "".join("  ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows)

@@ -235,6 +235,8 @@ def requests(rows):
         "tasks-cancel": {"ids": rows["taskrow"].pk},
         "tasks-stop": {"ids": rows["taskrow"].pk},
         "tasks-retry": {"ids": rows["taskrow"].pk},
+        "celery-resend": {"ids": rows["celerymessage"].pk},
+        "celery-discard": {"ids": rows["celerymessage"].pk},
         "reveal": {"name": lock},
     }
     patterns = {each.name: each for each in urls.urlpatterns}

@@ -135,6 +135,13 @@ def test_lost_and_held_tasks_of_all_databases_are_counted_without_the_setting():
     assert uses_celery_outbox()
 
 
+def test_another_projects_rows_do_not_put_the_outbox_in_use():
+    store_messages("lost", node="another")
+
+    assert problems() == {}
+    assert not uses_celery_outbox()
+
+
 def test_rows_that_cannot_be_read_are_no_green_light():
     store_messages("succeeded", using="bank_a")
     with connections["bank_a"].cursor() as cursor:

@@ -33,6 +33,7 @@ _NO_RETURN = _("The tasks have not come back. Check that concord run is running.
 class EmptiedQueue:
     """One purge. `run()` fills in the fields while other threads display them."""
 
+    queue: str = QUEUE
     sent: int = 0
     removed: int | None = None
     resent: int = 0

@@ -76,6 +76,7 @@ def run(shop, task, value, task_id="id"):
     return shop.run()
 
 
+@pytest.mark.guarantee(name="celery-outbox")
 def test_duplicate_gets_the_first_result_and_writes_nothing(either):
     credit = credit_task(either, lambda _, value: {"sum": Decimal(value)})
 

@@ -58,6 +58,7 @@ def configure(settings, **changes):
 
 
 @pytest.mark.parametrize("call", CALLS)
+@pytest.mark.guarantee(name="celery-outbox")
 def test_task_is_sent_only_by_a_commit(shop, call):
     with rolled_back():
         CALLS[call](shop.echo, "undone")

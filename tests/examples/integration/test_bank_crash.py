@@ -188,3 +188,5 @@ def test_purged_tasks_come_back_and_each_adds_one_point(
     text = admin_client.get(QUEUE_URL).text
     assert "sent 3 of them again" in text
     assert "has 3 of 3 points" in text
+    [link] = re.findall(r'href="([^"]+)"', text)
+    assert "award_point" in admin_client.get(link).text

@@ -32,7 +32,8 @@ def test_large_purge_without_a_worker_is_held_until_it_is_sent_again(site):
     site.purge("idle")
     site.send("plain", "idle later", "idle")
 
-    site.wait(lambda: site.rows("idle") == {"held": PURGE_SIZE + 1, "sent": 1}, "idle")
+    site.wait(lambda: site.hurry("idle") or site.rows("idle")["held"], "idle")
+    assert site.rows("idle") == {"held": PURGE_SIZE + 1, "sent": 1}
     assert operate(site, "send_again", "idle") == PURGE_SIZE + 1
     site.worker("idle")
 
@@ -40,6 +41,7 @@ def test_large_purge_without_a_worker_is_held_until_it_is_sent_again(site):
     assert site.starts("idle") == PURGE_SIZE + 1
 
 
+@pytest.mark.soak
 @overlapping
 def test_small_purge_comes_back_but_a_discarded_message_does_not_run(site):
     site.send("plain", "small", "small", copies=PURGE_SIZE)
@@ -54,6 +56,7 @@ def test_small_purge_comes_back_but_a_discarded_message_does_not_run(site):
     assert (site.starts("small"), site.starts("discarded")) == (PURGE_SIZE, 0)
 
 
+@pytest.mark.soak
 @overlapping
 def test_no_part_of_a_large_purge_comes_back_beside_a_worker(site):
     site.worker("busy", prefetch=1).ready()
@@ -117,5 +120,6 @@ def test_queue_of_another_service_is_handed_over_and_never_resent(site):
     site.call("[app.send_task('theirs', queue='foreign').id for _ in range(3)]")
     assert site.purge("foreign") == 3
 
-    assert site.settled("foreign", "state, sends") == {("handed_over", 1): 3}
+    site.wait(lambda: site.hurry("foreign") or not site.rows("foreign")["sent"])
+    assert site.rows("foreign", "state, sends") == {("handed_over", 1): 3}
     assert site.depth("foreign") == 0

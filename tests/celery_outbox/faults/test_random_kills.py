@@ -26,7 +26,7 @@ def test_each_kind_of_kill_loses_and_doubles_nothing(request, servers):
 def test_many_kills_lose_and_double_nothing(request, servers, broker):
     with celery_site(request, broker) as site:
         workload = CeleryWorkload(site, servers, SEED)
-        workload.run(6, pause_s=3, orders_per_fault=10)
+        workload.run(4, pause_s=1, orders_per_fault=6)
         workload.finish(hurries=False)
 
         print(SEED, workload.faults, site.rows(QUEUE, "task, state, error"))

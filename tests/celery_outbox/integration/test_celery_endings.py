@@ -9,7 +9,8 @@ pytestmark = [ON_EACH_BROKER, pytest.mark.slow]
 
 def prepare(site):
     site.sweeper()
-    site.worker("crashes,poison,successors,limits,refused,revived,terminated", slots=6).ready()
+    queues = "crashes,poison0,poison4,successors,limits,refused,revived,terminated"
+    site.worker(queues, slots=16).ready()
 
 
 @overlapping
@@ -25,18 +26,24 @@ def test_killed_child_repeats_only_what_celery_requeues(site):
     assert (site.effects("crash atomic"), site.starts("atomic errback")) == (1, 0)
 
 
+# Celery takes five seconds to notice each crash.
+@pytest.mark.parametrize("earlier", [4, pytest.param(0, marks=pytest.mark.soak)])
 @overlapping
-def test_once_fails_after_five_crashes_and_only_then_calls_its_errback(site):
-    errback = "link_error=errback.si('poison errback').set(queue='poison')"
-    site.send("atomic", "poison", "poison", crashes=99, options=errback)
+def test_once_fails_after_five_crashes_and_only_then_calls_its_errback(site, earlier):
+    key = f"poison{earlier}"
+    errback = f"link_error=errback.si('{key} errback').set(queue='{key}')"
+    site.send("atomic", key, key, gate=key, crashes=99, options=errback)
+    site.wait(lambda: site.starts(key))
+    site.sql("UPDATE concord_celery_message SET crashes = %s WHERE queue = %s", earlier, key)
+    site.open_gate(key)
 
-    site.wait(lambda: site.starts("poison errback"), "poison")
-    assert site.starts("poison") == 5
-    assert site.settled("poison", "state, error") == {
+    site.wait(lambda: site.starts(f"{key} errback"), key)
+    assert site.starts(key) == 5 - earlier
+    assert site.settled(key, "state, error") == {
         ("failed", "HandlerCrashed"): 1,
         ("succeeded", ""): 1,
     }
-    assert (site.effects("poison"), site.effects("poison errback")) == (0, 1)
+    assert (site.effects(key), site.effects(f"{key} errback")) == (0, 1)
 
 
 @overlapping

@@ -36,7 +36,9 @@ class SiteProcess:
     """A process and its children."""
 
     def __init__(self, site, name, arguments, environment, **pipes):
-        self.site, self.name = site, name
+        self.site = site
+        self.name = name
+        self._is_killed = False
         with (site.folder / f"{name}.log").open("a") as log:
             self.popen = subprocess.Popen(
                 [sys.executable, *arguments],
@@ -50,7 +52,7 @@ class SiteProcess:
     def ready(self):
         """Wait until this worker consumes."""
         self.site.wait(lambda: self.site.noted(f"ready {self.name}") or self.popen.poll())
-        assert self.popen.poll() is None, self.log()
+        assert self.site.noted(f"ready {self.name}"), self.log()
         return self
 
     def log(self):
@@ -60,7 +62,7 @@ class SiteProcess:
         return psutil.Process(self.popen.pid).children(recursive=True)
 
     def signal_all(self, number):
-        if self.popen.returncode is None:
+        if not self._is_killed:
             with suppress(ProcessLookupError):
                 os.killpg(self.popen.pid, number)
 
@@ -71,8 +73,9 @@ class SiteProcess:
 
     def kill(self):
         # `concord run` gives each role a process group.
-        others = self.children() if self.popen.returncode is None else []
+        others = self.children() if self.popen.poll() is None else []
         self.signal_all(signal.SIGKILL)
+        self._is_killed = True
         for child in others:
             with suppress(psutil.NoSuchProcess):
                 child.kill()

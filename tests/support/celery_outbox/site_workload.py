@@ -52,7 +52,7 @@ class CeleryWorkload:
     def _wait_for_traffic(self, allowed, orders):
         before = len(self._acknowledged)
         allowed.release(orders)
-        self._site.wait(lambda: len(self._acknowledged) > before or allowed.release())
+        self._site.wait(lambda: len(self._acknowledged) > before)
 
     def _place_orders(self, allowed):
         site = self._site
@@ -67,22 +67,30 @@ class CeleryWorkload:
                 if isinstance(error, BrokenPipeError) or "has died" in str(error):
                     site.call = site.caller()
                 pass_time(0.1)
+                allowed.release()
             else:
                 self._acknowledged |= {str(number)} if commits else set()
 
     def _start_worker(self, number):
         return self._site.worker(QUEUE, pool=("prefork", "threads")[number], slots=2)
 
+    def _running_worker(self, number):
+        """Return a worker, restarted if need be: Celery exits if a child dies during its start."""
+        if self._workers[number].popen.poll() is not None:
+            self._workers[number].kill()
+            self._workers[number] = self._start_worker(number)
+        return self._workers[number].ready()
+
     def _fault_kill_caller(self):
         self._site.call.signal_all(signal.SIGKILL)
 
     def _fault_kill_child(self):
         with suppress(psutil.NoSuchProcess):
-            self._random.choice(self._workers[0].ready().children()).kill()
+            self._random.choice(self._running_worker(0).children()).kill()
 
     def _fault_kill_worker(self):
         number = self._random.randrange(2)
-        self._workers[number].ready().kill()
+        self._running_worker(number).kill()
         self._workers[number] = self._start_worker(number)
 
     def _fault_kill_sweeper(self):

@@ -7,6 +7,7 @@ from typing import Final
 from django.db.models import Q
 
 from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.operator.listing import in_states
 
 from ..lists.conditions import name_matches
 from ..lists.filters import FilterGrammar, FilterTerm, RowFilter, TimeSource
@@ -42,9 +43,11 @@ def _matches(term: FilterTerm) -> Q:
         return Q(created_us__gte=term.bound_ms() * 1000)
     if term.time:
         return Q(created_us__lt=(term.bound_ms() + 1) * 1000)
+    if term.key == "state":
+        return in_states(term.values)
     if term.key == "is":
         return (Q(losses__gt=0) | Q(crashes__gt=0)) & ~Q(state=CeleryState.LOST)
     if term.key == "text":
         text = term.values[0]
         return Q(task_id__contains=text) | Q(task__icontains=text) | Q(error__icontains=text)
-    return name_matches(term, NAME_COLUMNS.get(term.key, term.key))
+    return name_matches(term, NAME_COLUMNS[term.key])

@@ -88,7 +88,10 @@ class CeleryStateFilter(admin.SimpleListFilter):
         return list(STATE_LABELS.items())
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        return queryset.filter(state=self.value()) if self.value() in STATE_LABELS else queryset
+        from coordination.celery_outbox.operator.listing import in_states  # not needed at start-up
+
+        state = self.value() or ""
+        return queryset.filter(in_states([state])) if state in STATE_LABELS else queryset
 
 
 class CeleryDatabaseFilter(admin.SimpleListFilter):

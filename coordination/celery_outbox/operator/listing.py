@@ -6,7 +6,10 @@ from dataclasses import replace
 from typing import Any
 
 from django.db import connections
-from django.db.models import Q, QuerySet
+from django.db.models import BooleanField, Q, QuerySet
+from django.db.models.expressions import RawSQL
+from django.db.models.functions import Coalesce
+from django.db.models.lookups import In
 
 from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
 from coordination.admin_base.windows import Coverage, RowWindow, up_to_cap
@@ -14,6 +17,7 @@ from coordination.celery_outbox.core.states import AWAITING_OPERATOR, CeleryStat
 from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator.labels import STATE_LABELS
 from coordination.celery_outbox.operator.samples import by_due
+from coordination.celery_outbox.row_sql import TABLE
 
 
 def cover(
@@ -23,17 +27,39 @@ def cover(
 
     These are the newest of the period, the latest of each state, and those with one of the ids.
     """
-    newest = window.cover(messages(using).filter(period), "created_us")
+    rows = messages(using)
+    newest = window.cover(rows.filter(period), "created_us")
     if not newest.is_partial:
         return newest
-    of_states, is_partial = Q(), not states
-    for state in states or AWAITING_OPERATOR:
-        latest = window.cover(messages(using).filter(state=state), "due_us")
-        of_states |= Q(state=state) & latest.condition
-        is_partial |= latest.is_partial
-    if not is_partial:
-        return Coverage()
-    return replace(newest, condition=newest.condition | of_states | Q(task_id__in=task_ids))
+    parts = [by_due(using, CeleryState(state)).reverse() for state in states or AWAITING_OPERATOR]
+    if states and not any(window.cover(part, "due_us").is_partial for part in parts):
+        return Coverage(condition=_among(parts, limit=window.rows))
+    parts.append(rows.filter(period).order_by("-created_us"))
+    if task_ids:
+        parts.append(rows.filter(task_id__in=task_ids).order_by("task_id"))
+    return replace(newest, condition=_among(parts, limit=window.rows))
+
+
+def _among(parts: Sequence[QuerySet[Any]], *, limit: int | None) -> Q:
+    """Return the condition for the first rows of each query.
+
+    Only a limit makes the database keep to each query's index, whatever its statistics say.
+    """
+    using = parts[0].db
+    compiled = [part.values_list("id")[:limit].query.get_compiler(using).as_sql() for part in parts]
+    ids = " UNION ALL ".join(f"SELECT id FROM ({sql}) part" for sql, _params in compiled)
+    # With IN, PostgreSQL may prefer to read the table once.
+    test = f"= ANY (ARRAY({ids}))" if connections[using].vendor == "postgresql" else f"IN ({ids})"
+    params = [param for _sql, values in compiled for param in values]
+    return Q(RawSQL(f"{TABLE}.id {test}", params, BooleanField()))  # noqa: S611
+
+
+def in_states(states: Collection[str]) -> Q:
+    """Return a condition on the state that leaves the choice of an index to `cover`.
+
+    The database would read a whole backlog if its statistics are from before that backlog.
+    """
+    return Q(In(Coalesce("state", "state"), list(states)))
 
 
 def count_by_state(using: str) -> Counter[str]:

@@ -3,7 +3,6 @@
 import asyncio
 import unittest
 from contextlib import contextmanager, nullcontext, suppress
-from unittest import mock
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -338,13 +337,20 @@ def test_test_case_that_never_commits_sends_as_celery_does(shop, base):
 @pytest.mark.parametrize("around", [nullcontext, transaction.atomic])
 @pytest.mark.parametrize("target", ["app", "class"])
 def test_mock_of_send_task_gets_the_callers_arguments(shop, target, around):
-    with mock.patch.object(shop.app if target == "app" else Celery, "send_task") as send_task:
+    calls = []
+
+    class Mock:
+        def __call__(self, *args, **kwargs):
+            calls.append((args, kwargs))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(shop.app if target == "app" else Celery, "send_task", Mock())
         with around():
             shop.app.send_task("shop.echo", ["mocked"], countdown=5)
     with rolled_back():
         shop.echo.delay("undone")
 
-    send_task.assert_called_once_with("shop.echo", ["mocked"], countdown=5)
+    assert calls == [(("shop.echo", ["mocked"]), {"countdown": 5})]
     assert (shop.waiting(), states()) == ([], [])
 
 

@@ -1,6 +1,7 @@
 """A message on its way to the broker."""
 
 import logging
+import math
 import secrets
 from dataclasses import dataclass, field
 from typing import Any
@@ -26,6 +27,8 @@ class OutgoingTask:
     id: str = field(default_factory=lambda: secrets.token_hex(16))
     event: EncodedMessage | None = None
     """Celery's task-sent event, which need not arrive."""
+    leased_at: float = -math.inf
+    """The monotonic time at which this process inserted the row with a lease, if it did."""
 
     @property
     def task_id(self) -> str:

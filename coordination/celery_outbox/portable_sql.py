@@ -91,6 +91,17 @@ class PortableSql:
         text, values = self.render(sql, params)
         return self._on_djangos_connection(text, values, lambda cursor: int(cursor.rowcount))
 
+    def change_soon(self, sql: str, **params: Any) -> None:
+        """Like `change`, but do not wait for the server if the statement can be sent at once."""
+        if self.is_postgresql:
+            pending = _pool(self.using).begin(*self.render(sql, params))
+            if pending is not None and not pending.is_unsent:
+                pending.abandon()
+                return
+            if pending is not None:
+                pending.drop()
+        self.change(sql, **params)
+
     def change_and_read(self, sql: str, columns: str, *, where: str, **params: Any) -> list[Row]:
         """Run an UPDATE of messages, and return columns of its rows, which `where` then finds."""
         if self.is_postgresql:

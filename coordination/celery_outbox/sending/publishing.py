@@ -69,12 +69,25 @@ def publish_as_caller(using: str, tasks: Sequence[OutgoingTask], *, is_committed
             batch, now = tasks[start : start + BATCH_SIZE], clock.monotonic()
             if now < _paused_until:
                 return
+            leased_at = now
             if not is_committed:
-                taken = {id_ for (id_,) in rows.take([task.id for task in batch])}
-                batch = [task for task in batch if task.id in taken]
-            if not publish_leased(rows, batch, leased_at=now, is_probe=bool(_paused_until)):
+                batch, leased_at = _committed_and_leased(rows, batch)
+            if not publish_leased(rows, batch, leased_at=leased_at, is_probe=bool(_paused_until)):
                 _paused_until = clock.monotonic() + PAUSE_S
             elif batch:
                 _paused_until = 0.0
     except DATABASE_ERRORS as error:
         logger.warning("Celery tasks in the outbox of %r are left to the sweeper: %s", using, error)
+
+
+def _committed_and_leased(
+    rows: SavedMessages, tasks: Sequence[OutgoingTask]
+) -> tuple[list[OutgoingTask], float]:
+    """Return those of the messages that this caller may publish, and the start of their lease."""
+    ids, now = [task.id for task in tasks], clock.monotonic()
+    leased_at = min(task.leased_at for task in tasks)
+    if now - leased_at < LEASE_S / 10:
+        own = rows.untouched(ids)  # which spares the server a write
+    else:
+        own, leased_at = {id_ for (id_,) in rows.take(ids)}, now
+    return [task for task in tasks if task.id in own], leased_at

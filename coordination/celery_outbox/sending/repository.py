@@ -11,9 +11,10 @@ from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import LEASE_END, TABLE, WAIT_END
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, WAIT_END
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.statements import Row
+from coordination.runtime import clock
 
 _SAVE_IN_POSTGRESQL: Final = """
 SELECT concord_celery_save(p_id => %(id)s, p_node => %(node)s, p_task_id => %(task_id)s,
@@ -30,6 +31,7 @@ _DELETE: Final = f"DELETE FROM {TABLE} WHERE id {{among}}"
 _DUE: Final = f"""
 SELECT id FROM {TABLE} WHERE node = %(node)s AND state = 'saved' AND due_us <= {{now}}
 ORDER BY due_us LIMIT %(limit)s"""
+_UNSENT: Final = f"SELECT id, state, owner FROM {INDEXED_TABLE} WHERE id {{among}}"
 _TAKE: Final = f"""
 UPDATE {TABLE} SET owner = %(owner)s, due_us = {LEASE_END}
 WHERE id {{among}} AND state = 'saved' AND (owner = '' OR due_us <= {{now}}) AND {{unflushed}}"""
@@ -64,6 +66,8 @@ class SavedMessages:
     def save_in_transaction(self, task: OutgoingTask, *, is_left_to_sweeper: bool) -> bool | None:
         """Like `save`, but on Django's connection."""
         params = _columns(task, lease_us=0 if is_left_to_sweeper else LEASE_US)
+        if not is_left_to_sweeper:
+            task.leased_at = clock.monotonic()
         with connections[self.using].cursor() as cursor:
             if self._sql.is_postgresql:
                 cursor.execute(*self._sql.render(_SAVE_IN_POSTGRESQL, params))
@@ -97,15 +101,23 @@ class SavedMessages:
         """Return the ids of the saved rows that no sender has a lease on."""
         return [id_ for (id_,) in self._sql.rows(_DUE, limit=limit)]
 
+    def untouched(self, ids: Sequence[str]) -> set[str]:
+        """Return those of the ids whose rows are committed, and that no sender has taken."""
+        rows = self._sql.rows(_UNSENT, among=ids)
+        return {id_ for id_, state, owner in rows if state == CeleryState.SAVED and not owner}
+
     def take(self, ids: Sequence[str], columns: str = "id") -> list[Row]:
         """Lease those of the rows that are committed and unsent, and return their columns."""
         owner = secrets.token_hex(16)
         return self._sql.change_and_read(_TAKE, columns, where=_TAKEN, among=ids, owner=owner)
 
     def mark_sent(self, tasks: Sequence[OutgoingTask]) -> None:
-        """Record that the broker has confirmed these messages."""
+        """Record that the broker has confirmed these messages.
+
+        If this is lost, the sweeper sends a second copy. It therefore need not be awaited.
+        """
         if claimable := [task.id for task in tasks if task.queue]:
-            self._sql.change(_SENT, among=claimable)
+            self._sql.change_soon(_SENT, among=claimable)
         if others := [task.id for task in tasks if not task.queue]:
             ending = row_sql.ending(CeleryState.HANDED_OVER)
             changes = f"{ending}, sends = sends + 1, sent_us = {{now}}, error = ''"

@@ -55,7 +55,7 @@ def test_tasks_wait_in_the_outbox_while_the_broker_is_down(fragile, own_redis):
     fragile.echo.delay("outside")
     (fragile.echo.s("chain") | fragile.echo.s()).delay()
     sweep()
-    assert states() == ["saved", "saved", "saved", "sent"]
+    until(lambda: states() == ["saved", "saved", "saved", "sent"])
 
     own_redis.start()
     until(lambda: sweep() or len(fragile.waiting()) == 3)

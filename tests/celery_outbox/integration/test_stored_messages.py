@@ -123,7 +123,7 @@ def test_message_equals_celerys(each_broker, case, leave_to_sweeper):
         sweep()
 
         assert receive_and_delete(local, name) == expected
-        assert states() == ["handed_over" if case in ("topic", "protocol 1") else "sent"]
+        until(lambda: states() == ["handed_over" if case in ("topic", "protocol 1") else "sent"])
 
 
 @pytest.mark.slow

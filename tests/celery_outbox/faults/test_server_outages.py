@@ -1,5 +1,7 @@
 """The broker loses its data, or the database is down, while real workers run."""
 
+import time
+
 import pytest
 from redis import Redis
 
@@ -32,13 +34,14 @@ def test_loss_of_the_broker_is_no_purge(request, broker, fault):
         site.send("plain", "later", QUEUE, options="countdown=5")
 
         site.broker.flush([QUEUE]) if fault == "flush" else site.broker.crash()
+        back_at = time.time()
         site.open_gate("gate")
 
         assert site.settled(QUEUE) == {"succeeded": 2 * MANY + 2}
         keys = "atomic", "durable", "transient", "later"
         assert [site.effects(key) for key in keys] == [1, MANY, MANY, 1]
-        (waited_us,) = site.sql("SELECT max(sent_us - created_us) FROM concord_celery_message")
-        print("The last task was sent again after", waited_us[0] / 1e6, "s.")
+        ((sent_us,),) = site.sql("SELECT max(sent_us) FROM concord_celery_message")
+        print(f"The last task was sent {sent_us / 1e6 - back_at:.0f} s after the broker's return.")
 
 
 @pytest.mark.soak
@@ -54,7 +57,7 @@ def test_long_outage_of_the_database_only_delays_tasks(request, servers, broker)
             site.send("atomic", "unsaved", QUEUE)
             pass_time(2 * LEASE_S + 5)
         finally:
-            servers.start("postgresql")
+            servers.restart("postgresql")
         pass_time(2 * LEASE_S + 5)
         site.open_gate("gate")
 

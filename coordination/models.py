@@ -16,6 +16,7 @@ from coordination.counters.stores.tables import (
     CounterRow,
     CounterTombstone,
 )
+from coordination.django_tasks.follow_ups.tables import TaskGroup, TaskPart
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import TaskHold, TaskKey, TaskRow
 from coordination.health.records import Incident
@@ -147,8 +148,10 @@ __all__ = [
     "RollUp",
     "ScheduleRow",
     "StoreMark",
+    "TaskGroup",
     "TaskHold",
     "TaskKey",
+    "TaskPart",
     "TaskRow",
     "Total",
     "Transaction",

@@ -11,8 +11,8 @@ from coordination.connections.django_db import tenants
 from coordination.kernel.settings.values import DATABASE
 
 LABEL = "coordination"
-_CELERY = frozenset({"celerymessage", "celeryworker", "celerybroker"})
-_WITH_PROJECT_ROWS = _CELERY | frozenset(
+_LIKE_OUTBOX = frozenset({"celerymessage", "celeryworker", "celerybroker", "taskgroup", "taskpart"})
+_WITH_PROJECT_ROWS = _LIKE_OUTBOX | frozenset(
     {"outboxmessage", "inboxrecord", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
 EVERYWHERE = _WITH_PROJECT_ROWS | {"witness", "barrier", "commitrecord"}
@@ -118,7 +118,7 @@ def overrule_routers(
         return False  # A copy in a tenant's schema would hide the table in the public schema.
     if model_name == "commitrecord":  # A project's router may name only the older models.
         return router.allow_migrate_model(db, apps.get_model(LABEL, "witness"))
-    if model_name in _CELERY:
+    if model_name in _LIKE_OUTBOX:
         return router.allow_migrate_model(db, apps.get_model(LABEL, "outboxmessage"))
     if not router.routers or not _is_required(db):
         return None

@@ -14,8 +14,10 @@ if TYPE_CHECKING:
         TaskCancelled,
         TaskDeadLettered,
         TaskDiscarded,
+        TaskExpired,
         TaskInterrupted,
     )
+    from coordination.django_tasks.many import enqueue_many
     from coordination.django_tasks.options import task_options
     from coordination.django_tasks.reporting import report_progress
     from coordination.django_tasks.schedule.declarations import periodic
@@ -26,8 +28,10 @@ __all__ = [
     "TaskCancelled",
     "TaskDeadLettered",
     "TaskDiscarded",
+    "TaskExpired",
     "TaskInterrupted",
     "cancel",
+    "enqueue_many",
     "get_progress",
     "pause_schedule",
     "periodic",
@@ -43,8 +47,10 @@ _MODULES = {
     "TaskCancelled": "errors",
     "TaskDeadLettered": "errors",
     "TaskDiscarded": "errors",
+    "TaskExpired": "errors",
     "TaskInterrupted": "errors",
     "cancel": "control",
+    "enqueue_many": "many",
     "get_progress": "control",
     "pause_schedule": "schedule.operations",
     "periodic": "schedule.declarations",

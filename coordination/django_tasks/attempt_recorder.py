@@ -106,12 +106,18 @@ class AttemptRecorder:
                 self._announce_failure(results.to_task_result(row, task_of(row.call)), error)
         return is_recorded
 
-    def stop(self, why: str, *, has_run: bool) -> None:
-        """Cancel the task. The attempt counts only if it `has_run`."""
+    def stop(self, why: str, *, has_run: bool, kind: type[Exception]) -> None:
+        """Cancel the task, with an error of that kind. The attempt counts only if it `has_run`."""
         id_ = original_of(self._delivery.id)
         receipt = self._delivery.receipt
         write = partial(
-            result_changes.end_stopped, id_, receipt, why, has_run=has_run, using=self._using
+            result_changes.end_stopped,
+            id_,
+            receipt,
+            why,
+            has_run=has_run,
+            using=self._using,
+            kind=kind,
         )
         self._persist(partial(retry_during_outage, write, using=self._using))
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import cached_property, partial
 from typing import Any, Final, ParamSpec, TypeVar, cast
@@ -49,10 +49,8 @@ from coordination.django_tasks.message_body import (
     TaskCall,
     import_task,
     serialize_call,
-    task_of,
 )
 from coordination.django_tasks.options import options_of
-from coordination.django_tasks.tables import TaskRow
 from coordination.django_tasks.unique.enqueuing import UniqueRequest, WaitingTask, join_or_enqueue
 from coordination.django_tasks.unique.keys import key_digest
 from coordination.exceptions import CoordinationError, InvalidArgument
@@ -65,6 +63,7 @@ from coordination.queues.client.message import Message, encode_message
 from coordination.queues.client.publisher import joined_database, publish
 from coordination.queues.core.types import (
     ALL_CAPABILITIES,
+    BATCH_MAX,
     PRIORITY_MAX,
     RESULT_TTL_MS,
     Capability,
@@ -82,6 +81,7 @@ T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
+BATCH_CHARACTERS_MAX: Final = 2_000_000
 DEFAULT_MESSAGE_PRIORITY: Final = 4
 """The message priority of a task with the default priority."""
 
@@ -142,12 +142,7 @@ class QueueBackend(BaseTaskBackend):
         Raises InvalidTask, or TypeError or ValueError for arguments that are not JSON-serializable;
         nothing is enqueued then. Also raises the errors of `Queue.publish`.
         """
-        self.validate_task(task)
-        if import_task(task.module_path).func is not task.func:
-            raise InvalidTask(
-                f"Importing {task.module_path!r} gives another task, so no worker would find the "
-                "one being enqueued. Give each task a unique module-level name."
-            )
+        self.check_enqueuable(task)
         call = serialize_call(task, args, kwargs)
         # Do everything that can fail before publishing, or the caller would enqueue the task twice.
         result = results.new_result(op_ids.new(), call, task)
@@ -156,10 +151,89 @@ class QueueBackend(BaseTaskBackend):
             self._enqueue_new(result.id, call)
         else:
             digest = key_digest(template, call, args, kwargs)
-            found = self._join_or_enqueue(result.id, {**call, UNIQUE: digest})
+            found = self.join_or_enqueue(result.id, {**call, UNIQUE: digest})
             if found.id != result.id:
-                joined = cast("Task[P, T]", task_of(found.call))
-                return results.new_result(found.id, found.call, joined)
+                return cast("TaskResult[P, T]", results.joined_result(found.id, found.call))
+        task_enqueued.send_robust(sender=type(self), task_result=result)
+        return result
+
+    def check_enqueuable(self, task: Task[..., Any]) -> None:
+        """Raise InvalidTask unless a worker could run the task, and enqueue its `on_failure`."""
+        self.validate_task(task)
+        if import_task(task.module_path).func is not task.func:
+            raise InvalidTask(
+                f"Importing {task.module_path!r} gives another task, so no worker would find the "
+                "one being enqueued. Give each task a unique module-level name."
+            )
+        if (handler := options_of(task).on_failure) is not None:
+            self.of_follow_up(handler, "on_failure").check_enqueuable(handler)
+
+    @staticmethod
+    def of_follow_up(task: Task[..., Any], role: str) -> QueueBackend:
+        """Return the backend of a task that follows others. Raises InvalidTask for another kind."""
+        backend = task.get_backend()
+        if not isinstance(backend, QueueBackend):
+            raise InvalidTask(
+                f"{role}={task.module_path} cannot be enqueued exactly once, because "
+                f"TASKS[{task.backend!r}] is not a QueueBackend. Give that task another backend."
+            )
+        return backend
+
+    def joined_database(self, queue_name: str) -> str | None:
+        """Return the database whose commit would publish a task now, or None outside `atomic()`."""
+        within = self._within(atomic_blocks.open_aliases())
+        return joined_database(within, self.queue(queue_name).store)
+
+    def join_or_enqueue(self, id_: str, call: TaskCall) -> WaitingTask:
+        """Return a waiting task with the call's unique key, or else enqueue the call."""
+        request = UniqueRequest(
+            new=WaitingTask(id_, call),
+            queue=self.queue(call["queue"]),
+            database=self.database,
+            within=self.joined_database(call["queue"]),
+            enqueue=partial(self._enqueue_new, id_, call),
+        )
+        return join_or_enqueue(request)
+
+    def body_of(self, call: TaskCall) -> str:
+        """Return the body of a task's message. Raises InvalidArgument if it is too large."""
+        return trusted_json(
+            call,
+            what=f"a message for queue {PREFIX + call['queue']!r}",
+            bytes_max=conf.current().queues.body_bytes_max,
+            setting=BODY_SETTING,
+        )
+
+    def enqueue_calls(
+        self, calls: Mapping[str, TaskCall], *, within: str, bodies: Mapping[str, str] | None = None
+    ) -> None:
+        """Enqueue calls that differ only in their arguments, in the transaction open on `within`.
+
+        Both mappings have the ids of the new tasks as keys.
+        """
+        if (first := next(iter(calls.values()), None)) is None:
+            return
+        target = self.queue(first["queue"])
+        envelope = self._envelope(first, target.name)
+        bodies = bodies or {id_: self.body_of(call) for id_, call in calls.items()}
+        for batch in _batches(bodies):
+            publish(
+                target.store,
+                lambda: target.declared,
+                [envelope._replace(id=id_, body=body) for id_, body in batch.items()],
+                op=op_ids.new(),
+                result_ttl_ms=RESULT_TTL_MS,
+                digest="",
+                within=within,
+                name=target.name,
+                given={},
+            )
+            insert = partial(batched_results.insert_many, calls, batch, using=self.database)
+            _insert_separately(insert, [within], using=self.database)
+
+    def announce(self, id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
+        """Send Django's signal for a task that was enqueued, and return its result."""
+        result = results.new_result(id_, call, task)
         task_enqueued.send_robust(sender=type(self), task_result=result)
         return result
 
@@ -228,30 +302,14 @@ class QueueBackend(BaseTaskBackend):
     def _enqueue_new(self, id_: str, call: TaskCall) -> None:
         open_aliases = atomic_blocks.open_aliases()
         if not self._publish(id_, call, self._within(open_aliases), is_new=True):
-            _insert_separately(results.new_row(id_, call), open_aliases, using=self.database)
-
-    def _join_or_enqueue(self, id_: str, call: TaskCall) -> WaitingTask:
-        queue = self.queue(call["queue"])
-        request = UniqueRequest(
-            new=WaitingTask(id_, call),
-            queue=queue,
-            database=self.database,
-            within=joined_database(self._within(atomic_blocks.open_aliases()), queue.store),
-            enqueue=partial(self._enqueue_new, id_, call),
-        )
-        return join_or_enqueue(request)
+            insert = partial(results.insert, results.new_row(id_, call), using=self.database)
+            _insert_separately(insert, open_aliases, using=self.database)
 
     def _publish(self, id_: str, call: TaskCall, within: str | None, *, is_new: bool) -> bool:
         """Publish a task's message. Return whether the same statement has inserted its row."""
         target = self.queue(call["queue"])
         store = target.store
-        body = trusted_json(
-            call,
-            what=f"a message for queue {target.name!r}",
-            bytes_max=conf.current().queues.body_bytes_max,
-            setting=BODY_SETTING,
-        )
-        message = self._envelope(call, target.name)._replace(id=id_, body=body)
+        message = self._envelope(call, target.name)._replace(id=id_, body=self.body_of(call))
         is_joined = is_new and isinstance(store, PostgreSQLQueues)
         insertion = batched_results.insertion(id_, call) if is_joined else None
         publish(
@@ -315,32 +373,46 @@ def message_priority(priority: int) -> int:
     )
 
 
-def _insert_separately(row: TaskRow, open_aliases: Sequence[str], *, using: str) -> None:
-    """Insert the row of a published task, in the open transaction or after its commit."""
+def _batches(bodies: Mapping[str, str]) -> Iterator[dict[str, str]]:
+    """Split the bodies of messages into batches that one statement can take."""
+    batch: dict[str, str] = {}
+    characters = 0
+    for id_, body in bodies.items():
+        characters += len(body)
+        if batch and (len(batch) == BATCH_MAX or characters > BATCH_CHARACTERS_MAX):
+            yield batch
+            batch, characters = {}, len(body)
+        batch[id_] = body
+    yield batch
+
+
+def _insert_separately(
+    insert: Callable[[], object], open_aliases: Sequence[str], *, using: str
+) -> None:
+    """Insert the rows of published tasks, in the open transaction or after its commit."""
     if using in open_aliases:
         with translate_timeouts(using):
-            results.insert(row, using=using)
+            insert()
     elif open_aliases:
         # Not a partial: Django logs the `__qualname__` of a hook that raises.
         transaction.on_commit(
-            lambda: _insert_or_log(row, using=using), using=open_aliases[0], robust=True
+            lambda: _insert_or_log(insert, using=using), using=open_aliases[0], robust=True
         )
     else:
-        _insert_or_log(row, using=using)
+        _insert_or_log(insert, using=using)
 
 
-def _insert_or_log(row: TaskRow, *, using: str) -> None:
-    """Insert the row of an enqueued task, and log any error instead of raising it.
+def _insert_or_log(insert: Callable[[], object], *, using: str) -> None:
+    """Insert the rows of enqueued tasks, and log any error instead of raising it.
 
-    Raising would make the caller think that the task was not enqueued, although its message is
+    Raising would make the caller think that a task was not enqueued, although its message is
     published. If the result row is missing, the worker inserts it when the task starts.
     """
     try:
         with statement_deadline(using):
-            results.insert(row, using=using)
+            insert()
     except Exception as error:  # noqa: BLE001
         logger.warning(
-            "Could not save the result row of task %s; it will be created when the task starts: %s",
-            row.pk,
+            "Could not save the result row of a task; it will be created when the task starts: %s",
             error,
         )

@@ -10,20 +10,33 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
+from django.db import connections
+
 from coordination import conf
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.message_body import TaskCall
-from coordination.django_tasks.results import HEARTBEAT_TIMEOUT, enqueued_at, first_prune_at
+from coordination.django_tasks.results import (
+    HEARTBEAT_TIMEOUT,
+    enqueued_at,
+    first_prune_at,
+    new_row,
+)
 from coordination.django_tasks.row_encryption import converted, converted_call, with_current_key
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.core.types import RESULT_TTL_MS
 from coordination.queues.stores.companions import Companion
 from coordination.runtime.datetimes import for_orm
 from coordination.runtime.process_identity import identity
+from coordination.security.encryption import current_key_id
 
 DEADLINE_MS: Final = 5_000
 
+_INSERT_MANY: Final = """
+INSERT INTO concord_task (id, call, status, enqueued_at, forget_at, workers, errors,
+    receipt, is_last)
+SELECT key, value, 'READY', %s::timestamptz, %s::timestamptz, '[]', '[]', '', false
+FROM jsonb_each(%s::jsonb) ON CONFLICT DO NOTHING"""
 _START: Final = "SELECT concord_task_start(%s, %s)"
 # A join with the argument could make PostgreSQL scan the table.
 # The caller of `stop()` may keep a row locked, which must not delay the other heartbeats.
@@ -76,6 +89,19 @@ def insertion(id_: str, call: TaskCall) -> Companion:
         json.dumps(row),
         append_function="concord_task_enqueue" if outlasts_retries else None,
     )
+
+
+def insert_many(calls: Mapping[str, TaskCall], bodies: Mapping[str, str], *, using: str) -> None:
+    """Insert the rows of the new tasks in `bodies`, on Django's connection to any database."""
+    if current_key_id() is None and connections[using].vendor == "postgresql":
+        text = ",".join(f'"{id_}":{body}' for id_, body in bodies.items())
+        first = calls[next(iter(bodies))]
+        times = _text(enqueued_at(first)), _text(first_prune_at(first))
+        with connections[using].cursor() as cursor:
+            cursor.execute(_INSERT_MANY, (*times, f"{{{text}}}"))
+        return
+    rows = [new_row(id_, converted_call(id_, calls[id_], with_current_key)) for id_ in bodies]
+    TaskRow.objects.using(using).bulk_create(rows, ignore_conflicts=True)
 
 
 def start_with_reserve(*, sender: str, is_last: bool, idle_workers: int | None) -> Companion:

@@ -20,6 +20,10 @@ class TaskInterrupted(Exception):
     """
 
 
+class TaskExpired(Exception):
+    """The task did not start its first attempt within its `expires`, and has not run."""
+
+
 class TaskDiscarded(Exception):
     """The task's message was purged, has expired or was lost before the task ran."""
 

@@ -11,6 +11,7 @@ from typing import Final
 from coordination import runtime
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import batched_results, results
+from coordination.django_tasks.follow_ups.group_finisher import GroupFinisher
 from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.watcher import TaskWatcher
 from coordination.observing.polling_loop import PollIntervals, run_loop
@@ -29,6 +30,7 @@ class ResultMaintainer:
         self.shutdown = threading.Event()
         """Once this is set, the worker no longer waits for the end of an outage."""
         self.watcher = TaskWatcher(using)
+        self.groups = GroupFinisher()
         self._mutex = runtime.mutex()
         self._running: dict[str, str] = {}
         self._stopped = threading.Event()
@@ -38,9 +40,9 @@ class ResultMaintainer:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Send heartbeats, delete expired results and run the watcher, during the `with` block."""
+        """Send heartbeats, prune results, watch tasks and advance groups, during the block."""
         thread = background_thread(self._run, name="concord-task-results", stop=self._stopped)
-        with thread, self.watcher.running():
+        with thread, self.watcher.running(), self.groups.running():
             yield
 
     def add(self, receipts: Mapping[str, str]) -> None:

@@ -10,9 +10,11 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from coordination import conf
 from coordination.connections.django_db import tenants
 from coordination.django_tasks import value_encoding
 from coordination.django_tasks.framework import InvalidTask, Task, normalize_json
+from coordination.django_tasks.options import options_of
 
 TaskCall = Mapping[str, Any]
 
@@ -23,6 +25,12 @@ TENANTS_HEADER = "concord_tenants"
 """The message header with the caller's django-tenants schema for each database alias."""
 UNIQUE = "unique"
 """Where the call of a unique task has the digest of its key. Concord 0.7 wrote True."""
+EXPIRES = "expires_ms"
+"""Where a call has the time after which its first attempt must not start."""
+ON_FAILURE = "on_failure"
+"""Where a call has the `route_of` its handler, for processes that lack the task's options."""
+GROUP = "group"
+"""Where a part of `enqueue_many(then=...)` has its group's database and id."""
 ENCODED = "#encoded"
 """The suffix added to a task's dotted path in a message if its arguments needed encoding.
 
@@ -38,21 +46,14 @@ def serialize_call(
 
     Raises TypeError or ValueError if Django cannot serialize an argument.
     """
-    path = task.module_path
-    arguments = {
-        "args": normalize_json(list(args)) if args else [],
-        "kwargs": normalize_json(dict(kwargs)) if kwargs else {},
-    }
-    if not all(map(value_encoding.is_plain, arguments.values())):
-        path += ENCODED
-        arguments = {name: value_encoding.encode(value) for name, value in arguments.items()}
+    return with_options(plain_call(task, args, kwargs), task)
+
+
+def plain_call(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskCall:
+    """Like `serialize_call`, but leave out what `with_options` adds."""
     call = {
-        "task": path,
-        **arguments,
-        "backend": task.backend,
-        "queue": task.queue_name,
-        "priority": task.priority,
-        "run_after": task.run_after and task.run_after.isoformat(),
+        **serialize_arguments(task, args, kwargs),
+        **_routing(task),
         "enqueued_at": timezone.now().isoformat(),
     }
     if tenants.aliases():
@@ -60,9 +61,59 @@ def serialize_call(
     return call
 
 
+def serialize_arguments(
+    task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the items of a call that depend on its arguments."""
+    arguments = {
+        "args": normalize_json(list(args)) if args else [],
+        "kwargs": normalize_json(dict(kwargs)) if kwargs else {},
+    }
+    if all(value_encoding.is_plain(value) for value in arguments.values() if value):
+        return {"task": task.module_path, **arguments}
+    encoded = {name: value_encoding.encode(value) for name, value in arguments.items()}
+    return {"task": task.module_path + ENCODED, **encoded}
+
+
+def with_options(call: TaskCall, task: Task[..., Any]) -> TaskCall:
+    """Add the options that the sweeper needs to a call, if the task has any."""
+    options = options_of(task)
+    if options.expires_ms is not None:
+        call = {**call, EXPIRES: due_ms(call) + options.expires_ms}
+    if options.on_failure is not None:
+        call = {**call, ON_FAILURE: route_of(options.on_failure)}
+    return call
+
+
+def route_of(task: Task[..., Any]) -> dict[str, Any]:
+    """Return what this project needs to enqueue a task without importing it."""
+    return {"node": conf.current().node, "task": task.module_path, **_routing(task)}
+
+
+def due_ms(call: TaskCall) -> int:
+    """Return when a task was first due."""
+    times = filter(None, (call["enqueued_at"], call["run_after"]))
+    return round(max(datetime.fromisoformat(text).timestamp() for text in times) * 1000)
+
+
+def _routing(task: Task[..., Any]) -> dict[str, Any]:
+    return {
+        "backend": task.backend,
+        "queue": task.queue_name,
+        "priority": task.priority,
+        "run_after": task.run_after and task.run_after.isoformat(),
+    }
+
+
 def is_call(body: Any) -> bool:
     """Return whether a message body is a task call. Other code can publish to the same queue."""
     return isinstance(body, dict) and body.keys() >= REQUIRED_KEYS
+
+
+def is_part(body: Any) -> bool:
+    """Return whether a message body is a task call that names a group."""
+    group = body.get(GROUP) if isinstance(body, dict) else None
+    return isinstance(group, list) and [type(item) for item in group] == [str, str]
 
 
 def task_of(call: TaskCall) -> Task[..., Any]:

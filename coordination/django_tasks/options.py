@@ -1,15 +1,16 @@
-"""`@task_options`, which gives one task its own retries, time limit and uniqueness."""
+"""`@task_options`, which gives one task its own retries, limits and handler for failures."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Never, TypeVar
 
 from coordination.django_tasks.core.attempt_rules import Backoff, ErrorClasses, to_backoff_ms
 from coordination.exceptions import InvalidArgument
+from coordination.kernel import durations
 from coordination.kernel.name_templates import NameTemplate
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
@@ -19,7 +20,15 @@ if TYPE_CHECKING:
 
 T = TypeVar("T", bound="Task[..., Any]")
 
-OPTIONS: Final = ("max_attempts", "backoff", "retry_on", "timeout", "unique")
+OPTIONS: Final = (
+    "max_attempts",
+    "backoff",
+    "retry_on",
+    "timeout",
+    "unique",
+    "expires",
+    "on_failure",
+)
 _ATTRIBUTE: Final = "concord_task_options"
 
 
@@ -33,9 +42,13 @@ class TaskOptions:
     retry_on: ErrorClasses | None = None
     timeout_ms: int | None = None
     unique: NameTemplate | None = None
+    expires_ms: int | None = None
+    on_failure: Task[..., Any] | None = None
 
 
 NO_OPTIONS: Final = TaskOptions()
+_expiring: set[str] = set()
+"""The imported tasks that have `expires`."""
 
 
 def task_options(
@@ -45,6 +58,8 @@ def task_options(
     retry_on: type[BaseException] | ErrorClasses | None = None,
     timeout: float | timedelta | None = None,
     unique: str | None = None,
+    expires: float | timedelta | None = None,
+    on_failure: Task[..., Any] | None = None,
     **unknown: Never,
 ) -> Callable[[T], T]:
     """Give the decorated task options of its own. Put it above `@task`.
@@ -63,6 +78,10 @@ def task_options(
         timeout: the seconds that one attempt may take.
         unique: a key such as `"index:{pk}"`, whose fields are the task's arguments. While a task
             with that key waits for its first start, `enqueue()` returns that task's result.
+        expires: the seconds after it was due in which the task may start its first attempt. It
+            then fails with `TaskExpired`, without running.
+        on_failure: a task that is enqueued with the keyword argument `result_id`, exactly once for
+            each final failure. A cancel, a stop or a purge of the waiting task is no failure.
 
     Raises:
         InvalidArgument: an option is invalid, or the task already has options.
@@ -85,6 +104,9 @@ def task_options(
         backoff_ms = to_backoff_ms(backoff, what="backoff")
     error_classes = _error_classes(retry_on)
     timeout_ms = ConsumerOptions().changed({"timeout": timeout}).timeout_ms
+    expires_ms = None if expires is None else durations.to_ms(expires, what="expires")
+    if on_failure is not None:
+        _check_handler(on_failure)
 
     def declare(task: T) -> T:
         _check_task(task)
@@ -95,7 +117,11 @@ def task_options(
             retry_on=error_classes,
             timeout_ms=timeout_ms,
             unique=_unique_key(unique, task),
+            expires_ms=expires_ms,
+            on_failure=on_failure,
         )
+        if expires_ms is not None:
+            _expiring.add(task.module_path)
         # `Task.using()` makes a new task, but keeps the function.
         setattr(task.func, _ATTRIBUTE, (task.func, options))
         return task
@@ -108,6 +134,36 @@ def options_of(task: Task[..., Any]) -> TaskOptions:
     function, options = getattr(task.func, _ATTRIBUTE, (None, NO_OPTIONS))
     # `functools.wraps` copies the attribute to the function of another task.
     return options if function is task.func else NO_OPTIONS
+
+
+def has_expiring_tasks() -> bool:
+    """Return whether this process has imported a task with `expires`."""
+    return bool(_expiring)
+
+
+def require_arguments(
+    task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], *, what: str
+) -> None:
+    """Raise InvalidArgument if a task's function could never be called with these arguments."""
+    signature = inspect.signature(task.func, follow_wrapped=False)  # a decorator may add some
+    try:
+        signature.bind(*[None] * task.takes_context, *args, **kwargs)
+    except TypeError as error:
+        raise InvalidArgument(
+            f"{what} does not fit the task {task.module_path}{signature}: {error}. Correct the "
+            "arguments, or the task's parameters."
+        ) from None
+
+
+def _check_handler(handler: object) -> None:
+    from coordination.django_tasks.framework import Task
+
+    if not isinstance(handler, Task):
+        raise InvalidArgument(
+            f"on_failure must be a Django task, not {short_repr(handler)}. Decorate its function "
+            "with @task, and define it first."
+        )
+    require_arguments(handler, (), {"result_id": ""}, what="on_failure's argument `result_id`")
 
 
 def _check_task(task: object) -> None:

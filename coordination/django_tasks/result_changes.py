@@ -21,6 +21,8 @@ from coordination.django_tasks.core.transitions import (
     allows,
 )
 from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded
+from coordination.django_tasks.follow_ups import failures, groups
+from coordination.django_tasks.message_body import ON_FAILURE
 from coordination.django_tasks.row_encryption import converted, with_current_key
 from coordination.django_tasks.tables import TaskRow
 
@@ -51,13 +53,27 @@ def lock(ids: Collection[str], event: TaskEvent, *, using: str) -> list[TaskRow]
     return rows
 
 
-def end(rows: Sequence[TaskRow], event: TaskEvent, why: str, *, using: str) -> None:
-    """Finish locked rows, with the event's error if it has one."""
-    if event in _ERRORS:
+def end(
+    rows: Sequence[TaskRow],
+    event: TaskEvent,
+    why: str,
+    *,
+    using: str,
+    kind: type[Exception] | None = None,
+) -> None:
+    """Finish locked rows, with an error of that `kind`, or else with the event's if it has one."""
+    if (error := kind or _ERRORS.get(event)) is not None:
         for row in rows:
-            results.add_error(row, _ERRORS[event], why)
+            results.add_error(row, error, why)
     more = {"has_obsolete_message": True} if event is TaskEvent.CANCEL else {}
     _update(rows, event, more, using)
+
+
+def fail_lost(ids: Collection[str], *, using: str) -> None:
+    """Record the failure that readers infer for those tasks that were lost in the last attempt."""
+    with read_committed(using):
+        rows = lock(ids, TaskEvent.FAIL_FINALLY, using=using)
+        _update([row for row in rows if row.status == "FAILED"], TaskEvent.FAIL_FINALLY, {}, using)
 
 
 def record_lost_commits(ids: Collection[str], *, using: str) -> None:
@@ -75,12 +91,20 @@ def request_stop(ids: Collection[str], why: str, *, using: str) -> list[str]:
     return running
 
 
-def end_stopped(id_: str, receipt: str, why: str, *, has_run: bool, using: str) -> None:
+def end_stopped(
+    id_: str,
+    receipt: str,
+    why: str,
+    *,
+    has_run: bool,
+    using: str,
+    kind: type[Exception] = TaskCancelled,
+) -> None:
     """Cancel a task if `receipt` is its running attempt, which counts only if it `has_run`."""
     is_running = row_states.allowing(TaskEvent.STOP, using=using) & Q(receipt=receipt)
     with read_committed(using):
         for row in _lock([id_], is_running, using):
-            results.add_error(row, TaskCancelled, why)
+            results.add_error(row, kind, why)
             if has_run:
                 attempts = results.attempts_with(row, ended_at=timezone.now(), next_at=None)
                 changes = {"attempts": attempts}
@@ -91,6 +115,7 @@ def end_stopped(id_: str, receipt: str, why: str, *, has_run: bool, using: str) 
 
 def reopen(rows: Sequence[TaskRow], event: TaskEvent, *, using: str) -> None:
     """Let locked rows wait: after RETRY for a new message, and after REDRIVE for the same one."""
+    _report_before_reopening(rows, using)
     if event is TaskEvent.RETRY:
         new_message = {"retries": F("retries") + 1, "has_obsolete_message": True}
         _update(rows, event, {**new_message, "stop_request": None, "progress": None}, using)
@@ -110,6 +135,15 @@ def clear_obsolete(versions: Mapping[str, RowVersion], *, using: str) -> None:
         TaskRow.objects.using(using).filter(pk__in=ids).update(has_obsolete_message=False)
 
 
+def _report_before_reopening(rows: Sequence[TaskRow], using: str) -> None:
+    """Report the failures that the sweeper has not reached, because it would no longer see them."""
+    awaited = [row for row in rows if ON_FAILURE in row.call]
+    # `lock` has inferred these failures.
+    if lost := [row for row in awaited if row.receipt and row.finished_at == row.heard_until]:
+        _update(lost, TaskEvent.FAIL_FINALLY, {}, using)
+    failures.report(awaited, using=using, is_last_chance=True)
+
+
 def _record_commits(rows: Sequence[TaskRow], using: str) -> list[TaskRow]:
     """Mark those locked rows as successful whose tasks have committed. Return the others."""
     committed = committed_ids(rows) if rows else set()
@@ -126,7 +160,10 @@ def _lock(ids: Collection[str], condition: Q, using: str) -> list[TaskRow]:
 
 
 def _update(rows: Sequence[TaskRow], event: TaskEvent, more: Mapping[str, Any], using: str) -> None:
-    """Apply `event` to locked rows. Rows with the same errors share a statement."""
+    """Apply `event` to locked rows. Rows with the same errors share a statement.
+
+    An event that ends them also enqueues what follows, as `results` does for a worker's failure.
+    """
     changes = {
         **row_states.columns_after(event, timezone.now()),
         "receipt": "",  # so that an earlier attempt cannot record a failure
@@ -138,3 +175,7 @@ def _update(rows: Sequence[TaskRow], event: TaskEvent, more: Mapping[str, Any], 
         ids_by_errors[json.dumps(converted(row, "errors", with_current_key))].append(row.pk)
     for errors, ids in ids_by_errors.items():
         TaskRow.objects.using(using).filter(pk__in=ids).update(errors=json.loads(errors), **changes)
+    if changes["status"] == "FAILED":
+        failures.report(rows, using=using)
+    if changes["finished_at"] is not None:
+        groups.advance_on_commit(rows, using=using)

@@ -5,10 +5,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
 
 from django.db import IntegrityError
@@ -31,6 +32,7 @@ from coordination.django_tasks.core.transitions import (
 )
 from coordination.django_tasks.database_retry import retry_during_outage
 from coordination.django_tasks.errors import path_of
+from coordination.django_tasks.follow_ups import failures
 from coordination.django_tasks.framework import (
     Task,
     TaskError,
@@ -108,6 +110,11 @@ def new_result(id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
         errors=[],
         worker_ids=[],
     )
+
+
+def joined_result(id_: str, call: TaskCall) -> TaskResult[..., Any]:
+    """Return the result of a waiting task that a caller has joined."""
+    return new_result(id_, call, task_of(call))
 
 
 def enqueued_at(call: TaskCall) -> datetime:
@@ -449,10 +456,21 @@ def _save(row: TaskRow, condition: Q, changes: Mapping[str, Any], using: str) ->
     _assign(changed, changes)
     stored = {field: converted(changed, field, with_current_key) for field in changes}
     rows = TaskRow.objects.using(using).filter(condition, pk=row.pk)
-    if not retry_during_outage(lambda: rows.update(**stored), using=using):
+    write: Callable[[], int] = partial(rows.update, **stored)
+    if changes.get("status") == TaskResultStatus.FAILED and failures.handler_of(row) is not None:
+        write = partial(_write_and_report, write, row, using)
+    if not retry_during_outage(write, using=using):
         return False
     _assign(row, changes)
     return True
+
+
+def _write_and_report(write: Callable[[], int], row: TaskRow, using: str) -> int:
+    """Commit a final failure together with the task's `on_failure`."""
+    with read_committed(using):
+        if count := write():
+            failures.report([row], using=using)
+    return count
 
 
 def prune_at(due: datetime | None = None) -> datetime:

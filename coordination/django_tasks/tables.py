@@ -88,6 +88,8 @@ class TaskRow(models.Model):
     stop_request = models.TextField(null=True)
     # The most recent failed attempts, each with `number`, `started_ms`, `ended_ms` and `next_ms`.
     attempts = models.JSONField(null=True)
+    # The `finished_at` of the last failure for which `on_failure` was enqueued, or is not needed.
+    reported_at = models.DateTimeField(null=True)
 
     class Meta:
         db_table = "concord_task"

@@ -19,6 +19,7 @@ from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import (
     attempt_control,
     batched_results,
+    expiry,
     remote_results,
     results,
     return_values,
@@ -36,7 +37,7 @@ from coordination.django_tasks.core.attempt_rules import (
 from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.core.stop_rules import FREE_RESTARTS_MAX
 from coordination.django_tasks.database_retry import retry
-from coordination.django_tasks.errors import TaskCancelled, TaskInterrupted
+from coordination.django_tasks.errors import TaskCancelled, TaskExpired, TaskInterrupted
 from coordination.django_tasks.framework import (
     InvalidTask,
     Task,
@@ -52,6 +53,7 @@ from coordination.django_tasks.message_body import (
     TENANTS_HEADER,
     TaskCall,
     is_call,
+    is_part,
     task_of,
 )
 from coordination.django_tasks.options import NO_OPTIONS, options_of
@@ -219,6 +221,10 @@ class TaskHandler(Handler):
 
     def after_settle(self, attempts: Sequence[HandlerAttempt]) -> None:
         self._maintainer.remove(attempt.delivery.receipt for attempt in attempts)
+        deliveries = (attempt.delivery for attempt in attempts)
+        self._maintainer.groups.add(
+            (original_of(each.id), each.body) for each in deliveries if is_part(each.body)
+        )
 
     def __call__(self, attempt: HandlerAttempt) -> None:
         """Run the task in a delivered message.
@@ -370,6 +376,12 @@ class TaskHandler(Handler):
             logger.warning("%r: %s", delivery, error)
             delay_ms = None if row.is_last else UNKNOWN_TASK_DELAY_S * delivery.attempts * 1000
             self._fail_without_raising(attempt, row, TaskFailure(error=error, delay_ms=delay_ms))
+            return
+        if len(row.workers) == 1 and expiry.has_expired(
+            row, expires_ms=options_of(task).expires_ms
+        ):
+            failure = TaskFailure(error=TaskExpired(), stop_request=expiry.REASON, has_run=False)
+            self._unsuccessful(attempt).fail(row, failure)
             return
         if not self._apply_own_limit(attempt, row, task):
             self._unsuccessful(attempt).undo_start(row)

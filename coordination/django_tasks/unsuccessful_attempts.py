@@ -9,7 +9,7 @@ from coordination.django_tasks.attempt_control import AttemptControl
 from coordination.django_tasks.attempt_recorder import AttemptRecorder
 from coordination.django_tasks.batch_state import batch_state
 from coordination.django_tasks.core.free_runs import FreeRun
-from coordination.django_tasks.errors import TaskCancelled
+from coordination.django_tasks.errors import TaskCancelled, TaskExpired
 from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import task_of
@@ -38,7 +38,7 @@ class TaskFailure:
     delay_ms: int | None = None
     """The time until the next attempt, or None if the failure is final."""
     stop_request: str | None = None
-    """With a request, the task ends as cancelled."""
+    """With a request, the task ends as cancelled. An expiry is such a request."""
     has_run: bool = True
     """Whether this delivery has run the task, and so counts as an attempt."""
 
@@ -117,11 +117,13 @@ class UnsuccessfulAttempt:
         return Settlement(self._delivery.receipt, SettleAction.ACK)
 
     def _record_stop(self, why: str, failure: TaskFailure) -> Settlement:
-        if not isinstance(failure.error, TaskCancelled):
+        has_expired = isinstance(failure.error, TaskExpired) and not failure.has_run
+        kind = TaskExpired if has_expired else TaskCancelled
+        if not isinstance(failure.error, kind):
             why += f"\n\n{traceback_text(failure.error)}"  # its cleanup may have failed
-        self._recorder.stop(why, has_run=failure.has_run)
+        self._recorder.stop(why, has_run=failure.has_run, kind=kind)
         self._attempt.ending = AttemptEnding.STOPPED
-        logger.info("%r was stopped", self._delivery)
+        logger.info("%r has expired" if has_expired else "%r was stopped", self._delivery)
         return Settlement(self._delivery.receipt, SettleAction.ACK)
 
     def _record_failure(self, row: TaskRow | None, failure: TaskFailure) -> Settlement:

@@ -16,6 +16,7 @@ from django.db import connections
 from coordination.django_tasks import results
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.backend_options import PREFIX, retried_errors, worker_options
+from coordination.django_tasks.follow_ups import group_sweeper
 from coordination.django_tasks.framework import TaskResult
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import is_call
@@ -66,7 +67,8 @@ class TaskRunner:
         for backend in self._backends:
             for name in _queues_with_results(backend):  # `setUpTestData` leaves no publications
                 self._add_queue(backend.store, PREFIX + name)
-        while self._run_one_of_each_queue() or self._skip_next_delay() or self._relay_rest():
+        steps = self._run_one_of_each_queue, self._finish_groups, self._skip_next_delay
+        while any(step() for step in steps) or self._relay_rest():
             pass
         return [results.find(id_, using=using) for id_, using in self._started.items()]
 
@@ -95,6 +97,10 @@ class TaskRunner:
                 self._run_attempt(delivery)
                 has_run = True
         return has_run
+
+    def _finish_groups(self) -> bool:
+        """Enqueue the final steps that are due, as a worker's thread or the sweeper would."""
+        return group_sweeper.finish_all() > 0 and self._relay_rest()
 
     def _skip_next_delay(self) -> bool:
         queues = [queue for queue in self._queues.values() if not queue.stats().consuming_paused]

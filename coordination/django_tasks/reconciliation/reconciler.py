@@ -17,7 +17,7 @@ from django.utils import timezone
 from coordination.django_tasks import result_changes
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.backend_options import PREFIX
-from coordination.django_tasks.reconciliation import search_rules
+from coordination.django_tasks.reconciliation import overdue_tasks, search_rules
 from coordination.django_tasks.reconciliation.queue_reconciler import (
     QueueReconciler,
     receive_results,
@@ -44,9 +44,9 @@ RESCAN_S: Final = 600.0
 """How often the tasks are counted although the totals agree, as they may after a failover."""
 RECENT: Final = timedelta(minutes=20)
 """A failover loses the newest messages, so tasks of up to this age are then always searched."""
-NEXT_DUE: Final = """
-SELECT min(enqueued_at) + interval '2 s' FROM concord_task
-WHERE finished_at IS NULL OR has_obsolete_message"""
+NEXT_DUE: Final = f"""
+SELECT least(min(enqueued_at) + interval '2 s', ({overdue_tasks.NEXT_DUE})) FROM concord_task
+WHERE finished_at IS NULL OR has_obsolete_message"""  # noqa: S608
 
 
 @dataclass
@@ -74,6 +74,7 @@ class TaskReconciler:
         self._backend = backend
         self._poller = poller
         self._tasks = TaskQueries(backend)
+        self._overdue = overdue_tasks.OverdueTasks(backend)
         self._queues: dict[str, _TrackedQueue] = {}
         self._messages = 0
         self._rescan_at = clock.monotonic() + RESCAN_S
@@ -83,12 +84,13 @@ class TaskReconciler:
 
     def run(self, stop: threading.Event) -> None:
         """Reconcile while there are unfinished tasks, until `stop` is set."""
-        # The index, unlike the table, shows that the columns exist.
-        work = DueWork(sql=NEXT_DUE, poll_s=INTERVAL_S, table="concord_task_open")
+        # The later table shows that the columns exist.
+        work = DueWork(sql=NEXT_DUE, poll_s=INTERVAL_S, table="concord_task_group")
         run_when_due(self.name, self._paced_step, work, poller=self._poller, stop=stop)
 
     def step(self) -> None:
         """Reconcile each queue that has an unfinished task or an obsolete message."""
+        self._overdue.report_missed_failures()
         is_long = self._messages > search_rules.FEW_TASKS
         few_names = None if is_long else self._tasks.queues_if_few(search_rules.FEW_TASKS)
         if few_names == set():
@@ -98,6 +100,8 @@ class TaskReconciler:
         self._tasks.postpone_pruning()
         if lost := self._tasks.lost_finally():
             result_changes.record_lost_commits(lost, using=self._backend.database)
+        self._overdue.fail_lost(lost)
+        self._overdue.expire()
         if isinstance(queue_store(self._backend.store), UnlistedStore):
             self._search_unlisted()
             return

@@ -10,11 +10,12 @@ from functools import partial
 from typing import Final
 
 from django.db import connections, transaction
+from django.utils import timezone
 
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import testcase, transaction_events
 from coordination.connections.django_db.database import has_transaction
-from coordination.django_tasks import remote_results
+from coordination.django_tasks import expiry, remote_results
 from coordination.django_tasks.core.unique_rules import (
     JoinMethod,
     MessagePlace,
@@ -148,6 +149,8 @@ class _UniqueCaller:
             try:
                 call = converted_call(candidate.id, candidate.call, decrypt_json)
             except DecryptionFailed:
+                continue
+            if not expiry.is_fresh(call, at=timezone.now()):
                 continue
             place = candidate.place or _ask_store(self._request.queue, candidate.id)
             is_earlier = digest_of(call) is None

@@ -17,6 +17,7 @@ from coordination.celery_outbox.sweeper import job as celery_outbox
 from coordination.connections import visits
 from coordination.connections.django_db import database
 from coordination.connections.django_db.introspection import writable_aliases
+from coordination.django_tasks.configured_backends import task_backends
 from coordination.exceptions import CoordinationError
 from coordination.locks.continuations.scheduler import ContinuationScheduler
 from coordination.management.incident_threads import make_incident_threads
@@ -72,6 +73,9 @@ def handle(options: Mapping[str, Any]) -> None:
             retention_loop.run_once()
         for job in _task_jobs({}):
             job.step()
+        for group_job in _task_group_jobs():
+            for alias in writable_aliases():
+                group_job.step(alias)
         return
     with shutdown.stop_on_signal() as stop, ExitStack() as running:
         running.enter_context(visits.following(visit_plans.of_sweeper()))
@@ -116,15 +120,24 @@ def _database_jobs(stop: threading.Event, *, has_coordinator: bool) -> Iterator[
     """Yield the work that each database needs."""
     jobs = [relay.job(stop), celery_outbox.job()]
     jobs += [pending_deletions.job(), sweeper.abandoned_commit_job()]
+    jobs += _task_group_jobs()
     with sweeper.orphan_job() as orphan_job:
         yield [*jobs, orphan_job] if has_coordinator else jobs
+
+
+def _task_group_jobs() -> list[DatabaseJob]:
+    """Return the job for the groups of Django's tasks, if the project has a usable backend."""
+    if not task_queues() or not task_backends().usable:
+        return []
+    from coordination.django_tasks.follow_ups import group_sweeper
+
+    return [group_sweeper.job()]
 
 
 def _task_jobs(pollers: Mapping[str, Poller | None]) -> "list[TaskReconciler | TaskScheduler]":
     """Return the jobs for Django's tasks. A mistake in those must not stop the other loops."""
     if not task_queues():
         return []
-    from coordination.django_tasks.configured_backends import task_backends
     from coordination.django_tasks.reconciliation.reconciler import TaskReconciler
     from coordination.django_tasks.schedule.scheduler import TaskScheduler
 

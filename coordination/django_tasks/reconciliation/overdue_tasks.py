@@ -1,0 +1,90 @@
+"""Ends the tasks that no worker will end, if something waits for their end."""
+
+from collections import defaultdict
+from collections.abc import Collection
+from datetime import timedelta
+from typing import Final
+
+from django.utils import timezone
+
+from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.django_tasks import expiry, options, result_changes
+from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks.core.free_runs import FREE_RUNS
+from coordination.django_tasks.core.transitions import TaskEvent
+from coordination.django_tasks.errors import TaskExpired
+from coordination.django_tasks.follow_ups import failures
+from coordination.django_tasks.message_body import EXPIRES, GROUP, UNIQUE
+from coordination.django_tasks.reconciliation.message_search import MessageSearch
+from coordination.django_tasks.reconciliation.task_queries import BATCH
+from coordination.django_tasks.tables import IS_OPEN, TaskRow
+from coordination.queues.core.resent_ids import original_of
+from coordination.runtime import clock
+
+RECENT: Final = timedelta(minutes=3)
+RESCAN_S: Final = 280.0
+"""How often all failures are searched for a missed report, and not only the recent ones."""
+REVIVAL_S: Final = 5.0
+"""How long a task must stay lost. After an outage, its worker may yet renew the heartbeat."""
+NEXT_DUE: Final = """
+SELECT min(finished_at) FROM concord_task
+WHERE status = 'FAILED' AND finished_at > now() - interval '2 min' AND call ? 'on_failure'
+    AND reported_at IS DISTINCT FROM finished_at"""
+
+
+class OverdueTasks:
+    """The part of a backend's reconciliation that serves `expires`, `on_failure` and `then`."""
+
+    def __init__(self, backend: QueueBackend) -> None:
+        self._backend = backend
+        self._using = backend.database
+        self._searches: dict[str, MessageSearch] = {}
+        self._lost_since: dict[str, float] = {}
+        self._rescan_at = 0.0
+
+    def report_missed_failures(self) -> None:
+        """Enqueue the `on_failure` of the tasks that an older worker has failed."""
+        is_rescan = clock.monotonic() >= self._rescan_at
+        since = None if is_rescan else timezone.now() - RECENT
+        failures.report_missed(since=since, using=self._using)
+        if is_rescan:
+            self._rescan_at = clock.monotonic() + RESCAN_S
+
+    def expire(self) -> None:
+        """End the expired tasks that still wait. That reads the backlog, if any task can expire."""
+        if not options.has_expiring_tasks():
+            return
+        waiting = TaskRow.objects.using(self._using).filter(
+            IS_OPEN, status="READY", started_at=None, retries=0, call__backend=self._backend.alias
+        )
+        late = waiting.filter(**{f"call__{EXPIRES}__lt": expiry.now_ms()})
+        ids = list(late.exclude(call__has_key=FREE_RUNS).values_list("pk", flat=True))
+        for start in range(0, len(ids), BATCH):
+            with read_committed(self._using):
+                event = TaskEvent.CANCEL
+                locked = result_changes.lock(ids[start : start + BATCH], event, using=self._using)
+                rows = [row for row in locked if not row.workers and expiry.has_expired(row)]
+                result_changes.end(rows, event, expiry.REASON, using=self._using, kind=TaskExpired)
+
+    def fail_lost(self, ids: Collection[str]) -> None:
+        """Record the failure of the tasks whose worker was lost in the last attempt.
+
+        A task whose message can still be delivered is left to the worker that receives it.
+        """
+        now = clock.monotonic()
+        self._lost_since = {id_: self._lost_since.get(id_, now) for id_ in ids}
+        confirmed = [id_ for id_, since in self._lost_since.items() if now - since >= REVIVAL_S]
+        messages = defaultdict(set)
+        for row in TaskRow.objects.using(self._using).filter(pk__in=confirmed):
+            if row.call.keys() & {GROUP, UNIQUE} or failures.handler_of(row) is not None:
+                messages[row.call["queue"]].add(row.message_id)
+        for name, of_queue in messages.items():
+            if left := self._undeliverable(name, of_queue):
+                result_changes.fail_lost([original_of(id_) for id_ in left], using=self._using)
+
+    def _undeliverable(self, name: str, messages: set[str]) -> set[str]:
+        queue = self._backend.queue(name)
+        search = self._searches.setdefault(name, MessageSearch(queue, self._using))
+        whereabouts = search.find(messages, cancelled=set(), replaced=set())
+        dead_letters = whereabouts.found.get(queue.declared.dead_letter or "", ())
+        return whereabouts.gone | {message.id for message in dead_letters}

@@ -1,6 +1,7 @@
 """Reads the OPTIONS of an entry of `TASKS`, for the whole backend and for single queues."""
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from django.utils.module_loading import import_string
@@ -10,8 +11,9 @@ from coordination.django_tasks.framework import BaseTaskBackend
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import unknown_message
-from coordination.queues.client.consumer_options import ConsumerOptions
+from coordination.queues.client.consumer_options import ConsumerOptions, Pool
 from coordination.queues.client.options import DECLARATION_OPTIONS
+from coordination.queues.core.child_limits import ChildLimits
 
 PREFIX: Final = "tasks."
 """The prefix that turns a task's `queue_name` into the name of a Concord queue.
@@ -22,7 +24,9 @@ It keeps task queues apart from the project's other queues, so task workers rece
 QUEUE_OPTIONS: Final = tuple(option.upper() for option in DECLARATION_OPTIONS)
 _INTEGER_OPTIONS: Final = ("max_attempts", "max_length")
 CONSUMER_OPTIONS: Final = ("ATOMIC", "TIMEOUT", "POOL")
-PER_QUEUE_OPTIONS: Final = (*CONSUMER_OPTIONS, *QUEUE_OPTIONS, "RETRY_ON")
+_CHILD_OPTIONS: Final = {"MAX_TASKS_PER_CHILD": "tasks", "MAX_MEMORY_PER_CHILD": "memory_kib"}
+"""The field of `ChildLimits` that each option sets."""
+PER_QUEUE_OPTIONS: Final = (*CONSUMER_OPTIONS, *_CHILD_OPTIONS, *QUEUE_OPTIONS, "RETRY_ON")
 OPTIONS: Final = ("USING", "ACCEPT_FROM", "QUEUES", *PER_QUEUE_OPTIONS)
 
 
@@ -67,9 +71,24 @@ def worker_options(backend: BaseTaskBackend, name: str | None = None) -> Consume
         return shared
     own = options_by_queue(backend.options, backend.queues).get(name, {})
     try:
-        return _with_consumer_options(shared, own)
+        options = _with_consumer_options(shared, own)
     except InvalidArgument as error:
         raise InvalidArgument(f"OPTIONS['QUEUES'][{name!r}]: {error}") from None
+    where = f"OPTIONS['QUEUES'][{name!r}]" if "POOL" in own else "OPTIONS"
+    require_children(options, queue=name, fix=f"Set 'POOL': 'processes' in {where}")
+    return options
+
+
+def require_children(options: ConsumerOptions, *, queue: str, fix: str) -> None:
+    """Raise InvalidArgument if a queue that runs in threads has a limit for child processes."""
+    if options.pool is Pool.PROCESSES:
+        return
+    for option, field in _CHILD_OPTIONS.items():
+        if (limit := getattr(options.child_limits, field)) is not None:
+            raise InvalidArgument(
+                f"{option}={limit} replaces child processes, but the queue {queue!r} runs in "
+                f"threads. {fix}, or set {option!r}: None in OPTIONS['QUEUES'][{queue!r}]."
+            )
 
 
 def retried_errors(backend: BaseTaskBackend, name: str | None = None) -> ErrorClasses | None:
@@ -110,4 +129,25 @@ def _error_class(item: object, where: str) -> type[BaseException]:
 
 def _with_consumer_options(base: ConsumerOptions, options: Mapping[str, Any]) -> ConsumerOptions:
     given = {name.lower(): options[name] for name in CONSUMER_OPTIONS if name in options}
-    return base.changed(given)
+    return replace(base.changed(given), child_limits=_child_limits(base.child_limits, options))
+
+
+def _child_limits(base: ChildLimits, options: Mapping[str, Any]) -> ChildLimits:
+    given = {
+        field: _child_limit(option, options[option])
+        for option, field in _CHILD_OPTIONS.items()
+        if option in options
+    }
+    return replace(base, **given)
+
+
+def _child_limit(option: str, value: object) -> int | None:
+    if isinstance(value, str) and value.strip().isdecimal():  # from an environment variable
+        value = int(value)
+    if value is None or (type(value) is int and value > 0):
+        return value
+    unit = "KiB" if option == "MAX_MEMORY_PER_CHILD" else "tasks"
+    raise InvalidArgument(
+        f"{option} must be a positive whole number of {unit}, not {short_repr(value, 40)}. Use "
+        "None for no limit."
+    )

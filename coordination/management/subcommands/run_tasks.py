@@ -55,10 +55,12 @@ def handle(options: Mapping[str, Any]) -> None:
             "The backend's QUEUES is empty, which allows any queue, so the worker cannot tell "
             "which queues to run. Pass the queue names as arguments."
         )
-    from coordination.django_tasks.backend_options import worker_options
+    from coordination.django_tasks.backend_options import require_children, worker_options
     from coordination.django_tasks.worker import run_worker
 
     queues = {name: with_given_options(worker_options(backend, name), options) for name in names}
+    for name, chosen in queues.items():
+        require_children(chosen, queue=name, fix="Leave out --pool threads")
     for chosen in dict.fromkeys(queues.values()):
         alike = ", ".join(name for name in names if queues[name] == chosen)
         sys.stdout.write(

@@ -12,6 +12,7 @@ from coordination.kernel import durations
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice, unknown_message
 from coordination.queues.client.options import check_count
+from coordination.queues.core.child_limits import NO_LIMITS, ChildLimits
 from coordination.queues.core.types import BATCH_MAX
 
 TIMEOUT_MS_MAX: Final = 7 * 86_400_000
@@ -36,6 +37,8 @@ class ConsumerOptions:
     """The database in which each message takes effect exactly once, if any."""
     timeout: float | None = None
     pool: Pool = Pool.THREADS
+    child_limits: ChildLimits = NO_LIMITS
+    """Only the options of a task backend can set these."""
 
     @property
     def workers(self) -> int:
@@ -58,9 +61,12 @@ class ConsumerOptions:
 
     def describe(self) -> str:
         """Return the concurrency, and the other options unless they have their defaults."""
+        limits = self.child_limits
         parts = [
             f"concurrency {self.workers}",
             "in processes" if self.pool is Pool.PROCESSES else "",
+            f"task limit {limits.tasks} per child" if limits.tasks else "",
+            f"memory limit {limits.memory_kib} KiB per child" if limits.memory_kib else "",
             f"atomic on {self.atomic!r}" if self.atomic else "",
             f"timeout {self.timeout:g} s" if self.timeout else "",
         ]

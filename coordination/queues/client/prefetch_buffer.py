@@ -85,7 +85,9 @@ class PrefetchBuffer(Generic[M]):
             self._changed.notify()
             return None
 
-    def finish(self, message: M, *, needs_ack: bool, handler_s: float | None) -> M | None:
+    def finish(
+        self, message: M, *, needs_ack: bool, handler_s: float | None, takes_next: bool = True
+    ) -> M | None:
         """Record the end of a handler call, and return the worker's next message.
 
         If the result is None, the worker must call `wait_for_batch`, send the waiting acks, and
@@ -95,6 +97,7 @@ class PrefetchBuffer(Generic[M]):
             needs_ack: False if the handled `message` is already settled.
             handler_s: the call's duration, which is used to decide how many messages to prefetch.
                 None leaves this call out of that decision.
+            takes_next: False if the worker cannot start another message at once.
         """
         with self._mutex:
             now = clock.monotonic()
@@ -108,7 +111,7 @@ class PrefetchBuffer(Generic[M]):
                 gap_s = now - self._last_finish
                 self._timings = self._timings.with_call(handler_s, since_previous_s=gap_s)
                 self._last_finish = now
-            if self._is_empty() or self.is_closed() or now >= self._deadline:
+            if not takes_next or self._is_empty() or self.is_closed() or now >= self._deadline:
                 return None
             return self._start_next()
 

@@ -18,9 +18,10 @@ _are_shared = False
 
 
 def share_with_children() -> None:
-    """Let children run this process's `atexit` handlers, because it exits when they do.
+    """Let children run this process's `atexit` handlers, which flush what a child has buffered.
 
-    Any other program may go on after its consumer, and still need what its handlers would delete.
+    Only a worker does so. Any other program may go on after its consumer, and still need what its
+    handlers would delete.
     """
     global _are_shared  # noqa: PLW0603 - the state of the process
     _are_shared = True

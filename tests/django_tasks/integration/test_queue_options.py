@@ -3,14 +3,18 @@
 import queue
 
 import pytest
+from django.core.management import CommandError, call_command
 
 from coordination.django_tasks.backend_options import worker_options
 from coordination.django_tasks.framework import task_backends
 from coordination.django_tasks.policy import policy_of
 from coordination.queues.client.consumer_options import ConsumerOptions, Pool
+from coordination.queues.core.child_limits import ChildLimits
 from coordination.supervisor.project import atomic_databases
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import policy_tasks, task_bodies
+
+LIMITED = {"POOL": "processes", "MAX_TASKS_PER_CHILD": "9"}
 
 
 def entry(**options):
@@ -49,6 +53,27 @@ def test_queue_overrides_the_options_of_the_worker(settings):
     assert "default" in atomic_databases()
 
 
+def test_queue_adds_to_the_limits_of_children_or_drops_them(settings):
+    by_queue = {
+        "bills": {"MAX_MEMORY_PER_CHILD": 200_000},
+        "letters": {"POOL": "threads", "MAX_TASKS_PER_CHILD": None},
+    }
+    settings.TASKS = {"default": entry(**LIMITED, QUEUES=by_queue)}
+    backend = task_backends["default"]
+
+    assert backend.check() == []
+    assert worker_options(backend, "bills").child_limits == ChildLimits(tasks=9, memory_kib=200_000)
+    assert worker_options(backend, "letters") == ConsumerOptions()
+
+
+@pytest.mark.slow
+@pytest.mark.django_db(transaction=True, databases=ALIASES)
+def test_worker_refuses_a_flag_that_selects_threads_under_a_limit_of_children(settings):
+    settings.TASKS = {"default": entry(**LIMITED)}
+    with pytest.raises(CommandError, match="Leave out --pool threads"):
+        call_command("concord", "run-tasks", "--pool=threads")
+
+
 @pytest.mark.django_db(transaction=True, databases=ALIASES)
 def test_policy_takes_what_the_task_omits_from_its_queue(settings):
     by_queue = {"default": {"TIMEOUT": 7, "MAX_ATTEMPTS": 3}}
@@ -72,6 +97,18 @@ def test_policy_takes_what_the_task_omits_from_its_queue(settings):
         ({"QUEUES": {"bills": {"TIMEOUT": -1}}}, "['bills']: timeout"),
         ({"QUEUES": {"bills": {"POOL": "fork"}}}, "'fork'"),
         ({"QUEUES": {"bills": {"ATOMIC": "nowhere"}}}, "'nowhere'"),
+        (
+            {"MAX_TASKS_PER_CHILD": 9},
+            "'bills' runs in threads. Set 'POOL': 'processes' in OPTIONS,",
+        ),
+        ({"QUEUES": {"letters": {"MAX_MEMORY_PER_CHILD": 9}}}, "'letters' runs in threads"),
+        (
+            {**LIMITED, "QUEUES": {"letters": {"POOL": "threads"}}},
+            "'MAX_TASKS_PER_CHILD': None in OPTIONS['QUEUES']['letters']",
+        ),
+        ({**LIMITED, "MAX_TASKS_PER_CHILD": 0}, "number of tasks, not 0"),
+        ({**LIMITED, "MAX_TASKS_PER_CHILD": True}, "not True"),
+        ({**LIMITED, "MAX_MEMORY_PER_CHILD": "200MB"}, "number of KiB, not '200MB'"),
         ({"RETRY_ON": True}, "OPTIONS['RETRY_ON'] must list exception classes"),
         ({"RETRY_ON": ["smtplib.SMTP"]}, "not 'smtplib.SMTP'"),
         ({"RETRY_ON": [""]}, "not ''"),

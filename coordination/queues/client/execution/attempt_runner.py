@@ -71,6 +71,14 @@ class AttemptRunner:
         except Exception:
             logger.exception("Could not close a handler's old database connections.")
 
+    @property
+    def is_spent(self) -> bool:
+        """Whether `refresh` must be called before the next attempt."""
+        return False
+
+    def refresh(self) -> None:
+        """Replace the process that runs the attempts. A thread has none."""
+
     def close(self) -> None:
         """Free what the attempts have used."""
         connections.close_all()

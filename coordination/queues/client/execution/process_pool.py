@@ -39,6 +39,7 @@ from coordination.queues.client.execution.shared_slots import SharedSlots
 from coordination.queues.client.execution.watchdog import timeout_error
 from coordination.queues.client.handlers import BOOKKEEPING_S, Handler
 from coordination.queues.client.queue_handle import QueueHandle
+from coordination.queues.core.child_limits import ChildLimits
 from coordination.queues.core.types import Settlement
 from coordination.queues.stores.option_resolution import options_in_code
 from coordination.runtime import clock
@@ -49,6 +50,7 @@ from coordination.runtime.children import (
     signal_actions,
     start_method,
 )
+from coordination.runtime.children.resident_memory import resident_kib
 from coordination.runtime.children.spawner import InterpreterSpawner
 from coordination.runtime.fork_server import ForkServer, flush_output
 from coordination.runtime.shutdown import SIGNALS
@@ -66,6 +68,8 @@ RELAY_S: Final = 0.1
 """How often the parent passes on a running handler's report, and a request to interrupt it."""
 EXIT_S: Final = 10.0
 """How long a stopping child gets to flush its logs and telemetry."""
+READY_S: Final = 5.0
+"""How long a worker takes no message while its new child calls the project's receivers."""
 
 ChildStarter = ForkServer | InterpreterSpawner
 
@@ -120,10 +124,13 @@ def _spawner(queue: QueueHandle, handler: Handler) -> ChildStarter:
 class ChildRunner(AttemptRunner):
     """Runs the attempts of one worker thread in a child process, which it replaces as needed."""
 
-    def __init__(self, handler: Handler, server: ChildStarter) -> None:
+    def __init__(self, handler: Handler, server: ChildStarter, limits: ChildLimits) -> None:
         super().__init__(handler)
         self._server = server
+        self._limits = limits
         self._child: _Child | None = None
+        self._stopper: threading.Thread | None = None
+        """Waits for the exit of the child that was replaced last."""
 
     def run(self, attempt: HandlerAttempt) -> Settlement | None:
         """Also raises PoolBroken, before the handler has started."""
@@ -152,10 +159,30 @@ class ChildRunner(AttemptRunner):
         except type(error):
             return abort(self._handler, attempt, error)
 
+    @property
+    def is_spent(self) -> bool:
+        return self._child is not None and self._child.reason_to_replace is not None
+
+    def refresh(self) -> None:
+        """Start a new child while the old one exits, which can take `EXIT_S`."""
+        old, self._child = self._child, None
+        assert old is not None
+        logger.info("Replacing child process %s, because %s.", old.pid, old.reason_to_replace)
+        self._join_stopper()  # or children that exit slowly would pile up
+        self._stopper = threading.Thread(target=old.stop, name="concord-child-exit")
+        self._stopper.start()
+        with suppress(PoolBroken, EOFError, OSError):  # the next attempt starts another child
+            self._live_child().wait_while_idle(READY_S)
+
     def close(self) -> None:
         if self._child is not None:
             self._child.stop()
+        self._join_stopper()
         super().close()
+
+    def _join_stopper(self) -> None:
+        if self._stopper is not None:
+            self._stopper.join()
 
     def _live_child(self) -> _Child:
         if self._child is not None and self._child.has_exited():
@@ -163,7 +190,7 @@ class ChildRunner(AttemptRunner):
             self._child = None
         if self._child is None:
             try:
-                self._child = _Child(self._server)
+                self._child = _Child(self._server, self._limits)
             except OSError as error:
                 raise PoolBroken(f"Cannot start a process for the handler: {error}.") from error
         return self._child
@@ -172,19 +199,47 @@ class ChildRunner(AttemptRunner):
 class _Child:
     """The parent's end of one child process."""
 
-    def __init__(self, server: ChildStarter) -> None:
+    def __init__(self, server: ChildStarter, limits: ChildLimits) -> None:
         ours, theirs = socket.socketpair()
         with ours, theirs, tempfile.TemporaryFile() as dump, tempfile.TemporaryFile() as memory:
             self._slots = SharedSlots(memory.fileno())
             self._server = server
-            self._pid = server.start([theirs.fileno(), dump.fileno(), memory.fileno()])
+            self.pid = server.start([theirs.fileno(), dump.fileno(), memory.fileno()])
             self._channel, self._dump = _connection(ours.detach()), os.dup(dump.fileno())
+        self._limits = limits
+        self._tasks = 0
+        self.reason_to_replace: str | None = None
         self.was_interrupted = False
         self.was_uncommitted = False
         """After `kill`, the last value of its attempt's `is_uncommitted`."""
 
     def has_exited(self) -> bool:
-        return self._channel.poll(0)  # an idle child sends nothing
+        try:
+            while self.wait_while_idle(0):
+                pass
+        except (EOFError, OSError):
+            return True
+        return False
+
+    def wait_while_idle(self, timeout_s: float) -> bool:
+        """Return whether the child has reported that it is ready, which it does once.
+
+        Raises EOFError or OSError if it has exited.
+        """
+        if not self._channel.poll(timeout_s):
+            return False
+        _, warnings, memory_kib = self._channel.recv()
+        self._note_ready(warnings, memory_kib)
+        return True
+
+    def _note_ready(self, warnings: list[str], memory_kib: int) -> None:
+        for warning in warnings:
+            _warn_once(warning)
+        if self._limits.exceeds_memory(memory_kib):
+            _warn_once(
+                f"MAX_MEMORY_PER_CHILD is {self._limits.memory_kib} KiB, which is less than a new "
+                "child process uses, so each child runs only one task. Raise the limit."
+            )
 
     def run(self, attempt: HandlerAttempt, *, is_interruptible: bool) -> Settlement | None:
         """Raises TimeoutError if the child must be killed, and EOFError or OSError if it died."""
@@ -192,9 +247,9 @@ class _Child:
         self._slots.report.clear()
         self._slots.is_uncommitted.clear()
         message = message_of(delivery)
-        self._channel.send(
-            (message, delivery.trusted_until, attempt.attachment, attempt.outage, attempt.timeout_s)
-        )
+        state = (attempt.attachment, attempt.outage, attempt.timeout_s)
+        measures_memory = self._limits.memory_kib is not None
+        self._channel.send((message, delivery.trusted_until, *state, measures_memory))
         due = _due(attempt, BOOKKEEPING_S)
         may_interrupt = False
         while True:
@@ -213,11 +268,15 @@ class _Child:
                     attempt.timeout_s = timeout_s
                     due = _due(attempt, extra_s)
                     may_interrupt = is_interruptible and not extra_s
-                case "warn", warning:
-                    _warn_once(warning)
+                case "ready", warnings, memory_kib:
+                    self._note_ready(warnings, memory_kib)
                 case "settle", outcome:
                     self._channel.send(_settle_for_child(delivery, outcome))
-                case "done", outcome, attachment, outage, ending:
+                case "done", outcome, attachment, outage, ending, memory_kib:
+                    self._tasks += 1
+                    self.reason_to_replace = self._limits.reason_to_replace(
+                        tasks=self._tasks, memory_kib=memory_kib
+                    )
                     attempt.ending = ending
                     attempt.attachment = attachment
                     attempt.outage = outage
@@ -237,20 +296,20 @@ class _Child:
         self.was_interrupted = True
         self._slots.interruption.write(error)
         with suppress(ProcessLookupError):  # the end of the channel reports that
-            os.kill(self._pid, INTERRUPT_SIGNAL)
+            os.kill(self.pid, INTERRUPT_SIGNAL)
 
     def kill(self, *, dumps_stack: bool = False) -> tuple[str, str]:
         """Kill the child. Return how it ended, and its last stack if that is known."""
         try:
             if dumps_stack:
                 self._dump_stack()
-            code = self._server.kill(self._pid)
+            code = self._server.kill(self.pid)
             ending = f"exited with status {code}"
             if code < 0:
                 ending = f"was killed by signal {-code} ({signal.strsignal(-code)})"
         except OSError:  # the server has died, and cannot be asked
             with suppress(OSError):
-                os.killpg(self._pid, signal.SIGKILL)
+                os.killpg(self.pid, signal.SIGKILL)
             ending = "ended"
         self._channel.close()
         self.was_uncommitted = bool(self._slots.is_uncommitted.read())
@@ -260,7 +319,7 @@ class _Child:
         return ending, stack.strip()
 
     def _dump_stack(self) -> None:
-        os.kill(self._pid, DUMP_SIGNAL)
+        os.kill(self.pid, DUMP_SIGNAL)
         size = 0
         for _ in range(DUMP_POLLS_MAX):
             threading.Event().wait(DUMP_POLL_S)
@@ -269,15 +328,16 @@ class _Child:
                 return
 
     def stop(self) -> None:
-        with suppress(OSError):
+        with suppress(EOFError, OSError):  # the child has exited
             self._channel.send(None)
-            if not self._channel.poll(EXIT_S):
-                logger.warning(
-                    "Killing the handler's process %s, whose exit handlers have not finished "
-                    "within %g s. Its last logs and telemetry may be lost.",
-                    self._pid,
-                    EXIT_S,
-                )
+            while self.wait_while_idle(EXIT_S):
+                pass
+            logger.warning(
+                "Killing the handler's process %s, whose exit handlers have not finished "
+                "within %g s. Its last logs and telemetry may be lost.",
+                self.pid,
+                EXIT_S,
+            )
         self.kill()
 
 
@@ -334,8 +394,9 @@ def _run_child(
     signal_actions.reset_in_children([DUMP_SIGNAL])
     runtime.register(after_fork=faulthandler.disable)
     with exit_handlers.run_afterwards():
-        for warning in set_up_child(parent, queue=queue.name):
-            channel.send(("warn", warning))  # this process's logging may need a missing thread
+        # The parent logs the warnings, because this process's logging may need a missing thread.
+        warnings = set_up_child(parent, queue=queue.name)
+        channel.send(("ready", warnings, resident_kib()))
         _serve(queue, handler, channel, SharedSlots(memory))
     flush_output()  # the parent kills this process as soon as the channel closes
 
@@ -367,7 +428,7 @@ def _serve(
                 runner.check_connections()
             if (request := channel.recv()) is None:
                 break
-            message, trusted_until, attachment, outage, timeout_s = request
+            message, trusted_until, attachment, outage, timeout_s, measures_memory = request
             attempt = HandlerAttempt(Delivery(queue, message, trusted_until=trusted_until))
             attempt.attachment = attachment
             attempt.outage = outage
@@ -378,7 +439,9 @@ def _serve(
             runner.check_connections()
             outcome = runner.run(attempt)
             flush_output()
-            channel.send(("done", outcome, attempt.attachment, attempt.outage, attempt.ending))
+            state = (attempt.attachment, attempt.outage, attempt.ending)
+            memory_kib = resident_kib() if measures_memory else 0
+            channel.send(("done", outcome, *state, memory_kib))
     runner.close()
 
 

@@ -150,10 +150,10 @@ class Workers:
     def _serve(self, timed_out: tuple[HandlerAttempt, RunAttempt] | None) -> None:
         runner = AttemptRunner(self._handler)
         if self._server is not None:
-            runner = ChildRunner(self._handler, self._server)
+            runner = ChildRunner(self._handler, self._server, self._options.child_limits)
         try:
             if timed_out is not None:
-                self._work_through(runner, self._conclude(*timed_out, is_timed=False))
+                self._work_through(runner, self._conclude(runner, *timed_out, is_timed=False))
             while not self._buffer.is_closed():
                 attempt = self._buffer.wait_for_message(KEEP_S)
                 runner.check_connections()
@@ -168,9 +168,11 @@ class Workers:
         """Handle messages until the buffer has no next one, then send the acks."""
         run = runner.run if self._watchdog is None else partial(self._run_timed, runner)
         while attempt is not None:
-            attempt = self._conclude(attempt, partial(run, attempt))
+            attempt = self._conclude(runner, attempt, partial(run, attempt))
         self._buffer.wait_for_batch()
         self.send_acks()
+        if runner.is_spent and not self._buffer.is_closed():
+            runner.refresh()  # while this worker counts as busy, no message is reserved for it
         self._buffer.mark_idle()
 
     def _run_timed(self, runner: AttemptRunner, attempt: HandlerAttempt) -> Settlement | None:
@@ -183,7 +185,12 @@ class Workers:
                 raise _Replaced
 
     def _conclude(
-        self, attempt: HandlerAttempt, run: RunAttempt, *, is_timed: bool = True
+        self,
+        runner: AttemptRunner,
+        attempt: HandlerAttempt,
+        run: RunAttempt,
+        *,
+        is_timed: bool = True,
     ) -> HandlerAttempt | None:
         """Settle a message as `run` decides. Return this worker's next message, if any."""
         delivery = attempt.delivery
@@ -220,6 +227,7 @@ class Workers:
             needs_ack=waits,
             # Last attempts are never prefetched, so a run of them must not raise the prefetch.
             handler_s=clock.monotonic() - started if is_timed and not is_last else None,
+            takes_next=not runner.is_spent,
         )
 
 

@@ -28,11 +28,12 @@ def _schedule_warnings(name: str, periodic: PeriodicTask) -> Iterator[CheckMessa
     from coordination.django_tasks.schedule.timetables import CronTimetable
 
     if periodic.replaced:
+        path = periodic.task.module_path
         dropped = ", ".join(f"'{timetable}'" for timetable in periodic.replaced)
         yield checks.Warning(
-            f"Periodic task {name} is defined more than once, and only its last definition runs. "
+            f"Periodic task {path} is defined more than once, and only its last definition runs. "
             f"These schedules are dropped: {dropped}.",
-            hint="Give each schedule a function with a name of its own.",
+            hint="Define the task once, and stack one @periodic(..., name=...) for each schedule.",
             id="concord.W072",
         )
     if isinstance(periodic.timetable, CronTimetable):

@@ -20,6 +20,7 @@ from coordination.health.rules.text_parts import (
     task_queue_name,
 )
 from coordination.health.types import Problem, ProblemKey
+from coordination.kernel.schedule_keys import task_path
 
 _ORDER: Final = {cause: index for index, cause in enumerate(Cause)}
 _FAILURE_CAUSES: Final = (
@@ -100,7 +101,7 @@ def _is_same_slow_server(root: Problem, symptom: Problem) -> bool:
 
 def _task_of(problem: Problem) -> str:
     is_schedule = problem.cause is Cause.SCHEDULE_FAILED
-    return problem.subject if is_schedule else str(problem.params.get("task", ""))
+    return task_path(problem.subject) if is_schedule else str(problem.params.get("task", ""))
 
 
 def silences(root: Problem, process: Problem) -> bool:

@@ -8,6 +8,7 @@ from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.last_errors import read_last_errors
 from coordination.django_tasks.operator.selection import tasks_with_ids
+from coordination.kernel.schedule_keys import task_path
 from coordination.security.redaction import redact_text
 
 from ..format.timestamps import epoch_ms
@@ -53,7 +54,7 @@ def _row(status: ScheduleStatus, last_state: str | None, last_error: str) -> dic
     databases = {backend.alias: backend.database for backend in backends.usable}
     return {
         "name": status.name,
-        "list_query": list_query(status.name, databases[status.backend], backends),
+        "list_query": list_query(task_path(status.name), databases[status.backend], backends),
         "cron": status.cron,
         "timezone": status.timezone,
         "every_ms": round((status.every_s or 0) * 1000),

@@ -5,7 +5,6 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from django.db import connections
-from django.db.models import Q
 
 from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.django_tasks.configured_backends import task_backends
@@ -14,13 +13,15 @@ from coordination.django_tasks.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStag
 from coordination.django_tasks.message_body import ENCODED
 from coordination.django_tasks.operator.last_errors import error_line
 from coordination.django_tasks.schedule import repository
-from coordination.django_tasks.schedule.declarations import periodic_tasks
+from coordination.django_tasks.schedule.declarations import named_schedules, periodic_tasks
+from coordination.django_tasks.schedule.replacement import COUNTS_AS_RUN
 from coordination.django_tasks.schedule.status import OVERDUE_US
 from coordination.django_tasks.schedule.tables import ScheduleRow
-from coordination.django_tasks.tables import REPLACED, SKIPPED, TaskRow
+from coordination.django_tasks.tables import SKIPPED, TaskRow
 from coordination.health.rules.schedule_problems import FAILING_RUNS, RunFacts, ScheduleFacts
 from coordination.kernel.handler_signals import Reject
 from coordination.kernel.http_statuses import with_http_status
+from coordination.kernel.schedule_keys import task_path
 from coordination.kernel.timestamps import to_us
 from coordination.queues.app_modules import load_declarations
 from coordination.runtime import clock, deadlines
@@ -76,19 +77,24 @@ def _schedules(names: Collection[str], *, alias: str, using: str) -> Iterator[Sc
 def _read_runs(
     rows: Collection[ScheduleRow], *, now_us: int, using: str
 ) -> dict[str, list[RunFacts]]:
-    """Return the latest runs by task name, including those that the project has enqueued itself."""
-    ids = _latest_ids([row.name for row in rows], using)
+    """Return the latest runs of each schedule.
+
+    Unless a task has named schedules, those that the project has enqueued itself count too.
+    """
+    unshared = {row.name for row in rows if not named_schedules(task_path(row.name))}
+    schedules_by_run: dict[str, set[str]] = defaultdict(set)  # a unique task can be joined
     for row in rows:
-        ids += [row.last_result_id, *(row.unfinished_ids or ())[:FAILING_RUNS]]
-    was_replaced = Q(call__has_key=REPLACED, retries=0)
-    tasks = TaskRow.objects.using(using).filter(Q(is_cancelled=False) | was_replaced, pk__in=ids)
+        for id_ in row.run_ids:
+            schedules_by_run[id_].add(row.name)
+    ids = [*schedules_by_run, *_latest_ids(list(unshared), using)]
+    tasks = TaskRow.objects.using(using).filter(COUNTS_AS_RUN, pk__in=ids)
     columns = tasks.order_by("-enqueued_at").values_list(
-        *("call__task", "status", "enqueued_at", "finished_at", "errors"),
+        *("pk", "call__task", "status", "enqueued_at", "finished_at", "errors"),
         *(f"call__{SKIPPED}", "is_cancelled"),
     )
     rejections = set(_paths_of_subclasses(Reject))
     runs: dict[str, list[RunFacts]] = defaultdict(list)
-    for name, status, enqueued_at, finished_at, all_errors, skipped, is_cancelled in columns:
+    for id_, name, status, enqueued_at, finished_at, all_errors, skipped, is_cancelled in columns:
         at = instants(finished_at or enqueued_at)[0]
         errors = all_errors[:-1] if is_cancelled else all_errors  # without `TaskCancelled`
         path = errors[-1]["exception_class_path"] if errors else ""
@@ -100,7 +106,8 @@ def _read_runs(
             was_refused=path in rejections,
             was_skipped=bool(skipped),
         )
-        runs[name.removesuffix(ENCODED)].append(run)
+        for key in schedules_by_run.get(id_) or [name.removesuffix(ENCODED)]:
+            runs[key].append(run)
     return runs
 
 

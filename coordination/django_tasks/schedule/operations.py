@@ -14,7 +14,7 @@ def pause_schedule(name: str, *, actor: str = "", reason: str = "") -> bool:
     The pause survives deploys. A run that is already enqueued still starts.
 
     Args:
-        name: the task's dotted path.
+        name: the task's dotted path. Add the name of a named schedule: "shop.tasks.sync:eu".
         actor: the operator, for the audit log. The default is the operating system's user.
         reason: the reason, for the audit log.
 

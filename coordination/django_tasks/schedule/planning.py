@@ -1,9 +1,11 @@
-"""Decides, without I/O, when a schedule's stored next run no longer holds."""
+"""Decides, without I/O, when a schedule runs next, and which of its earlier runs matter."""
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.schedule.timetables import Timetable
+from coordination.health.rules.schedule_problems import FAILING_RUNS
 
 ABANDONED_US: Final = 90_000_000
 """After this long without a confirmation, no running sweeper has a row's timetable."""
@@ -13,6 +15,14 @@ SMALL_STEP_US: Final = 60_000_000
 """A schedule waits for a clock that was set back by this much, instead of repeating runs."""
 SINGLE_RUN_STEP_US: Final = 3 * 3_600_000_000
 """The same limit if only one run would be repeated."""
+
+
+class EarlierRun(NamedTuple):
+    """A run of a schedule, at the time when a newer one is enqueued."""
+
+    id: str
+    is_finished: bool
+    has_succeeded: bool
 
 
 def planned_run(
@@ -48,6 +58,18 @@ def earlier_runs(row: ScheduleRow, now_us: int) -> list[str]:
     if row.last_run_us is None or row.last_run_us - now_us > SMALL_STEP_US:
         return []
     return row.run_ids
+
+
+def runs_to_remember(newest_first: Sequence[EarlierRun], *, has_names: bool) -> list[str]:
+    """Return the ids of the unfinished runs, and of those by which health judges the schedule.
+
+    Health needs the latter if the task `has_names`: its results do not show their schedules.
+    """
+    latest = [run for run in newest_first if run.is_finished][:FAILING_RUNS] if has_names else []
+    runs = [run for run in newest_first if not run.is_finished or run in latest]
+    while runs and runs[-1].has_succeeded:  # a success matters only after another outcome
+        runs.pop()
+    return [run.id for run in runs]
 
 
 def _is_abandoned(row: ScheduleRow, now_us: int) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import Final
 
 from django.db import connections
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import control, row_states
@@ -15,6 +15,8 @@ from coordination.django_tasks.core.transitions import TaskState
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.tables import REPLACED, TaskRow
 
+COUNTS_AS_RUN: Final = Q(is_cancelled=False) | Q(call__has_key=REPLACED, retries=0)
+"""A replaced run counts as failed. One that was cancelled otherwise does not count."""
 _AWAITING_RETRY: Final = frozenset({TaskState.RETRYING, TaskState.LOST})
 
 

@@ -10,12 +10,13 @@ from django.db.models import F, QuerySet
 
 from coordination import conf
 from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.django_tasks.framework import TaskResultStatus
 from coordination.django_tasks.results import is_unstarted
 from coordination.django_tasks.schedule import planning
-from coordination.django_tasks.schedule.declarations import PeriodicTask
-from coordination.django_tasks.schedule.replacement import replace_runs
-from coordination.django_tasks.schedule.tables import NEVER_US, ScheduleRow
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.schedule.declarations import PeriodicTask, named_schedules
+from coordination.django_tasks.schedule.replacement import COUNTS_AS_RUN, replace_runs
+from coordination.django_tasks.schedule.tables import NEVER_US, SUPERSEDED, ScheduleRow
+from coordination.django_tasks.tables import SKIPPED, TaskRow
 from coordination.failpoints import hit
 from coordination.kernel.timestamps import to_us
 
@@ -70,7 +71,7 @@ def unstarted_run(
 def register(periodic: PeriodicTask, *, at_us: int, using: str) -> None:
     """Create a schedule's row, unless it exists. The first run is the next one after `at_us`."""
     row = ScheduleRow(
-        name=periodic.task.module_path,
+        name=periodic.key,
         timetable=str(periodic.timetable),
         next_run_us=periodic.timetable.next_after(at_us),
         **_confirmation(at_us),
@@ -102,9 +103,17 @@ def retire(row: ScheduleRow, *, at_us: int, using: str) -> None:
         rows.filter(pk__in=_lock([row.pk], using)).update(retired_us=retired_us)
 
 
+def supersede(row: ScheduleRow, *, at_us: int, using: str) -> None:
+    """Retire a schedule, and confirm a timetable that keeps every running sweeper out."""
+    with read_committed(using):
+        _unchanged(row, using).filter(pk__in=_lock([row.pk], using)).update(
+            timetable=SUPERSEDED, next_run_us=NEVER_US, confirmed_us=at_us, retired_us=at_us + 1
+        )
+
+
 def set_paused(periodic: PeriodicTask, *, is_paused: bool, using: str) -> bool:
     """Pause or resume a schedule, and return whether that has changed it."""
-    rows = ScheduleRow.objects.using(using).filter(pk=periodic.task.module_path)
+    rows = ScheduleRow.objects.using(using).filter(pk=periodic.key)
     with read_committed(using):
         at_us = now_us(using)
         register(periodic, at_us=at_us, using=using)
@@ -137,7 +146,7 @@ def enqueue_extra(periodic: PeriodicTask, *, using: str) -> str:
     with read_committed(using):
         at_us = now_us(using)
         register(periodic, at_us=at_us, using=using)
-        row = ScheduleRow.objects.using(using).select_for_update().get(pk=periodic.task.module_path)
+        row = ScheduleRow.objects.using(using).select_for_update().get(pk=periodic.key)
         return _enqueue(row, periodic, at_us, using)
 
 
@@ -177,13 +186,25 @@ def _advance(
 
 
 def _enqueue(row: ScheduleRow, periodic: PeriodicTask, at_us: int, using: str) -> str:
-    result = periodic.task.enqueue()
+    result = periodic.task.enqueue(**periodic.kwargs)
     replace_runs(row.run_ids, newer_id=result.id, using=using)
-    # A run that is working now may still fail, or be postponed.
-    earlier = TaskRow.objects.using(using).filter(pk__in=planning.earlier_runs(row, at_us))
-    unfinished = earlier.filter(finished_at=None).exclude(pk=result.id)  # it may have been joined
-    unfinished_ids = list(unfinished.values_list("pk", flat=True))
+    earlier = set(planning.earlier_runs(row, at_us)) - {result.id}  # it may have been joined
+    has_names = bool(named_schedules(periodic.task.module_path))
+    remembered = planning.runs_to_remember(_read_earlier_runs(earlier, using), has_names=has_names)
     ScheduleRow.objects.using(using).filter(pk=row.pk).update(
-        last_run_us=at_us, last_result_id=result.id, unfinished_ids=unfinished_ids, error=""
+        last_run_us=at_us, last_result_id=result.id, unfinished_ids=remembered, error=""
     )
     return result.id
+
+
+def _read_earlier_runs(ids: Collection[str], using: str) -> list[planning.EarlierRun]:
+    runs = TaskRow.objects.using(using).filter(COUNTS_AS_RUN, pk__in=ids).order_by("-enqueued_at")
+    columns = runs.values_list("pk", "finished_at", "status", f"call__{SKIPPED}")
+    return [
+        planning.EarlierRun(
+            id=id_,
+            is_finished=finished_at is not None,
+            has_succeeded=status == TaskResultStatus.SUCCESSFUL and not skipped,
+        )
+        for id_, finished_at, status, skipped in columns
+    ]

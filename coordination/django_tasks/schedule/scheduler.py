@@ -4,6 +4,7 @@ import logging
 import math
 import sys
 import threading
+from collections.abc import Iterable
 from typing import Final
 
 from django.db import Error as DjangoError
@@ -13,7 +14,7 @@ from coordination.connections.database_errors import is_transient
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.schedule import planning, replacement, repository
 from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
-from coordination.django_tasks.schedule.tables import NEVER_US, ScheduleRow
+from coordination.django_tasks.schedule.tables import NEVER_US, SUPERSEDED, ScheduleRow
 from coordination.kernel.text_sanitizer import storable
 from coordination.observing.polling_loop import SAFETY_POLL_S, PollIntervals, run_loop
 from coordination.queues.app_modules import TASK_MODULES
@@ -43,6 +44,7 @@ class TaskScheduler:
         self._skipping: set[str] = set()
         """The schedules whose skipped runs have been logged."""
         self._retirer = _ScheduleRetirer(self._using)
+        self._superseder = _UnnamedScheduleSuperseder(self._tasks.values(), self._using)
         self._wake_at = -math.inf
         # On SQLite any write can fail a transaction of the project, so confirmations begin only
         # when there is another timetable to keep out.
@@ -64,6 +66,7 @@ class TaskScheduler:
         rows = repository.read(self._tasks, using=self._using)
         now_us = repository.now_us(self._using)
         started = clock.monotonic()
+        self._superseder.step(now_us, confirms=self._confirms)
         pauses = [self._visit(task, rows.get(name), now_us) for name, task in self._tasks.items()]
         has_overlap = False
         for row in rows.values():
@@ -174,6 +177,33 @@ class _ScheduleRetirer:
             if self._is_starting or planning.is_unattended(row, now_us):
                 repository.retire(row, at_us=now_us, using=self._using)
         self._is_starting = False
+
+
+class _UnnamedScheduleSuperseder:
+    """Keeps sweepers with older code from enqueuing a schedule that has since been given a name.
+
+    As with a changed timetable, the sweeper that started last decides.
+    """
+
+    def __init__(self, schedules: Iterable[PeriodicTask], using: str) -> None:
+        self._using = using
+        self._paths = {periodic.task.module_path for periodic in schedules} - set(periodic_tasks())
+        self._unapplied = set(self._paths)
+
+    def step(self, now_us: int, *, confirms: bool) -> None:
+        """Supersede the rows at the start. Then confirm that, until another sweeper takes over."""
+        rows = repository.read(self._paths, using=self._using)
+        self._paths = {path for path, row in rows.items() if _is_own(row) and not row.is_paused}
+        for path in self._paths:
+            row = rows[path]
+            is_stale = abs(now_us - row.confirmed_us) > CONFIRM_US
+            if row.timetable == SUPERSEDED:
+                self._unapplied.discard(path)
+                needs_write = confirms and is_stale
+            else:
+                needs_write = path in self._unapplied
+            if needs_write:
+                repository.supersede(row, at_us=now_us, using=self._using)
 
 
 def _is_own(row: ScheduleRow) -> bool:

@@ -8,10 +8,16 @@ from coordination.connections.django_db.deadlines import translate_connection_er
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.schedule import repository
-from coordination.django_tasks.schedule.declarations import PeriodicTask, periodic_tasks
+from coordination.django_tasks.schedule.declarations import (
+    PeriodicTask,
+    named_schedules,
+    periodic_tasks,
+)
 from coordination.django_tasks.schedule.tables import ScheduleRow
 from coordination.django_tasks.schedule.timetables import CronTimetable
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.schedule_keys import task_path
 from coordination.kernel.suggestions import unknown_message
 from coordination.queues.app_modules import load_declarations
 
@@ -20,10 +26,10 @@ OVERDUE_US: Final = 30_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleStatus:
-    """A periodic task with its last and next run."""
+    """A schedule with its last and next run."""
 
     name: str
-    """The task's dotted path."""
+    """The task's dotted path, followed by a colon and the schedule's name if it has one."""
     backend: str
     cron: str | None
     every_s: float | None
@@ -67,11 +73,16 @@ def run_now(name: str) -> str:
 
 
 def find(name: str) -> tuple[PeriodicTask, str]:
-    """Return a periodic task and the database alias of its row. Raises InvalidArgument."""
+    """Return a schedule and the database alias of its row. Raises InvalidArgument."""
     load_declarations()
     backends = {backend.alias: backend for backend in task_backends(strict=True).usable}
     tasks = periodic_tasks(*backends) if backends else {}
     if name not in tasks:
+        path = task_path(name)
+        if named := [key for key in named_schedules(path) if key in tasks]:
+            naming = "without a name" if name == path else short_repr(name)
+            keys = ", ".join(repr(key) for key in tasks if key in (path, *named))
+            raise InvalidArgument(f"Task {path} has no schedule {naming}. Pass one of {keys}.")
         raise InvalidArgument(unknown_message("periodic task", name, list(tasks)))
     return tasks[name], backends[tasks[name].task.backend].database
 
@@ -84,7 +95,7 @@ def _status(
     if row is not None:
         unstarted_id = repository.unstarted_run(row, periodic, at_us=now_us, using=backend.database)
     return ScheduleStatus(
-        name=periodic.task.module_path,
+        name=periodic.key,
         backend=backend.alias,
         cron=timetable.expression if isinstance(timetable, CronTimetable) else None,
         every_s=None if isinstance(timetable, CronTimetable) else timetable.every_ms / 1000,

@@ -1,4 +1,4 @@
-"""The model that records the last and next run of each periodic task, beside the tasks' results."""
+"""The model that records the last and next run of each schedule, beside the tasks' results."""
 
 from datetime import datetime
 from typing import Final
@@ -11,12 +11,14 @@ from coordination.kernel.timestamps import from_us
 
 NEVER_US: Final = 32_503_680_000_000_000
 """A paused schedule's next run, in the year 3000."""
+SUPERSEDED: Final = "superseded by named schedules"
+"""The timetable of a row without a name, once its task has only named schedules."""
 
 
 class ScheduleRow(models.Model):
     """The state of one schedule. Times are microseconds, which no time zone setting affects."""
 
-    # The task's dotted path.
+    # The task's dotted path, followed by a colon and the schedule's name if it has one.
     name = ExactTextField(primary_key=True, max_length=255)
     # The timetable from which `next_run_us` was computed.
     timetable = models.TextField()
@@ -32,7 +34,8 @@ class ScheduleRow(models.Model):
     project = models.TextField(null=True)
     # When a sweeper found that the project no longer declares the schedule.
     retired_us = models.BigIntegerField(null=True)
-    # The earlier runs that had not finished when the last one was enqueued.
+    # The earlier runs that had not finished when the last one was enqueued. For a task with named
+    # schedules, also the latest failures; see `planning.runs_to_remember`.
     unfinished_ids = models.JSONField(null=True)
 
     class Meta:
@@ -51,7 +54,7 @@ class ScheduleRow(models.Model):
 
     @property
     def run_ids(self) -> list[str]:
-        """The result ids of the runs that may not have finished."""
+        """The result ids of the last run, and of the earlier ones that still matter."""
         return [*(self.unfinished_ids or ()), self.last_result_id]
 
     @property

@@ -12,6 +12,7 @@ from coordination.health.findings import PageLink, ProblemDescription, RawProble
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.task_links import link_to_tasks
 from coordination.health.rules.text_parts import with_error
+from coordination.kernel.schedule_keys import task_path
 
 FAILED_MS: Final = 30_000
 """How long a frequent schedule has to follow a failed run with a success."""
@@ -100,7 +101,7 @@ def _describe_failed(name: str, params: Params) -> ProblemDescription:
         format_lazy(_("The periodic task {name} has failed"), name=name),
         with_error(_("No later run has succeeded."), params.get("error", "")),
         _("Read the error and fix the cause. Then retry the last run, or wait for the next one."),
-        link=link_to_tasks(_("View runs"), backend=backend, task=name),
+        link=link_to_tasks(_("View runs"), backend=backend, task=task_path(name)),
     )
 
 

@@ -8,11 +8,12 @@ import pytest
 
 from coordination.checks import check_schedule_backends, check_schedules
 from coordination.django_tasks import periodic
-from coordination.django_tasks.schedule import declarations
+from coordination.django_tasks.schedule import declarations, planning
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.timestamps import from_us, to_us
 from coordination.queues.app_modules import TASK_MODULES
 from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.report_tasks import locked_report, report
 
 MINUTE_US = 60_000_000
 ZONES = ["Europe/Berlin", "America/New_York", "America/Santiago", "Australia/Lord_Howe"]
@@ -104,6 +105,9 @@ def test_late_run_does_not_shift_an_interval(every):
         ({"every": 60, "timezone": "UTC"}, "has no effect"),
         ({"every": 0}, "every"),
         ({"evry": 60}, "evry.*every"),
+        *(({"every": 60, "name": name}, "name must be") for name in ("", "a:b", "a b", "\0", 7)),
+        ({"every": 60, "kwargs": ["eu"]}, "must be a dict, not a list"),
+        ({"every": 60, "kwargs": {"day": [date.min]}}, r"kwargs\['day'\] is not"),
     ],
 )
 def test_invalid_arguments_are_rejected(arguments, words):
@@ -120,6 +124,50 @@ def test_only_a_task_without_required_arguments_gets_one_schedule():
         declare(task_bodies.add.func)
     with pytest.raises(InvalidArgument, match="'value'"):
         declare(task_bodies.echo)
+
+
+@pytest.mark.parametrize(
+    ("task", "arguments", "words"),
+    [
+        (report, {"name": "eu", "kwargs": {"region": "secret"}}, "already has .* named 'eu'"),
+        (report, {"name": "x" * 255}, "shorter name"),
+        (report, {"name": "us", "kwargs": {"regoin": "secret"}}, "report:us .*'regoin'"),
+        (report, {"name": "us", "kwargs": {1: "secret"}}, "keywords must be strings"),
+        (task_bodies.echo, {"name": "us"}, "missing a required argument: 'value'"),
+        (locked_report, {"kwargs": {"regoin": "secret"}}, "'regoin'"),
+    ],
+)
+def test_schedule_that_does_not_fit_its_task_is_rejected(task, arguments, words):
+    periodic(every=60, name="eu")(report)
+    periodic(every=60, name="eu", kwargs={"region": "eu"})(locked_report)
+
+    with pytest.raises(InvalidArgument, match=words) as raised:
+        periodic(every=60, **arguments)(task)
+
+    assert "secret" not in str(raised.value)
+    assert len(declarations.periodic_tasks()) == 2
+
+
+def test_schedule_keeps_its_own_copy_of_the_arguments_and_does_not_print_them():
+    kwargs = {"region": ["secret"]}
+    periodic(every=60, kwargs=kwargs)(report)
+    kwargs["region"].clear()
+
+    (declared,) = declarations.periodic_tasks().values()
+    assert declared.kwargs == {"region": ["secret"]}
+    assert "secret" not in repr(declared)
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "remembered"),
+    [("SSS", ""), ("FS", "0"), ("FFFF", "012"), ("SF", "01"), ("SSSF", ""), ("SSSFU", "0124")],
+)
+def test_schedule_remembers_its_unfinished_runs_and_latest_failures(outcomes, remembered):
+    runs = [
+        planning.EarlierRun(str(index), is_finished=letter != "U", has_succeeded=letter == "S")
+        for index, letter in enumerate(outcomes)
+    ]
+    assert planning.runs_to_remember(runs, has_names=True) == list(remembered)
 
 
 @pytest.mark.parametrize(("cron", "id_"), [("0 25 * * *", "E071"), ("0 4 * * *", "W071")])
@@ -151,11 +199,13 @@ def test_checks_find_an_apps_schedules(settings, tmp_path, monkeypatch, cron, id
         (["0 0-23/36 * * *"], ["concord.W073"]),
     ],
 )
-def test_check_warns_of_a_dropped_schedule_or_step(tmp_path, monkeypatch, crons, ids):
+@pytest.mark.parametrize("naming", ["None", "cron.replace(' ', '')"])
+def test_check_warns_of_a_dropped_schedule_or_step(tmp_path, monkeypatch, crons, ids, naming):
     module = f"jobs{secrets.token_hex(4)}"
     (tmp_path / f"{module}.py").write_text(
         "from coordination.django_tasks import framework, periodic\n"
-        f"for cron in {crons}:\n @periodic(cron)\n @framework.task\n def sync(): ...\n"
+        f"for cron in {crons}:\n @periodic(cron, name={naming})\n"
+        " @framework.task\n def sync(): ...\n"
     )
     monkeypatch.syspath_prepend(tmp_path)
     importlib.reload(importlib.import_module(module))  # a reload drops no schedule

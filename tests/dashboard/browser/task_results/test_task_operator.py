@@ -1,6 +1,7 @@
 """An operator finds, retries, cancels and starts tasks with the pages alone."""
 
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -132,6 +133,12 @@ def test_run_pause_and_resume_a_periodic_task(web, open_tab):
         other.get_by_role("button", name="Pause").click()
         confirm(page, "Pause schedule")
         expect(other).to_contain_text("Paused")
+        named = page.locator("tr", has_text="sync_stock:eu")
+        named.get_by_role("button", name="Pause").click()
+        confirm(page, "Pause schedule")
+        expect(named).to_contain_text("Paused")
+        expect(page.locator("tr", has_text="sync_stock:us")).not_to_contain_text("Paused")
+        expect(named.get_by_role("link")).to_have_attribute("href", re.compile(r"sync_stock$"))
         looks.take(page, "tasks-schedule")
         other.get_by_role("button", name="Resume").click()
         confirm(page, "Resume schedule")
@@ -141,7 +148,10 @@ def test_run_pause_and_resume_a_periodic_task(web, open_tab):
 
         page.goto("/admin/coordination/schedulerow/")
         looks.check_width(page, "schedules-admin")
-        page.get_by_role("link", name="send_report").click()
+        page.get_by_role("link", name="sync_stock:eu").click()
+        page.get_by_role("button", name="Resume schedule").click()
+        page.get_by_label("Reason").fill("see incident OPS-4410")
+        page.get_by_role("button", name="Resume").click()
         page.get_by_role("button", name="Pause schedule").click()
         page.get_by_label("Reason").fill("see incident OPS-4410")
         looks.check_width(page, "schedules-admin-confirm")

@@ -14,3 +14,10 @@ def send_report() -> None:
 @task
 def refresh_prices() -> None:
     pass
+
+
+@periodic(cron="0 5 * * *", name="eu", kwargs={"region": "europe"})
+@periodic(cron="0 9 * * *", name="us", kwargs={"region": "america"})
+@task
+def sync_stock(region: str) -> None:
+    pass

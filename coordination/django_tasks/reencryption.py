@@ -1,5 +1,6 @@
-"""Re-encrypts task results, for `concord reencrypt`. A task's message is re-encrypted with its
-queue.
+"""Re-encrypts task results and the final steps of groups, for `concord reencrypt`.
+
+A task's message is re-encrypted with its queue.
 """
 
 from functools import partial
@@ -11,23 +12,41 @@ from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.orm_isolation import retry_read_committed
 from coordination.connections.django_db.replicas import is_replica
 from coordination.django_tasks import row_encryption
+from coordination.django_tasks.follow_ups.tables import TaskGroup
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import DecryptionFailed
 from coordination.security import encryption
+from coordination.security.column_scan import EncryptedColumn, Row
 from coordination.security.reencryption import ScannedBatch, ValueLocation
+from coordination.security.value_visits import ValueRewrite
 
 PAGE_SIZE: Final = 100
 
 
 def locations() -> list[ValueLocation]:
-    """Return the places where `concord reencrypt` looks for task results: one per database.
-
-    Does no I/O.
-    """
+    """Return the places where `concord reencrypt` looks for the values of tasks. Does no I/O."""
+    scans = {"task results": _scan, "task groups": _scan_groups}
     return [
-        ValueLocation(name=f"task results in database {using}", scan=partial(_scan, using))
+        ValueLocation(name=f"{what} in database {using}", scan=partial(scan, using))
+        for what, scan in scans.items()
         for using in connections.settings
     ]
+
+
+def _scan_groups(using: str, cursor: str | None, rewrite: bool) -> ScannedBatch:
+    if is_replica(using):
+        return ScannedBatch()
+    column = EncryptedColumn(
+        rows=TaskGroup.objects.using(using).filter(finished_at=None),
+        column="then_call",
+        convert=_convert_final_step,
+        context_fields=("then_id",),
+    )
+    return column.scan(cursor, rewrite)
+
+
+def _convert_final_step(change: ValueRewrite, row: Row) -> dict[str, Any]:
+    return row_encryption.converted_call(row["then_id"], row["then_call"], change.json)
 
 
 def _scan(using: str, cursor: str | None, rewrite: bool) -> ScannedBatch:

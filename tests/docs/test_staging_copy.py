@@ -14,12 +14,24 @@ from tests.support.waiting import until
 
 TASKS = """
 from pathlib import Path
-from coordination.django_tasks import periodic
+from coordination.django_tasks import periodic, task_options
 from coordination.django_tasks.framework import task
 
 @task
 def mail(name):
     Path(f"{name}.ran").touch()
+
+@task
+def finish(succeeded, failed):
+    Path("final-step.ran").touch()
+
+@task
+def report(result_id):
+    Path("handler.ran").touch()
+
+@task_options(on_failure=report)
+@task
+def export(): ...
 
 @periodic(every=1)
 @task
@@ -59,12 +71,17 @@ PRODUCTION = """
 import os
 from django.core.management import call_command
 from django.db import connection, transaction
+from django.utils import timezone
 from coordination import distributed_transaction, queue
-from orders.tasks import mail
+from coordination.django_tasks import enqueue_many
+from coordination.models import TaskRow
+from orders.tasks import export, finish, mail
 
 os.environ["IS_PRODUCTION"] = "1"
 call_command("concord", "sweep", "--once")
 mail.enqueue("task")
+(part,) = enqueue_many(export, [()], then=finish)
+TaskRow.objects.filter(pk=part.id).update(status="FAILED", finished_at=timezone.now())
 queue("mail").publish("message")
 call_command("concord", "observe", "--once")
 with transaction.atomic():
@@ -76,6 +93,7 @@ with distributed_transaction("order", protocol="saga", deadline=600) as tx:
 """
 A_DAY_LATER = """
 UPDATE concord_transaction SET deadline_at = now(), next_at = now();
+UPDATE concord_task_group SET check_at = now();
 UPDATE concord_outbox SET created_at = created_at - interval '1 day'"""
 STAGING = """
 from django.core.management import call_command
@@ -88,7 +106,7 @@ queue("mail").publish("new-message")
 queue("relayed", using="redis").publish("new-relayed")
 call_command("concord", "observe", "--once")
 """
-OLD_WORK = {"task", "message", "outbox", "schedule", "saga"}
+OLD_WORK = {"task", "message", "outbox", "schedule", "saga", "final-step", "handler"}
 NEW_WORK = {"new-task", "new-message", "new-relayed"}
 
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, cast
 
-from django.db import transaction
-
+from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import results
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.follow_ups import new_groups
@@ -78,14 +77,16 @@ class _BulkEnqueue:
     def __init__(
         self, backend: QueueBackend, task: Task[..., Any], final_step: TaskCall | None
     ) -> None:
-        self._backend, self._task, self._final_step = backend, task, final_step
+        self._backend = backend
+        self._task = task
+        self._final_step = final_step
         self._group_id = op_ids.new()
 
     def run(self, given: Iterable[Any]) -> list[TaskResult[..., Any]]:
         backend = self._backend
         within = backend.joined_database(self._task.queue_name) or backend.database
         calls, bodies = self._serialize(given, within)
-        with transaction.atomic(using=within):
+        with read_committed(within):
             if options_of(self._task).unique is None:
                 parts = [WaitingTask(id_, call) for id_, call in calls.items()]
                 backend.enqueue_calls(calls, within=within, bodies=bodies)
@@ -107,7 +108,8 @@ class _BulkEnqueue:
         self, given: Iterable[Any], within: str
     ) -> tuple[dict[str, TaskCall], dict[str, str]]:
         """Return each call and its message's body, by the id of a new task."""
-        task, template = self._task, options_of(self._task).unique
+        task = self._task
+        template = options_of(task).unique
         usual = serialize_call(task, (), {})
         serialized = []
         for position, (args, kwargs) in enumerate(_checked_calls(task, given)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -138,6 +139,13 @@ def task_of(call: TaskCall) -> Task[..., Any]:
         raise InvalidTask(
             f"Task {call['task']!r} cannot be run with the options it was enqueued with: {error}"
         ) from error
+
+
+def loaded_task(path: str) -> Task[..., Any] | None:
+    """Return the task that a call's path names, if this process has imported it already."""
+    module, _, name = path.removesuffix(ENCODED).rpartition(".")
+    found = getattr(sys.modules.get(module), name, None)
+    return found if isinstance(found, Task) else None
 
 
 def import_task(path: str) -> Task[..., Any]:

@@ -70,10 +70,18 @@ def end(
 
 
 def fail_lost(ids: Collection[str], *, using: str) -> None:
-    """Record the failure that readers infer for those tasks that were lost in the last attempt."""
+    """Record the failure that readers infer for those tasks that were lost in the last attempt.
+
+    A task that was asked to stop is cancelled instead, as its next worker would have done.
+    """
     with read_committed(using):
-        rows = lock(ids, TaskEvent.FAIL_FINALLY, using=using)
-        _update([row for row in rows if row.status == "FAILED"], TaskEvent.FAIL_FINALLY, {}, using)
+        for row in lock(ids, TaskEvent.FAIL_FINALLY, using=using):
+            if row.status != "FAILED":
+                continue  # its worker has returned
+            if row.stop_request is None:
+                _update([row], TaskEvent.FAIL_FINALLY, {}, using)
+            else:
+                end([row], TaskEvent.STOP, row.stop_request, using=using, kind=TaskCancelled)
 
 
 def record_lost_commits(ids: Collection[str], *, using: str) -> None:

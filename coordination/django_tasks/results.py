@@ -48,6 +48,7 @@ from coordination.django_tasks.row_encryption import (
     with_current_key,
 )
 from coordination.django_tasks.tables import TaskRow, shared_now
+from coordination.failpoints import hit
 from coordination.kernel.text_sanitizer import storable
 from coordination.queues.core.resent_ids import number_of, original_of
 from coordination.queues.core.retry_rules import attempts_of
@@ -156,6 +157,9 @@ def start_attempt(
             state = TRANSITIONS[TaskEvent.RETRY].target  # the row is older than the message
         if retries < row.retries or not allows(state, TaskEvent.START):
             return None
+        if failures.is_missed(row):  # after a redrive, the start would hide it from the sweeper
+            report = partial(failures.report_separately, [row], using=using)
+            retry_during_outage(report, using=using)
         unchanged = Q(status=row.status, retries=row.retries, is_cancelled=row.is_cancelled)
         unchanged &= Q(stop_request=row.stop_request)
         row.retries = retries
@@ -470,6 +474,7 @@ def _write_and_report(write: Callable[[], int], row: TaskRow, using: str) -> int
     with read_committed(using):
         if count := write():
             failures.report([row], using=using)
+    hit("task.failure.recorded")
     return count
 
 

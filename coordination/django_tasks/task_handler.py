@@ -360,6 +360,15 @@ class TaskHandler(Handler):
             _postpone_unsaved(attempt, error)
         return False
 
+    def _has_expired(self, attempt: HandlerAttempt, row: TaskRow, task: Task[..., Any]) -> bool:
+        is_late = partial(expiry.has_expired, expires_ms=options_of(task).expires_ms)
+        if len(row.workers) > 1 or not is_late(row):
+            return False
+        if not is_started_by_batch(attempt):
+            return True
+        # A batch builds the row from the message, which lacks the runs that were postponed.
+        return is_late(self._recorder(attempt).stored_row() or row)
+
     def _run_task(self, attempt: HandlerAttempt, row: TaskRow) -> None:
         delivery = attempt.delivery
         if (rejection := error_if_remote(row)) is not None:
@@ -377,9 +386,7 @@ class TaskHandler(Handler):
             delay_ms = None if row.is_last else UNKNOWN_TASK_DELAY_S * delivery.attempts * 1000
             self._fail_without_raising(attempt, row, TaskFailure(error=error, delay_ms=delay_ms))
             return
-        if len(row.workers) == 1 and expiry.has_expired(
-            row, expires_ms=options_of(task).expires_ms
-        ):
+        if self._has_expired(attempt, row, task):
             failure = TaskFailure(error=TaskExpired(), stop_request=expiry.REASON, has_run=False)
             self._unsuccessful(attempt).fail(row, failure)
             return

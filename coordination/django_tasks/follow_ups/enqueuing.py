@@ -8,10 +8,18 @@ from django.utils import timezone
 
 from coordination.django_tasks import value_encoding
 from coordination.django_tasks.framework import InvalidTask, task_backends
-from coordination.django_tasks.message_body import ENCODED, TaskCall, task_of, with_options
+from coordination.django_tasks.message_body import (
+    ENCODED,
+    TaskCall,
+    loaded_task,
+    task_of,
+    with_options,
+)
 
 
-def enqueue_follow_up(id_: str, route: TaskCall, kwargs: Mapping[str, Any], *, within: str) -> None:
+def enqueue_follow_up(
+    id_: str, route: TaskCall, kwargs: Mapping[str, Any], *, within: str, may_import: bool = True
+) -> None:
     """Enqueue a task in the open transaction on `within`. `route` is a call without arguments.
 
     It never joins a unique task. Raises InvalidTask, and the errors of `Queue.publish`.
@@ -31,9 +39,10 @@ def enqueue_follow_up(id_: str, route: TaskCall, kwargs: Mapping[str, Any], *, w
         "enqueued_at": timezone.now().isoformat(),
     }
     task = None
-    with suppress(InvalidTask):  # its worker may have newer code
-        task = task_of(call)
-        call = with_options(call, task)
+    if may_import or loaded_task(path) is not None:
+        with suppress(InvalidTask):  # its worker may have newer code
+            task = task_of(call)
+            call = with_options(call, task)
     backend.enqueue_calls({id_: call}, within=within)
     if task is not None:
         backend.announce(id_, call, task)

@@ -1,11 +1,11 @@
 """Enqueues a task's `on_failure`, once for each final failure.
 
 A row's `reported_at` is the `finished_at` of the last ending that needs no further report.
+Nothing here imports a task, because that import may be what has killed the task's worker.
 """
 
 import logging
 from collections.abc import Iterable
-from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
@@ -16,10 +16,10 @@ from django.db.models import F, Q, QuerySet
 from coordination import conf
 from coordination.connections.database_errors import is_transient
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.django_tasks.errors import TaskExpired, path_of
+from coordination.django_tasks.errors import TaskCancelled, TaskDiscarded, path_of
 from coordination.django_tasks.follow_ups.enqueuing import enqueue_follow_up
 from coordination.django_tasks.framework import InvalidTask
-from coordination.django_tasks.message_body import ENCODED, ON_FAILURE, import_task, route_of
+from coordination.django_tasks.message_body import ON_FAILURE, loaded_task, route_of
 from coordination.django_tasks.options import options_of
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError
@@ -30,6 +30,7 @@ logger = logging.getLogger(__name__)
 
 BATCH: Final = 100
 _UNREPORTED: Final = Q(status="FAILED") & (Q(reported_at=None) | ~Q(reported_at=F("finished_at")))
+_NO_FAILURES: Final = frozenset({path_of(TaskCancelled), path_of(TaskDiscarded)})
 
 
 def handler_of(row: TaskRow) -> dict[str, Any] | None:
@@ -37,10 +38,9 @@ def handler_of(row: TaskRow) -> dict[str, Any] | None:
     stored: dict[str, Any] | None = row.call.get(ON_FAILURE)
     if stored is not None and stored["node"] != conf.current().node:
         return None  # the project that has enqueued the task reports its failure
-    with suppress(InvalidTask):
-        task = import_task(row.call["task"].removesuffix(ENCODED))
-        if (handler := options_of(task).on_failure) is not None:
-            return route_of(handler)
+    task = loaded_task(str(row.call["task"]))
+    if task is not None and (handler := options_of(task).on_failure) is not None:
+        return route_of(handler)
     return stored
 
 
@@ -78,19 +78,29 @@ def report_missed(*, since: datetime | None, using: str) -> None:
     ids = list(missed.values_list("pk", flat=True))
     for start in range(0, len(ids), BATCH):
         rows = list(missed.filter(pk__in=ids[start : start + BATCH]).only("call"))
-        with read_committed(using):
-            TaskRow.objects.using(using).filter(pk="").update(retries=0)  # SQLite's write lock
-            report(rows, using=using)
+        report_separately(rows, using=using)
+
+
+def is_missed(row: TaskRow) -> bool:
+    """Return whether an unsuccessful task has ended without its report."""
+    return ON_FAILURE in row.call and row.finished_at not in (None, row.reported_at)
+
+
+def report_separately(rows: Iterable[TaskRow], *, using: str) -> None:
+    """Like `report`, in a transaction of its own."""
+    with read_committed(using):
+        TaskRow.objects.using(using).filter(pk="").update(retries=0)  # SQLite's write lock
+        report(rows, using=using)
 
 
 def _is_failure(row: TaskRow) -> bool:
-    if not row.is_cancelled:
+    if row.receipt or not row.errors:  # only a worker's record of a failure keeps the receipt
         return True
-    return bool(row.errors) and row.errors[-1]["exception_class_path"] == path_of(TaskExpired)
+    return row.errors[-1]["exception_class_path"] not in _NO_FAILURES
 
 
 def _enqueue(row: TaskRow, handler: dict[str, Any], using: str) -> None:
     route = {key: value for key, value in handler.items() if key != "node"}
     if "tenants" in row.call:
         route["tenants"] = row.call["tenants"]
-    enqueue_follow_up(op_ids.new(), route, {"result_id": row.pk}, within=using)
+    enqueue_follow_up(op_ids.new(), route, {"result_id": row.pk}, within=using, may_import=False)

@@ -98,4 +98,4 @@ def _prune(group: TaskGroup, using: str) -> None:
     for start in range(0, len(ids), groups.PAGE):
         TaskPart.objects.using(using).filter(pk__in=ids[start : start + groups.PAGE]).delete()
     if len(ids) < PRUNE_BATCH:
-        group.delete()
+        TaskGroup.objects.using(using).filter(pk=group.pk).delete()

@@ -4,7 +4,6 @@ A part's ending writes only that part's own row. Each process commits its notes 
 pending parts, so the last one finds none.
 """
 
-import logging
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
@@ -21,13 +20,11 @@ from coordination.connections.django_db.orm_isolation import read_committed, ret
 from coordination.django_tasks import value_encoding
 from coordination.django_tasks.follow_ups.enqueuing import enqueue_follow_up
 from coordination.django_tasks.follow_ups.tables import PartOutcome, TaskGroup, TaskPart
-from coordination.django_tasks.message_body import GROUP, TaskCall
+from coordination.django_tasks.message_body import GROUP, TaskCall, is_part
 from coordination.django_tasks.row_encryption import converted_call
 from coordination.django_tasks.tables import TaskRow
 from coordination.failpoints import hit
 from coordination.security.encryption import decrypt_json
-
-logger = logging.getLogger(__name__)
 
 PAGE: Final = 500
 COUNT_NAMES: Final = ("succeeded", "failed")
@@ -41,8 +38,10 @@ def parts_by_group(calls: Iterable[tuple[str, TaskCall]]) -> dict[GroupKey, list
     """Sort the ids of tasks by the group that their calls name, if any."""
     parts = defaultdict(list)
     for id_, call in calls:
-        if (group := call.get(GROUP)) is not None and group[0] in connections.settings:
-            parts[group[0], group[1]].append(id_)
+        if is_part(call):
+            using, group_id = call[GROUP]
+            if using in connections.settings:
+                parts[using, group_id].append(id_)
     return parts
 
 

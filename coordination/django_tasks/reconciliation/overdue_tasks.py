@@ -18,6 +18,7 @@ from coordination.django_tasks.message_body import EXPIRES, GROUP, UNIQUE
 from coordination.django_tasks.reconciliation.message_search import MessageSearch
 from coordination.django_tasks.reconciliation.task_queries import BATCH
 from coordination.django_tasks.tables import IS_OPEN, TaskRow
+from coordination.django_tasks.unique.cancelling import delete_keys_on_commit
 from coordination.queues.core.resent_ids import original_of
 from coordination.runtime import clock
 
@@ -65,6 +66,7 @@ class OverdueTasks:
                 locked = result_changes.lock(ids[start : start + BATCH], event, using=self._using)
                 rows = [row for row in locked if not row.workers and expiry.has_expired(row)]
                 result_changes.end(rows, event, expiry.REASON, using=self._using, kind=TaskExpired)
+                delete_keys_on_commit(rows, using=self._using)
 
     def fail_lost(self, ids: Collection[str]) -> None:
         """Record the failure of the tasks whose worker was lost in the last attempt.

@@ -47,6 +47,7 @@ ONLY_IMPORTED = {
         "TaskCancelled",
         "TaskDeadLettered",
         "TaskDiscarded",
+        "TaskExpired",
         "TaskInterrupted",
     ),
     *("aread_fence", "read_fence", "pause_schedule", "resume_schedule", "report_progress"),
@@ -54,7 +55,7 @@ ONLY_IMPORTED = {
 """Types that Concord instantiates, and operations. A module imports them for its functions."""
 NEEDS_MODELS = {
     *("Delivery", "consumer", "fenced_value", "queue"),
-    *("QueueBackend", "cancel", "get_progress", "retry", "stop"),
+    *("QueueBackend", "cancel", "enqueue_many", "get_progress", "retry", "stop"),
 }
 """These are built on models, so no release has offered them before `django.setup()`."""
 

@@ -1,5 +1,6 @@
 """The fixtures of the tests that run Django's tasks on every store."""
 
+from tests.support.django_tasks.follow_up_tasks import after, declare
 from tests.support.django_tasks.task_queues import (
     anywhere,
     backend,
@@ -16,9 +17,11 @@ from tests.support.queues.stores import (
 )
 
 __all__ = [
+    "after",
     "anywhere",
     "backend",
     "database",
+    "declare",
     "every_store",
     "name",
     "postgresql_queues",

@@ -143,6 +143,9 @@ class WaitingTask(Tasks):
         super().set_up()
         self.rows().exclude(pk=self.first.id).delete()
 
+    def enqueue_many(self):
+        return django_tasks.enqueue_many(self.task, [(1,), (2,)], then=self.task)
+
     def cancel(self):
         return django_tasks.cancel(self.first.id)
 
@@ -271,6 +274,7 @@ ROWS = [
     *rows(Reserved, "extend aextend", batch),
     *rows(Tasks, "enqueue", after="ready=2"),
     *rows(Tasks, "get_result"),
+    *rows(WaitingTask, "enqueue_many", after="READY ready=3", covers="enqueue_many"),
     *rows(WaitingTask, "cancel", after="FAILED", returns=True, covers="cancel"),
     *rows(WaitingTask, "stop", after="FAILED", returns=True, covers="stop"),
     *rows(WaitingTask, "get_progress", covers="get_progress"),

@@ -5,7 +5,8 @@ exact. A cancelled task never runs, and any other takes effect once. A task keep
 and `retry_on`, and does not start after a stop. A unique task sees every committed change.
 
 With the settings of the guide "From Celery or RQ", each task's record agrees with its effects after
-kills, deploys, stops and timeouts.
+kills, deploys, stops and timeouts. Each group's final step and each failure's handler is enqueued
+exactly once, also after cancels, retries, purges and expiries.
 
 `--randomly-seed` seeds the choices of each thread, but does not fix how the threads interleave.
 """
@@ -59,7 +60,7 @@ GUIDE_SETTINGS = """
 TASKS = {
     "default": {
         "BACKEND": "coordination.django_tasks.QueueBackend",
-        "QUEUES": ["default", "atomic"],
+        "QUEUES": ["default", "atomic", "parts"],
         "OPTIONS": {"VISIBILITY": 3, "BACKOFF": 0.1, "QUEUES": {"atomic": {"ATOMIC": True}}, **%r},
     }
 }

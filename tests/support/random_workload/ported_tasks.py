@@ -13,6 +13,8 @@ from tests.support.waiting import pass_time
 
 PLAIN = "default"
 ATOMIC = "atomic"
+PARTS = "parts"
+"""The queue that is purged."""
 STAGES = ("before its effect", "after its effect", "in its hook")
 LOG = Path("stages.jsonl")
 """Unlike a `Fact`, a line of this file survives a rollback and a kill."""
@@ -22,6 +24,17 @@ class Declined(Exception):
     """The error of a task that is told to fail."""
 
 
+@task(queue_name=ATOMIC)
+def finish(name, succeeded, failed):
+    pass
+
+
+@task(queue_name=ATOMIC)
+def report(result_id):
+    pass
+
+
+@task_options(on_failure=report)
 @task(takes_context=True)
 def job(context, *, held_at=None, gate=None, seconds=0, fails=False):
     """Wait at the stage `held_at` for `seconds`, and until the file `gate` exists."""
@@ -44,9 +57,15 @@ def job(context, *, held_at=None, gate=None, seconds=0, fails=False):
     transaction.on_commit(lambda: reach("in its hook"))
 
 
-@task_options(timeout=1)
+@task_options(timeout=1, on_failure=report)
 @task(takes_context=True)
 def timed_job(context, **plan):
+    job.func(context, **plan)
+
+
+@task_options(on_failure=report, unique="{key}", expires=2)
+@task(takes_context=True, queue_name=PARTS)
+def part(context, key, **plan):
     job.func(context, **plan)
 
 

@@ -19,10 +19,12 @@ from coordination.django_tasks import TaskCancelled, stop
 from coordination.django_tasks.policy import policy_of
 from coordination.django_tasks.tables import TaskRow
 from coordination.queues.core.retry_rules import attempts_of
+from tests.support.random_workload import group_workload
 from tests.support.random_workload.models import Fact
 from tests.support.random_workload.ported_tasks import (
     ATOMIC,
     LOG,
+    PARTS,
     PLAIN,
     STAGES,
     Declined,
@@ -46,12 +48,15 @@ def run(seed, *, rounds, skips_heartbeat_timeout):
     """Run the workload. Raises AssertionError if a record is not true."""
     LOG.touch()
     client = RandomClient(random.Random(f"{seed} client"))
+    groups = group_workload.GroupClient(random.Random(f"{seed} groups"))
     with ExitStack() as stack:
         disruptor = Disruptor(random.Random(f"{seed} disruptor"), stack)
         client.start()
+        groups.start()
         for _ in range(rounds):
             disruptor.run_round()
         client.finish()
+        groups.finish()
         until(lambda: not held_messages(), "the queues are empty", within_s=PATIENCE_S)
         if skips_heartbeat_timeout:  # a killed last attempt shows as running for a minute
             expired = timezone.now() - timedelta(minutes=1)
@@ -62,9 +67,12 @@ def run(seed, *, rounds, skips_heartbeat_timeout):
 
     found = list(untrue_records(results))
     assert not found, "\n".join(found)
-    assert {id_ for id_, _ in logged("started")} <= {result.id for result in results}
+    assert {id_ for id_, _ in logged("started")} <= set(
+        TaskRow.objects.values_list("pk", flat=True)
+    )
     outcomes = Counter(f"{result.task.queue_name} {outcome(result)}" for result in results)
     print(*(f"{count:5} {name}" for name, count in sorted(outcomes.items())), sep="\n")
+    print(group_workload.summary())
 
 
 class RandomClient(threading.Thread):
@@ -79,7 +87,8 @@ class RandomClient(threading.Thread):
 
     def run(self):
         while not self.stopping.wait(0.05):
-            if TaskRow.objects.filter(status="READY").count() < BACKLOG_MAX:
+            waiting = TaskRow.objects.filter(status="READY").exclude(call__queue=PARTS)
+            if waiting.count() < BACKLOG_MAX:
                 self.enqueue()
             if self.results and self.chance.random() < 0.2:
                 self.stop_recent_task()
@@ -139,10 +148,10 @@ class Disruptor:
             (ATOMIC, self.chance.choice(STAGES)),
             (PLAIN, self.chance.choice(STAGES)),
         ]
-        held = [
-            task.using(queue_name=queue_name).enqueue(held_at=stage, gate=str(gate))
-            for queue_name, stage in places
-        ]
+        held = []
+        for queue_name, stage in places:
+            calls = [{"held_at": stage, "gate": str(gate)}]
+            held += group_workload.enqueue_group(task.using(queue_name=queue_name), calls)
         self.results += held
 
         def have_arrived():
@@ -195,7 +204,7 @@ def has_ended_attempt(result):
 
 
 def held_messages():
-    return sum(job.get_backend().queue(name).stats().held for name in (PLAIN, ATOMIC))
+    return sum(job.get_backend().queue(name).stats().held for name in (PLAIN, ATOMIC, PARTS))
 
 
 def outcome(result):
@@ -212,6 +221,7 @@ def untrue_records(results):
         for rule in broken_rules(result, **counts):
             queue_name = result.task.queue_name
             yield f"{result.id} {rule}: {queue_name} {result.kwargs} {outcome(result)} {counts}"
+    yield from group_workload.broken_follow_ups()
 
 
 def broken_rules(result, *, starts, effects):

@@ -47,6 +47,7 @@ def fail_unreported(backend, name):
 
 
 @pytest.mark.every_case
+@pytest.mark.guarantee(name="task-follow-ups")
 def test_only_the_final_failure_is_reported(every_store, name, watched, after):
     task = watched(max_attempts=2, backoff=0)
     task.enqueue("return")

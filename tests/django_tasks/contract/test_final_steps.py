@@ -32,6 +32,7 @@ def advance(backend, *results):
 
 
 @pytest.mark.every_case
+@pytest.mark.guarantee(name="task-follow-ups")
 def test_final_step_follows_the_last_part_once(every_store, name, declare, after):
     task = declare(max_attempts=2, backoff=0)
     enqueue_many(task, [RETURN, RAISE, RETURN], then=after.finish, then_kwargs={"album": "\0"})

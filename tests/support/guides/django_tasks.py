@@ -1,20 +1,51 @@
 """Checks for the guide to Django's tasks."""
 
+from datetime import timedelta
 from inspect import unwrap
+from unittest.mock import patch
 
+from django.core import mail
 from django.core.management import call_command
+from django.utils import timezone
 
-from coordination import queue
-from coordination.django_tasks import TaskCancelled, cancel, framework, get_progress, stop
+from coordination import Reject, queue
+from coordination.django_tasks import (
+    TaskCancelled,
+    TaskExpired,
+    cancel,
+    enqueue_many,
+    framework,
+    get_progress,
+    stop,
+)
 from coordination.django_tasks.core.attempt_rules import retry_delay_ms
 from coordination.django_tasks.policy import policy_of
 from coordination.django_tasks.schedule.status import statuses
 from coordination.django_tasks.schedule.tables import ScheduleRow
+from coordination.django_tasks.tables import TaskRow
 from tests.support.docs.commands import run_until
 from tests.support.docs.django_tasks import use_backport_if_needed
 from tests.support.waiting import pass_time
 
 use_backport_if_needed()
+
+BROKEN_PHOTO = 99
+resized = []
+albums = []
+
+
+def request_label(order_id):
+    raise Reject("no such address")
+
+
+def resize(pk):
+    if pk == BROKEN_PHOTO:
+        raise Reject("not a photo")
+    resized.append(pk)
+
+
+def publish_album(album):
+    albums.append((album, sorted(resized)[-3:]))
 
 
 def export_page(page):
@@ -68,6 +99,43 @@ def check_postponed_and_rejected(sync_customer):
     postponed.refresh()
     assert (postponed.status, postponed.attempts) == ("READY", 0)
     assert cancel(postponed.id)
+
+
+def successes_of(name):
+    return TaskRow.objects.filter(call__task__endswith=name, status="SUCCESSFUL").count()
+
+
+def check_failure_is_reported(print_label):
+    print_label.enqueue(7)
+
+    run_until(lambda: successes_of("report_failure"), "run-tasks")
+
+    assert mail.outbox[-1].body.startswith("print_label[7] failed: ")
+    assert "no such address" in mail.outbox[-1].body
+
+
+def check_expires(task):
+    with patch.object(timezone, "now", return_value=timezone.now() - timedelta(seconds=601)):
+        result = task.enqueue("ann@example.com")
+
+    run_worker_until_finished(result)
+
+    result.refresh()
+    assert (result.attempts, result.errors[-1].exception_class) == (0, TaskExpired)
+
+
+def check_all_run(results):
+    assert [result.kwargs["pk"] for result in results] == list(range(20))
+
+    run_until(lambda: successes_of("resize_photo") == 22, "run-tasks")
+
+
+def check_final_step(resize_photo, finish_album):
+    enqueue_many(resize_photo, [(BROKEN_PHOTO,)], then=finish_album, then_kwargs={"album": 8})
+
+    run_until(lambda: successes_of("finish_album") == 2, "run-tasks")
+
+    assert albums == [(7, [30, 31, 32])]
 
 
 def check_outlasts_two_hours(task):

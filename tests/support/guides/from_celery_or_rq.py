@@ -21,9 +21,6 @@ from tests.support.docs.django_tasks import use_backport_if_needed
 
 use_backport_if_needed()
 
-FLAKY_PHOTO = 3
-resized = []
-albums = []
 reports = []
 while_shipping = []
 
@@ -32,16 +29,6 @@ def ship(order_id):
     report_progress(1, total=1)
     while while_shipping:
         while_shipping.pop()()
-
-
-def resize(photo_id):
-    resized.append(photo_id)
-    if photo_id == FLAKY_PHOTO and resized.count(photo_id) == 1:
-        raise ConnectionError
-
-
-def publish_album(batch):
-    albums.append(sorted(resized))
 
 
 def mail_report(address):
@@ -111,16 +98,6 @@ def check_one_until_finished(start_shipping, model):
 
     assert ids == [ids[0]] * 9
     assert start_shipping(order.pk).id != ids[0]
-
-
-def check_fan_out(start_album):
-    start_album(range(10))
-    run_all_tasks()
-    assert albums == [sorted([*range(10), FLAKY_PHOTO])]
-
-    start_album([])
-    run_all_tasks()
-    assert len(albums) == 2
 
 
 def check_user_schedules(model, poller):

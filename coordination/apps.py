@@ -121,6 +121,7 @@ def _connect_upcalls() -> None:
     upcalls.load_builtin_participants.connect(_load_builtin_participants)
     upcalls.lock_replay_record.connect(_lock_replay_record)
     upcalls.ping_store.connect(_ping_store)
+    upcalls.read_overdue_follow_ups.connect(_read_overdue_follow_ups)
     upcalls.read_schedules.connect(_read_schedules)
     upcalls.record_refused_commit.connect(_record_refused_commit)
     upcalls.report_attempts.connect(_report_attempts)
@@ -168,6 +169,12 @@ def _ping_store(kind: str, alias: str) -> None:
 
     ping = store_pings.ping_cache if kind == "cache" else store_pings.ping_store
     ping(alias)
+
+
+def _read_overdue_follow_ups() -> Iterable[object]:
+    from coordination.django_tasks.operator.follow_up_facts import read_overdue_follow_ups
+
+    return read_overdue_follow_ups()
 
 
 def _read_schedules(alias: str, deadline_ms: int) -> Iterable[object]:

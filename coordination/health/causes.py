@@ -102,7 +102,7 @@ class Cause(StrEnum):
     CACHE_DEAD_LETTERS = "cache_dead_letters"
     """A write-back cache's source has rejected changes. The subject is the cache's alias."""
     OUTBOX_STALLED = "outbox_stalled"
-    """The subject is the database's alias in `DATABASES`, or `<alias> celery` for Celery tasks."""
+    """The subject is a database's alias, `<alias> celery`, or the path of a follow-up task."""
     CELERY_WORKER_MISSING = "celery_worker_missing"
     """Due tasks of CELERY_OUTBOX wait without a worker. The subject is the Celery queue."""
     CELERY_TASKS_HELD = "celery_tasks_held"

@@ -35,6 +35,7 @@ from coordination.health.probes.database_inspection import (
     PostgreSQLInspection,
 )
 from coordination.health.probes.ending_inspection import EndingInspection
+from coordination.health.probes.follow_up_inspection import FollowUpInspection
 from coordination.health.probes.inspections import DEADLINE_MS, ServerCheck
 from coordination.health.probes.key_inspection import KeyInspection
 from coordination.health.probes.layout_inspection import LayoutInspection
@@ -91,6 +92,8 @@ def configured_checks() -> list[ServerCheck]:
         pool = database_pool(settings.transactions.using)
         checks.append(ServerCheck(None, inspection=EndingInspection(pool)))
     checks += [ServerCheck(None, inspection=ScheduleInspection(alias)) for alias in task_entries()]
+    if task_entries():
+        checks.append(ServerCheck(None, inspection=FollowUpInspection()))
     if review.is_enabled():
         checks.append(ServerCheck(None, inspection=LayoutInspection()))
     return checks

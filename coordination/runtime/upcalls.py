@@ -42,6 +42,9 @@ lock_replay_record: Upcall[[str, int], Any] = Upcall()
 ping_store: Upcall[[str, str], None] = Upcall()
 """Raises unless the "store" or "cache" with this alias accepts writes."""
 
+read_overdue_follow_ups: Upcall[[], Iterable[Any]] = Upcall()
+"""Returns each `OverdueFollowUp` of Django's tasks."""
+
 read_schedules: Upcall[[str, int], Iterable[Any]] = Upcall()
 """Returns the `ScheduleFacts` of a task backend, within a deadline in milliseconds."""
 

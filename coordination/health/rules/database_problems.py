@@ -11,7 +11,7 @@ from coordination.exceptions import QueuePaused
 from coordination.health import thresholds
 from coordination.health.causes import ABORT_CAUSES, GRANT_CHECK_ID, Cause, HealthStatus
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
-from coordination.health.rules import celery_problems
+from coordination.health.rules import celery_problems, follow_up_problems
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
 from coordination.health.rules.text_parts import concord_command, with_error
 
@@ -48,6 +48,8 @@ def stalled_outbox(alias: str, queues: Sequence[OutboxRows]) -> Iterator[RawProb
 def _describe_outbox(alias: str, params: Params) -> ProblemDescription:
     if "celery_database" in params:
         return celery_problems.describe_outbox(params)
+    if follow_up_problems.FOLLOWS in params:
+        return follow_up_problems.describe(alias, params)
     count = params.get("count", 1)
     error = params.get("error", "")
     effect = ngettext_lazy(

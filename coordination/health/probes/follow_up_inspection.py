@@ -1,0 +1,21 @@
+"""Finds the final steps and failure handlers of Django's tasks that are not enqueued."""
+
+from collections.abc import Iterator
+
+from coordination.health.causes import Cause
+from coordination.health.findings import RawProblem
+from coordination.health.probes.inspections import Inspection
+from coordination.health.rules.follow_up_problems import problems_of
+from coordination.runtime import upcalls
+
+
+class FollowUpInspection(Inspection):
+    """Reads the open groups in each database, and the latest failures."""
+
+    causes = frozenset({Cause.OUTBOX_STALLED})
+    every_s = 30.0
+    follows_servers = True
+    rechecks_findings = False
+
+    def _find(self) -> Iterator[RawProblem]:
+        return problems_of(upcalls.read_overdue_follow_ups())

@@ -19,6 +19,7 @@ from ..queues import detail_queries as queue_detail_queries
 from ..queues import list_queries as queue_queries
 from ..queues.rows import QUEUE_GRAMMAR
 from ..task_results import live as live_tasks
+from ..task_results.groups import live_group
 from ..task_results.result_list import GRAMMAR as TASK_GRAMMAR
 from ..transactions import queries as transaction_queries
 from ..transactions.rows import TRANSACTION_GRAMMAR
@@ -63,5 +64,6 @@ POLLED_QUERIES: Final[dict[str, Callable[[str, int], DetailData | None]]] = {
     "history": CHARTS.read,
     "task": live_tasks.live_task,
     "celery-task": live_celery_task,
+    "task-group": live_group,
 }
 """The query for each type of detail page that must be polled, because no events update it."""

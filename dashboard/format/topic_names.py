@@ -10,6 +10,7 @@ _TOPIC: Final = re.compile(
     r"|cache:\S{1,100}|(?:counter|queue):\S{1,100} .{1,204}|lock:\S{1,100} [a-z]{1,20} .{1,200}"
     r"|celery-tasks|celery-task:.{1,255}"
     r"|task-results|task:.{1,255}|schedule|work|history:\S{1,27} [a-z]{1,12}(?: .{1,305})?"
+    r"|task-group:.{1,255} \S{1,32}"
 )
 
 

@@ -8,9 +8,16 @@ from typing import Any
 
 from coordination.django_tasks.configured_backends import TaskBackends
 from coordination.django_tasks.core import free_runs
-from coordination.django_tasks.errors import TaskCancelled, TaskDeadLettered, TaskDiscarded, path_of
+from coordination.django_tasks.errors import (
+    TaskCancelled,
+    TaskDeadLettered,
+    TaskDiscarded,
+    TaskExpired,
+    path_of,
+)
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.operator.last_errors import error_line
+from coordination.django_tasks.operator.task_groups import GroupAddress, groups_of
 from coordination.django_tasks.tables import TaskRow
 from coordination.security.redaction import redact, redact_text
 from coordination.security.tracebacks import ERROR_CHARS_MAX, redact_traceback
@@ -61,6 +68,7 @@ class TaskResultDetail:
     stop_request: str
     progress: ProgressBar | None
     policy: PolicyDescription
+    groups: tuple[GroupAddress, ...]
     run_after_ms: int | None
     pruned_ms: int | None
     runs: tuple[TaskRunRow, ...]
@@ -102,6 +110,7 @@ def _detail(stored: Any) -> TaskResultDetail:
         stop_request=redact_text(stored.stop_request or ""),
         progress=progress_bar(stored),
         policy=describe_policy(call),
+        groups=tuple(groups_of(stored)),
         pruned_ms=epoch_ms(stored.forget_at),
         runs=_runs(stored, row),
         free_run_count=free_run_count,
@@ -176,7 +185,7 @@ def _failures(stored: TaskRow) -> tuple[FailureRow, ...]:
 
 def _is_ending(error: dict[str, str]) -> bool:
     """Return whether an entry of `errors` belongs to no attempt, as when a task is cancelled."""
-    endings = (TaskCancelled, TaskDeadLettered, TaskDiscarded)
+    endings = (TaskCancelled, TaskDeadLettered, TaskDiscarded, TaskExpired)
     return error["exception_class_path"] in map(path_of, endings)
 
 

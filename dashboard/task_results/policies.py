@@ -1,8 +1,8 @@
-"""Describes the retries, time limit and uniqueness that apply to one task."""
+"""Describes the retries, time limits and other options that apply to one task."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -76,10 +76,17 @@ def _rules(policy: TaskPolicy, own: TaskOptions) -> tuple[PolicyRule, ...]:
         text=_("No limit") if policy.timeout_ms is None else span(policy.timeout_ms),
         is_own=own.timeout_ms is not None,
     )
-    if own.unique is None:
-        return attempts, backoff, errors, timeout
-    unique = PolicyRule(label=_("Unique key"), text=own.unique.text, is_own=True, is_code=True)
-    return attempts, backoff, errors, timeout, unique
+    return attempts, backoff, errors, timeout, *_optional_rules(own)
+
+
+def _optional_rules(own: TaskOptions) -> Iterator[PolicyRule]:
+    if own.unique is not None:
+        yield PolicyRule(label=_("Unique key"), text=own.unique.text, is_own=True, is_code=True)
+    if own.expires_ms is not None:
+        yield PolicyRule(label=_("Expires after"), text=span(own.expires_ms), is_own=True)
+    if own.on_failure is not None:
+        handler = own.on_failure.module_path
+        yield PolicyRule(label=_("Failure handler"), text=handler, is_own=True, is_code=True)
 
 
 def _backoff(policy: TaskPolicy) -> str:

@@ -24,13 +24,16 @@ class ProgressBar:
 def progress_bar(stored: TaskRow) -> ProgressBar | None:
     """Return the bar of a task that has reported its progress."""
     report = progress.of_row(stored)
-    if report is None:
-        return None
+    return None if report is None else bar_of(report.done, report.total, report.note)
+
+
+def bar_of(done: float, total: float | None, note: str = "") -> ProgressBar:
+    """Return the bar for an amount of work."""
     return ProgressBar(
-        done=_amount(report.done),
-        total=None if report.total is None else _amount(report.total),
-        percent=None if report.total is None else _percent(report.done, report.total),
-        note=redact_text(report.note),
+        done=_amount(done),
+        total=None if total is None else _amount(total),
+        percent=None if total is None else _percent(done, total),
+        note=redact_text(note),
     )
 
 

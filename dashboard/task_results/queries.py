@@ -34,7 +34,7 @@ _ARGUMENT_CHARS: Final = 200
 FIELDS: Final = (
     *("id", "state", "task", "queue_name", "attempt_count", "last_attempted_at"),
     *("enqueued_at", "run_after", "started_at", "ended_at", "duration", "skipped"),
-    *("next_attempt_at", "stop_request"),
+    *("next_attempt_at", "stop_request", "has_expired"),
 )
 """The fields and annotations that are read for each row of the task result list.
 
@@ -110,6 +110,7 @@ def to_row(record: Mapping[str, Any]) -> TaskResultRow:
         finished_ms=epoch_ms(record["ended_at"]),
         duration_ms=whole_ms(record["duration"]),
         was_skipped=record["state"] == "successful" and bool(record["skipped"]),
+        has_expired=bool(record["has_expired"]),
         is_stopping=is_stopping(record["state"], record["stop_request"]),
     )
 

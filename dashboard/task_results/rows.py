@@ -9,6 +9,7 @@ from typing import Any, Final
 from django.utils.translation import gettext_lazy as _
 
 from coordination.django_tasks.operator.states import (
+    EXPIRED_LABEL,
     FAILED_STATES,
     READY_STATES,
     STATE_LABELS,
@@ -29,6 +30,7 @@ _LOOKS: Final = {
     "successful": ("ok", "ok", True),
 }
 """The icon and colour of each state, and whether only the icon is coloured."""
+EXPIRED_BADGE: Final = {"label": EXPIRED_LABEL, "icon": "clock", "hue": "idle", "muted": True}
 SKIPPED_BADGE: Final = {"label": _("Skipped"), "icon": "ended", "hue": "idle", "muted": True}
 STOPPING_BADGE: Final = {"label": STOPPING_LABEL, "icon": "glass", "hue": "wait", "muted": False}
 
@@ -59,6 +61,8 @@ class TaskResultRow:
     """The run time of the last attempt, once the task has finished."""
     was_skipped: bool = False
     """Whether the task succeeded without running, because `@locked` found its lock busy."""
+    has_expired: bool = False
+    """Whether the task is in the state `cancelled` because it did not start in time."""
     is_stopping: bool = False
     progress: ProgressBar | None = field(default=None, compare=False)
     """The last report of a running task."""
@@ -105,6 +109,8 @@ class TaskResultRow:
         """The template data of the status badge."""
         if self.is_stopping:
             return STOPPING_BADGE
+        if self.has_expired:
+            return EXPIRED_BADGE
         return SKIPPED_BADGE if self.was_skipped else badge(self.state)
 
 

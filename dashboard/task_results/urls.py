@@ -12,6 +12,7 @@ urlpatterns = [
     path("task-results/confirm-cancel", action_views.confirm_cancel, name="tasks-confirm-cancel"),
     path("task-results/confirm-stop", action_views.confirm_stop, name="tasks-confirm-stop"),
     path("task-results/confirm-retry", action_views.confirm_retry, name="tasks-confirm-retry"),
+    path("task-results/groups/<path:database>/<group_id>/", views.task_group, name="task-group"),
     path("task-results/<path:result_id>/", views.task_result_detail, name="task-result"),
     path("task-summary/", views.task_summary, name="task-summary"),
     path("schedule/", views.schedule, name="schedule"),

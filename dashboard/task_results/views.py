@@ -1,4 +1,4 @@
-"""The list of task results, their summary, the page of one task, and the schedule."""
+"""The list of task results, their summary, the pages of a task and a group, and the schedule."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from coordination.audit.actions import Action
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks.configured_backends import TaskBackends, task_backends
 from coordination.django_tasks.operator.states import STATE_LABELS
+from coordination.django_tasks.operator.task_groups import GroupAddress, read_group
 from coordination.exceptions import CoordinationError
 
 from ..database import QueryTimeoutError, records_alias
 from ..format.links import message_url, queue_url
-from ..format.timestamps import now_ms
+from ..format.timestamps import epoch_ms, now_ms
 from ..limits import BODY_CHARS
 from ..lists.filters import FilterError
 from ..package import reverse_page
@@ -29,9 +30,10 @@ from ..web.page import render_page
 from ..web.permissions import viewer_required
 from .action_views import denied_actions
 from .details import TaskResultDetail, find_task_result
+from .groups import GROUP_BADGES, failed_parts, to_live, topic_key
 from .live import TaskPageStage, discard_shared_rows
 from .result_list import list_page, listed_database
-from .rows import SKIPPED_BADGE, STOPPING_BADGE, badge
+from .rows import EXPIRED_BADGE, SKIPPED_BADGE, STOPPING_BADGE, badge
 from .schedules import read_schedules
 from .summaries import summary_context
 
@@ -87,6 +89,43 @@ def task_result_detail(request: HttpRequest, result_id: str) -> HttpResponse:
         row=result.row,
         links=_queue_links(backends, result),
         chars_max=BODY_CHARS,
+    )
+
+
+@require_safe
+@viewer_required
+def task_group(request: HttpRequest, database: str, group_id: str) -> HttpResponse:
+    """Render a group's progress, failed parts and final step."""
+    backends = task_backends()
+    if not backends.usable:
+        return _render_unavailable(request, backends)
+    try:
+        group = read_group(GroupAddress(database, group_id))
+        parts = [] if group is None else failed_parts(group)
+    except DatabaseError:
+        return _render_unavailable(request, backends)
+    if group is None:
+        raise Http404(
+            _("No task group {id} was found. It may have been pruned.").format(id=group_id)
+        )
+    live = to_live(group)
+    data = {
+        "snapshot": group.finished_at is not None,
+        "key": topic_key(group.address),
+        "stage": live.row.to_detail_json(),
+    }
+    return render_page(
+        request,
+        "task-group.html",
+        title=_("Task group"),
+        current="task-results",
+        crumbs=[(_("Task results"), reverse_page("task-results"))],
+        data=data | live.related.to_json(),
+        group=group,
+        badge=GROUP_BADGES[live.row.state],
+        failed_parts=parts,
+        created_ms=epoch_ms(group.created_at),
+        finished_ms=epoch_ms(group.finished_at),
     )
 
 
@@ -154,8 +193,9 @@ def _detail_data(result: TaskResultDetail) -> dict[str, Any]:
 
 def _script_data() -> dict[str, Any]:
     badges = {state: badge(state) for state in STATE_LABELS}
+    badges |= {"expired": EXPIRED_BADGE, "skipped": SKIPPED_BADGE, "stopping": STOPPING_BADGE}
     return {
-        "badges": badges | {"skipped": SKIPPED_BADGE, "stopping": STOPPING_BADGE},
+        "badges": badges,
         "tasks_url": reverse_page("task-results"),
     }
 

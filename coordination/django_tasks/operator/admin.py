@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from django.contrib import admin
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
 from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
@@ -17,11 +17,13 @@ from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.operator.details import due_at, find_task, task_values
 from coordination.django_tasks.operator.selection import select_tasks, tasks_with_ids
 from coordination.django_tasks.operator.states import (
+    EXPIRED_LABEL,
     STATE_LABELS,
     STOPPING_LABEL,
     is_stopping,
     listed_tasks,
 )
+from coordination.django_tasks.operator.task_groups import GroupAddress, groups_of, read_group
 from coordination.django_tasks.tables import TaskRow
 from coordination.translatable import Text
 
@@ -30,7 +32,24 @@ def _tracebacks(row: TaskRow) -> str:
     return "\n".join(f"{error['traceback'].rstrip()}\n" for error in reversed(row.errors))
 
 
+def _groups(row: TaskRow) -> str:
+    return " ".join(map(_group_summary, groups_of(row)))
+
+
+def _group_summary(address: GroupAddress) -> str:
+    try:
+        group = read_group(address)
+    except DatabaseError:  # its database may be another than the task's
+        group = None
+    if group is None:
+        return address.id
+    text = _("{id}: {ended:,} of {size:,} parts have ended, and {failed:,} of those failed.")
+    return text.format(id=address.id, ended=group.ended, size=group.size, failed=group.failed)
+
+
 def _state(row: Any) -> str:
+    if row.has_expired:
+        return "expired"
     return "stopping" if is_stopping(row.state, row.stop_request) else str(row.state)
 
 
@@ -42,6 +61,7 @@ TASK = AdminColumns(
         "state": _("Status"),
         "queue_name": _("Queue"),
         "backend": _("Backend"),
+        "groups": _("Task group"),
         "enqueued_at": _("Enqueued"),
         "run_after": _("Not before"),
         "started_at": _("Started"),
@@ -52,9 +72,10 @@ TASK = AdminColumns(
         "result": _("Return value"),
         "traceback": _("traceback"),
     },
-    labels={"state": STATE_LABELS | {"stopping": STOPPING_LABEL}},
+    labels={"state": STATE_LABELS | {"expired": EXPIRED_LABEL, "stopping": STOPPING_LABEL}},
     readers={
         "state": _state,
+        "groups": _groups,
         "run_after": lambda row: due_at(row.call["run_after"]),
         "args": lambda row: encodable(task_values(row).args),
         "kwargs": lambda row: encodable(task_values(row).kwargs),
@@ -126,7 +147,7 @@ class TaskAdmin(BulkTaskAdmin):
     search_help_text = _("Search by id, task name or argument.")
     ordering = ("-enqueued_at",)
     fieldsets = (
-        TASK.fieldset(None, "id", "task", "state", "queue_name", "backend"),
+        TASK.fieldset(None, "id", "task", "state", "queue_name", "backend", "groups"),
         TASK.fieldset(None, "args", "kwargs", "result", "traceback", "workers"),
         TASK.fieldset(_("Times"), "enqueued_at", "run_after", "started_at", "finished_at"),
     )

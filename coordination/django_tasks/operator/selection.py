@@ -10,21 +10,25 @@ from django.db.models import QuerySet
 
 from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
 from coordination.django_tasks.configured_backends import task_backends
-from coordination.django_tasks.operator.states import STATE_LABELS, listed_tasks
+from coordination.django_tasks.operator.states import EXPIRED_LABEL, STATE_LABELS, listed_tasks
 from coordination.kernel.text_sanitizer import storable
 
 
 def select_tasks(queries: Iterable[QuerySet[Any]], states: Sequence[str]) -> TaskSelection:
     """Return the oldest tasks in `states` from queries of `listed_tasks()`."""
-    found: list[tuple[str, str, str]] = []
+    found: list[tuple[str, str, str, bool]] = []
     for tasks in queries:
         eligible = tasks.filter(state__in=states).order_by("enqueued_at")
-        found += eligible.values_list("pk", "task", "state")[: TASKS_MAX + 1]
+        found += eligible.values_list("pk", "task", "state", "has_expired")[: TASKS_MAX + 1]
     rows = found[:TASKS_MAX]
-    counts = Counter((task, state) for _id, task, state in rows).most_common()
+    counts = Counter(row[1:] for row in rows).most_common()
+    groups = [
+        (task, EXPIRED_LABEL if has_expired else STATE_LABELS[state], count)
+        for (task, state, has_expired), count in counts
+    ]
     return TaskSelection(
         ids=[row[0] for row in rows],
-        groups=[(task, STATE_LABELS[state], count) for (task, state), count in counts],
+        groups=groups,
         has_more=len(found) > TASKS_MAX,
     )
 

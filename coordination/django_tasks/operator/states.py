@@ -18,6 +18,7 @@ from django.db.models import (
     When,
 )
 from django.db.models.functions import Lower, Replace
+from django.db.models.lookups import Exact
 from django.utils import timezone
 from django.utils.translation import pgettext_lazy
 
@@ -29,6 +30,7 @@ from coordination.django_tasks.core.transitions import (
     TaskState,
     reported,
 )
+from coordination.django_tasks.errors import TaskExpired, path_of
 from coordination.django_tasks.tables import TaskRow, call_text
 from coordination.translatable import Text
 
@@ -42,6 +44,7 @@ STATE_LABELS: Final[dict[str, Text]] = {
     "successful": pgettext_lazy("task status", "Successful"),
 }
 STOPPING_LABEL: Final = pgettext_lazy("task status", "Stopping")
+EXPIRED_LABEL: Final = pgettext_lazy("task status", "Expired")
 _SHOWN_STATES: Final = {
     "scheduled": {TaskState.WAITING},
     "waiting": {TaskState.WAITING},
@@ -70,13 +73,15 @@ def is_stopping(state: str, stop_request: str | None) -> bool:
 
 
 def listed_tasks(using: str) -> QuerySet[Any]:
-    """Return a database's tasks, annotated with `state`, `task`, `queue_name` and `backend`."""
+    """Return a database's tasks, annotated with the columns that every list shows."""
     cases = [When(_condition(state, using), then=Value(state)) for state in STATE_LABELS]
+    has_expired = Exact(_LastErrorClass("errors"), path_of(TaskExpired))
     return TaskRow.objects.using(using).annotate(
         state=Case(*cases, default=Lower("status"), output_field=TextField()),
         task=Replace(call_text("task"), Value("#encoded"), output_field=TextField()),
         queue_name=call_text("queue"),
         backend=call_text("backend"),
+        has_expired=Case(When(Q(is_cancelled=True) & Q(has_expired), then=True), default=False),
     )
 
 
@@ -117,6 +122,21 @@ class _JsonLength(Func):
     def as_sql(self, compiler: Any, connection: Any, *args: Any, **context: Any) -> Any:
         names = {"postgresql": "jsonb_array_length", "mysql": "JSON_LENGTH"}
         context["function"] = names.get(connection.vendor, "json_array_length")
+        return super().as_sql(compiler, connection, *args, **context)
+
+
+class _LastErrorClass(Func):
+    """SQL for the dotted path of the class of a task's last error."""
+
+    output_field = TextField()
+
+    def as_sql(self, compiler: Any, connection: Any, *args: Any, **context: Any) -> Any:
+        templates = {
+            "postgresql": "(%(expressions)s -> -1 ->> 'exception_class_path')",
+            "mysql": "JSON_UNQUOTE(JSON_EXTRACT(%(expressions)s, '$[last].exception_class_path'))",
+        }
+        in_sqlite = "json_extract(%(expressions)s, '$[#-1].exception_class_path')"
+        context["template"] = templates.get(connection.vendor, in_sqlite)
         return super().as_sql(compiler, connection, *args, **context)
 
 

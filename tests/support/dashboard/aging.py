@@ -3,11 +3,14 @@
 from django.db import connection
 
 from coordination import counter, lock
+from coordination.django_tasks import cancel, enqueue_many
+from coordination.django_tasks.follow_ups.tables import TaskGroup
 from tests.support.celery_rows import store_messages
 from tests.support.dashboard.history import record_history, record_incident, record_intervention
 from tests.support.dashboard.secret_scene import send_secret
 from tests.support.dashboard.task_results import every_status, scheduled
 from tests.support.dashboard.transactions import Story, observe
+from tests.support.django_tasks import follow_up_tasks
 
 NAME = "order:7"
 
@@ -24,6 +27,8 @@ _GROWING = {
     "concord_message_record": ("key LIKE 'database %'", "message"),
     "concord_task": ("status <> 'RUNNING'", "id"),
     "concord_celery_message": ("true", "id task_id"),
+    "concord_task_group": ("true", "id"),
+    "concord_task_part": ("true", "task_id"),
     "concord_incident": ("ended_at IS NOT NULL", ""),
     "concord_audit_entry": ("true", "number source"),
     "concord_failure": ("true", "name"),
@@ -38,6 +43,7 @@ def create_site(backend, queue_name):
     _discard_dead_records()
     tasks = every_status(backend, queue_name)
     scheduled(queue_name, 1)
+    _finished_group(queue_name)
     with lock(NAME, using="database"):
         counter(NAME, using="database").add(1)
     scene = send_secret()  # it also runs the observer
@@ -57,11 +63,18 @@ def create_site(backend, queue_name):
         "message": ("database", tasks["failed"]),
         "queue": queue,
         "queue-errors": queue,
+        "task-group": ("default", TaskGroup.objects.get().pk),
         "task-result": (tasks["failed"],),
         "transaction": (scene.gid,),
         "transaction-events": (scene.gid,),
         "verdict": ("atomicity",),
     }
+
+
+def _finished_group(queue_name):
+    part = follow_up_tasks.part.using(queue_name=queue_name)
+    (result,) = enqueue_many(part, [()], then=follow_up_tasks.finish.using(queue_name=queue_name))
+    cancel(result.id)
 
 
 def _discard_dead_records():

@@ -29,3 +29,24 @@ def import_catalog(context, folder):
             case "indexing":
                 report_progress(3000, total=4000, note="indexing")
         pass_time(0.02)
+
+
+@task_options(max_attempts=1)
+@task
+def resize_photo(pk, folder):
+    """End once the test allows more than `pk` parts to end. Two of the parts fail."""
+    while int(Path(folder, "step").read_text() or 0) <= pk:
+        pass_time(0.02)
+    if pk in (2, 4):
+        raise ValueError(f"photo {pk} is not an image")
+
+
+@task
+def report_failure(result_id):
+    pass
+
+
+@task_options(expires=0.001, on_failure=report_failure)
+@task
+def send_code():
+    pass

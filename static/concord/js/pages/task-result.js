@@ -4,22 +4,19 @@ import { effect, signal } from "@preact/signals-core";
 import "@preact/signals";
 import "../shell.js";
 import { data } from "../boot.js";
-import { subscribe } from "../live/socket.js";
-import { Topic } from "../live/topic.js";
 import { setUpCopyLink } from "../parts/copy.js";
 import { setUpReveal } from "../parts/reveal.js";
 import { setUpTaskButtons } from "../task/actions.js";
 import { TaskProgress } from "../task/progress.js";
-import { followStage, shownStage } from "../task/stage.js";
+import { followStages, shownStage } from "../task/staged_page.js";
 import { html, mount } from "../ui.js";
 
 const progress = signal(data.progress);
 
 const setUpButtons = () => setUpTaskButtons("one", () => ({ ids: data.id }));
 
-function applyUpdate([stage], sections) {
+function onSections(sections) {
   if ("progress" in sections) progress.value = sections.progress;
-  followStage(stage, setUpButtons);
 }
 
 setUpCopyLink(document.getElementById("copy-link"));
@@ -28,8 +25,5 @@ setUpButtons();
 if (!data.snapshot) {
   mount("progress-bar", () => progress.value && html`<${TaskProgress} bar=${progress.value} isRunning=${shownStage.value.state === "running"} />`);
   effect(() => { document.getElementById("progress").hidden = progress.value === null; });
-  subscribe(new Topic(`task:${data.id}`, {
-    onSnap: (frame) => applyUpdate(frame.rows, frame.agg),
-    onDelta: (frame) => applyUpdate(frame.up, frame.agg),
-  }));
+  followStages(`task:${data.id}`, { onSections, onRendered: setUpButtons });
 }

@@ -14,6 +14,7 @@ const before = (a, b) => b.enqueued_us - a.enqueued_us || (a.id < b.id ? 1 : -1)
 
 function badgeOf(row) {
   if (row.is_stopping) return "stopping";
+  if (row.has_expired) return "expired";
   return row.was_skipped ? "skipped" : row.state;
 }
 

@@ -89,6 +89,7 @@ KINDS = (
     ("0.6.0", "PostponedTask", ("default",)),
     ("0.1.0", "TaskResults", BACKENDS),
     ("0.7.0", "UniqueTask", BACKENDS),
+    ("0.8.0", "OpenGroup", BACKENDS),
     ("0.7.0", "PrefetchedTask", BACKENDS),
     ("0.7.0", "KilledTask", BACKENDS),
     ("0.7.0", "StoppedTask", BACKENDS),

@@ -2,6 +2,7 @@
 
 from contextlib import contextmanager
 from datetime import timedelta
+from functools import partial
 
 import pytest
 from django.db import connections, transaction
@@ -16,6 +17,7 @@ from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import InvalidArgument, QueueFull, StoreUnavailable
 from coordination.queues.outbox.tables import OutboxMessage
 from tests.support.databases import ALIASES
+from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.follow_up_tasks import finish, part, report, sweep
 from tests.support.django_tasks.task_queues import attempt_next
 from tests.support.queues.encryption import MARKER, scan_all, use_keys
@@ -291,3 +293,15 @@ def test_follow_up_needs_a_queue_backend(database, name, declare, settings):
         declare(on_failure=report.using(backend="other")).enqueue()
 
     assert_nothing_enqueued(database, name)
+
+
+def test_simultaneous_callers_wait_for_each_other(anywhere, name, declare, after):
+    task = declare(unique="{value}")
+
+    def enqueue(task, number):
+        return enqueue_many(task.using(queue_name=f"{name}-{number}"), values(1), then=after.finish)
+
+    plain = task_bodies.echo
+    at_once(*(partial(enqueue, it, number) for it in (task, plain) for number in range(4)))
+
+    assert TaskGroup.objects.using(anywhere.database).count() == 8

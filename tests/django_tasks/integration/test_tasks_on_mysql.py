@@ -31,6 +31,17 @@ def test_unique_task_is_joined_only_outside_a_transaction(run_on_mysql):
 
 
 @pytest.mark.slow
+def test_follow_ups_are_enqueued_once(run_on_mysql):
+    follow_ups = run_on_mysql(
+        "tests.support.django_tasks.follow_ups_on_mysql",
+        INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "coordination"],
+        TASKS={"default": {"BACKEND": "coordination.django_tasks.QueueBackend", "QUEUES": []}},
+    )
+
+    assert follow_ups == ["ValueError", "TaskExpired", {"succeeded": 1, "failed": 2}, "ValueError"]
+
+
+@pytest.mark.slow
 def test_stop_in_a_transaction_frees_the_tasks_rows(run_on_mysql):
     endings = run_on_mysql(
         "tests.support.django_tasks.stops_on_mysql",

@@ -64,6 +64,24 @@ class UniqueTask(TaskScenario):
         assert not TaskKey.objects.filter(pk=saved).exists()
 
 
+class OpenGroup(TaskScenario):
+    """Of two parts with a handler and an expiry, one was cancelled, and the other will fail."""
+
+    def task(self):
+        return tasks.resize.using(backend=self.variant)
+
+    def write(self):
+        from coordination.django_tasks import enqueue_many
+
+        calls = [(self.name,)] * 2
+        arguments = {"scenario": self.name}
+        first, _ = enqueue_many(self.task(), calls, then=tasks.finish, then_kwargs=arguments)
+        assert stop(first.id)
+
+    def consume(self, saved):
+        eventually(lambda: steps(self.name), ["0 succeeded, 2 failed", "reported"])
+
+
 class HeldTask(TaskScenario):
     """A caller joined a unique task, and died after its commit. It left a hold and a standby."""
 

@@ -87,6 +87,7 @@ HAS_TASK_OPTIONS = HAS_TASK_CONTROL and SERVERS["version"] not in {"0.4.0", "0.5
 if HAS_TASK_OPTIONS:
     for backend in TASKS.values():
         backend["QUEUES"] += ["unique", "prefetched", "killed"]
+HAS_FOLLOW_UPS = HAS_TASK_OPTIONS and SERVERS["version"] != "0.7.0"
 CELERY_BROKER_URL = f"{SERVERS['redis']}/2"
 HAS_CELERY_OUTBOX = HAS_TASK_OPTIONS and SERVERS["version"] != "0.7.0"
 if HAS_CELERY_OUTBOX:

@@ -14,14 +14,23 @@ from django.test import TestCase, override_settings
 from django.utils import timezone
 
 from coordination import InvalidArgument, Postpone, Reject, lock
-from coordination.django_tasks import TaskCancelled, get_progress, report_progress, stop
+from coordination.django_tasks import (
+    TaskCancelled,
+    TaskExpired,
+    cancel,
+    enqueue_many,
+    get_progress,
+    report_progress,
+    stop,
+)
 from coordination.django_tasks.framework import task_backends
 from coordination.exceptions import HandlerTimeout
 from coordination.testing import ConcordTestMixin
 from coordination.testing.queue_sandbox import sandbox
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import long_tasks, policy_tasks
-from tests.support.django_tasks.task_queues import summary
+from tests.support.django_tasks.follow_up_tasks import after, declare
+from tests.support.django_tasks.task_queues import name, summary
 from tests.support.queues.stores import (
     postgresql_queues,
     rabbitmq_queues,
@@ -34,7 +43,15 @@ from tests.support.testing.sandbox_tasks import ascripted, runs, scripted, scrip
 from tests.support.transactions.block.writes import add, list_databases
 from tests.support.transactions.ledger import amount
 
-__all__ = ["postgresql_queues", "rabbitmq_queues", "redis_queues", "sqlite_queues"]
+__all__ = [
+    "after",
+    "declare",
+    "name",
+    "postgresql_queues",
+    "rabbitmq_queues",
+    "redis_queues",
+    "sqlite_queues",
+]
 
 pytestmark = pytest.mark.django_db(databases="__all__", transaction=True)
 
@@ -115,6 +132,33 @@ def test_each_task_runs_to_its_end(concord):
     assert created() == 1
     assert task_backends["default"].queue("default").stats().dead == 2
     assert concord.run_tasks() == []
+
+
+@pytest.mark.every_case
+@on(EVERY_STORE)
+def test_final_steps_and_failure_handlers_run_too(concord, declare, after):
+    task = declare(on_failure=after.report, unique="{value}")
+    task.enqueue(value=0)
+    calls = [("return", 0), ("raise", 1), ("return", 2), ("return", 3)]
+    _, failed, cancelled, _ = enqueue_many(task, calls, then=after.finish)
+    assert cancel(cancelled.id)
+
+    *_, report, finish = concord.run_tasks()
+
+    assert (report.kwargs, report.return_value) == ({"result_id": failed.id}, "FAILED")
+    assert finish.return_value == [2, 2]
+    assert concord.run_tasks() == []
+
+
+@on(EVERY_STORE)
+def test_task_expires_by_the_tests_clock(concord, declare, after, monkeypatch):
+    task = declare(on_failure=after.report, expires=600)
+    (late,) = enqueue_many(task, [()], then=after.finish)
+    later = timezone.now() + timedelta(seconds=601)
+    monkeypatch.setattr(timezone, "now", lambda: later)
+
+    assert [result.return_value for result in concord.run_tasks()] == ["FAILED", [0, 1]]
+    assert summary(late) == ["FAILED", 0, TaskExpired]
 
 
 @pytest.mark.slow

@@ -103,3 +103,20 @@ if settings.HAS_CELERY_OUTBOX:
     @coordination.once
     def step_once(scenario, name):
         return Step.objects.create(scenario=scenario, name=name).name
+
+
+if settings.HAS_FOLLOW_UPS:
+
+    @task(queue_name="unique")
+    def finish(scenario, succeeded, failed):
+        Step.objects.create(scenario=scenario, name=f"{succeeded} succeeded, {failed} failed")
+
+    @task(queue_name="unique")
+    def report(result_id):
+        (scenario,) = resize.get_result(result_id).args
+        Step.objects.create(scenario=scenario, name="reported")
+
+    @task_options(max_attempts=1, on_failure=report, expires=86_400)
+    @task(queue_name="unique")
+    def resize(scenario):
+        raise ValueError("not an image")

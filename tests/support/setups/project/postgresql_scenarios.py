@@ -312,6 +312,23 @@ def tasks(schema_context):
         TaskHandler(ResultMaintainer("default"))(HandlerAttempt(message))
         result.refresh()
     assert [each.return_value for each in results] == ["south", connection.schema_name]
+    follow_ups(schema_context)
+
+
+def follow_ups(schema_context):
+    from coordination.django_tasks import enqueue_many
+    from coordination.django_tasks.follow_ups import group_sweeper
+    from coordination.models import TaskRow
+    from tests.support.django_tasks.task_queues import attempt_next
+    from tests.support.setups.project.tenants.tasks import broken, follow_up
+
+    with schema_context("south"):
+        enqueue_many(broken, [()], then=follow_up)
+    attempt_next(broken.get_backend(), "default")
+    assert group_sweeper.finish_all() == 1
+    attempt_next(broken.get_backend(), "default", count=2)
+    rows = TaskRow.objects.filter(call__task=follow_up.module_path)
+    assert [row.value for row in rows] == ["south", "south"]
 
 
 def dropped_schema(schema_context):

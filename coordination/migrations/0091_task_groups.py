@@ -9,7 +9,7 @@ from coordination.migrations._postgresql import CopyGrants
 
 
 class Migration(OnlineMigration):
-    dependencies = [("coordination", "0089_celery_outbox")]
+    dependencies = [("coordination", "0090_celery_incidents")]
     locked_tables = ["concord_task"]
     operations = [
         AddFieldWhereMissing("taskrow", "reported_at", models.DateTimeField(null=True)),

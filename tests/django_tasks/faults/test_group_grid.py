@@ -2,15 +2,17 @@
 
 import pytest
 
+from coordination.models import TaskGroup
 from coordination.queues.outbox import relay
 from tests.support.contexts.catalog import CONTEXTS
 from tests.support.contexts.fixtures import context_servers, contexts
+from tests.support.contexts.jobs import start_celery
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.fan_out_program import FanOut
 from tests.support.django_tasks.follow_up_tasks import after, part, sweep
-from tests.support.django_tasks.task_queues import attempt_next, name
+from tests.support.django_tasks.task_queues import attempt_next, backend, name
 
-__all__ = ["after", "context_servers", "contexts", "name"]
+__all__ = ["after", "backend", "context_servers", "contexts", "name"]
 pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
 
 NAMES = [name for name, context in CONTEXTS.items() if not context.abandoned_by]
@@ -19,7 +21,11 @@ NAMES = [name for name, context in CONTEXTS.items() if not context.abandoned_by]
 @pytest.mark.sample(6)
 @pytest.mark.parametrize("context", NAMES)
 @pytest.mark.parametrize("setup", ["plain", "pooled-ATOMIC_DATABASES"])
-def test_group_commits_with_the_transaction(contexts, name, after, tmp_path, context, setup):
+def test_group_commits_with_the_transaction(
+    contexts, backend, name, after, tmp_path, context, setup
+):
+    is_in_celery = CONTEXTS[context].start_worker is start_celery
+    tasks = backend("database") if is_in_celery else part.get_backend()
     if setup != "plain":
         contexts.configure(pooled=True, ATOMIC_DATABASES=["default", "bank_a"])
     program = FanOut(journal=str(tmp_path / "journal"), name=name)
@@ -27,13 +33,12 @@ def test_group_commits_with_the_transaction(contexts, name, after, tmp_path, con
     outcome = contexts.run(context, program)
 
     assert (outcome.error, outcome.transactions) == (None, [None])
-    backend = part.get_backend()
     for using in ALIASES:
         relay.relay(using)
     if CONTEXTS[context].is_rolled_back:
-        assert backend.queue(name).stats().held == 0
+        assert not TaskGroup.objects.exists()
         return
-    attempt_next(backend, name, count=2)
+    attempt_next(tasks, name, count=2)
     for using in ALIASES:
-        sweep(backend, using=using)
+        sweep(tasks, using=using)
     assert after.counts() == [(2, 0)]

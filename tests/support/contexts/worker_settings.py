@@ -10,6 +10,8 @@ from config.settings import *  # noqa: F403
 from config.settings import COORDINATION
 
 COORDINATION |= json.loads(os.environ["TEST_COORDINATION"])
+TASKS = {"default": {"BACKEND": "coordination.django_tasks.QueueBackend", "QUEUES": []}}
+TASKS["default"]["OPTIONS"] = {"USING": "database"}
 CELERY_IMPORTS = ["tests.support.contexts.jobs", "tests.support.contexts.steps"]
 
 

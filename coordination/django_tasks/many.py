@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import nullcontext
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, cast
 
+from coordination.connections.django_db.database import in_transaction
+from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import results
 from coordination.django_tasks.backend import QueueBackend
@@ -86,7 +89,9 @@ class _BulkEnqueue:
         backend = self._backend
         within = backend.joined_database(self._task.queue_name) or backend.database
         calls, bodies = self._serialize(given, within)
-        with read_committed(within):
+        # The caller's own transaction keeps Django's errors, which its retry loop knows.
+        errors = nullcontext() if in_transaction(within) else translate_connection_errors(within)
+        with errors, read_committed(within):
             if options_of(self._task).unique is None:
                 parts = [WaitingTask(id_, call) for id_, call in calls.items()]
                 backend.enqueue_calls(calls, within=within, bodies=bodies)

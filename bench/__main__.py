@@ -36,6 +36,7 @@ PARTS = {
     "celery": celery_outbox.measure,
     "postgresql": postgresql.measure,
     "requests": postgresql.measure_requests,
+    "fan-out": postgresql.measure_fan_out,
     "network": postgresql.measure_network,
     "transaction-ratios": transactions.measure_ratios,
     "lock-ratios": locks.measure_ratios,

@@ -15,7 +15,7 @@ from bench.harness.report import Report
 from bench.locks.ratios import POSTGRESQL, add_lock_rows
 from bench.servers import bench_servers
 from bench.tasks.deployment import Deployment
-from bench.tasks.products import CONCORD, FLOOR, PROCRASTINATE
+from bench.tasks.products import CONCORD, FLOOR, GROUP, PROCRASTINATE
 from bench.tasks.runner import median_table, take_turns
 
 JOB_NOTES = """
@@ -26,6 +26,10 @@ REQUEST_NOTES = """
 A request goes through Django's WSGI handler at CONN_MAX_AGE=0: it connects, inserts a row and
 enqueues a job in atomic(), and disconnects. Jobs of 30 ms sleep, four at a time. "server ms" is the
 CPU time of all PostgreSQL processes for one job or request.
+"""
+FAN_OUT_NOTES = """
+One call in atomic() enqueues 2,000 empty jobs: enqueue_many(), or Procrastinate's batch_defer().
+A worker then runs four at a time. A group has drained once its final step is enqueued.
 """
 NETWORK_NOTES = """
 A proxy delays all that PostgreSQL sends by 1 ms, so that SELECT 1 takes {round_trip_ms:.2f} ms.
@@ -50,6 +54,10 @@ SLOW_JOBS = {
     "drain": _task(label="running jobs of 30 ms", floor=None, is_rate=True),
     "server": _task(label="PostgreSQL's CPU for each of those", floor=None),
 }
+BATCHES = {
+    "enqueue": _task(label="`enqueue_many()`", floor=None, is_rate=True),
+    "drain": Pairing(label="running parts with `then`", case=GROUP, peer=CONCORD, is_rate=True),
+}
 
 
 def measure(report: Report, *, seconds: float, broker: str) -> None:
@@ -69,6 +77,15 @@ def measure_requests(report: Report, *, seconds: float, broker: str) -> None:
         jobs = JobComparison(report, servers.environment["DATABASE_URL"], seconds / 2, "loopback")
         jobs.run("requests", partial(Deployment.serve_requests, server_pid=pid), REQUESTS)
         jobs.run("jobs of 30 ms", partial(Deployment.run_slow_jobs, server_pid=pid), SLOW_JOBS)
+        report.add(jobs.ratios)
+
+
+def measure_fan_out(report: Report, *, seconds: float, broker: str) -> None:
+    """Measure many jobs from one call for `seconds`. `broker` is not used."""
+    with bench_servers(broker) as servers:
+        report.begin(FAN_OUT_NOTES, describe_machine(PACKAGES))
+        jobs = JobComparison(report, servers.environment["DATABASE_URL"], seconds, "loopback")
+        jobs.run("many jobs at once", Deployment.run_batch, BATCHES)
         report.add(jobs.ratios)
 
 

@@ -15,9 +15,10 @@ import psycopg
 from bench.dashboard.figures import Figures
 from bench.harness.chunks import CaseFailed
 from bench.system.readings import cpu_s
-from bench.tasks.products import PRODUCTS
+from bench.tasks.products import PRODUCTS, VARIANTS
 
 BACKLOG = 1_000
+BATCH = 2_000
 SAMPLES = 20
 PAUSE_S = 0.05
 SLOW_JOBS = 300
@@ -30,7 +31,7 @@ class Deployment:
     """One product's database and processes."""
 
     def __init__(self, name: str, server_url: str, log: Path) -> None:
-        self._product, self._log, self._enqueued = PRODUCTS[name], log, 0
+        self._product, self._log, self._enqueued = (PRODUCTS | VARIANTS)[name], log, 0
         with psycopg.connect(server_url, autocommit=True) as server:
             server.execute(f"CREATE DATABASE {log.name}")
         self._url = f"{server_url.rpartition('/')[0]}/{log.name}"
@@ -61,6 +62,17 @@ class Deployment:
             raise CaseFailed(f"{backlog + SAMPLES} jobs started {len(delays)} times")
         latency_ms = 1000 * statistics.median(delays[backlog:])
         return {"enqueue": enqueue, "drain": backlog / drain_s, "latency": latency_ms}
+
+    def run_batch(self) -> Figures:
+        """Enqueue many jobs with one call, and drain the queue. Raises CaseFailed."""
+        self._log.write_bytes(b"")
+        self._enqueued += BATCH + 1
+        enqueue = float(self._run(f"bench.tasks.project.batch_producer {BATCH}"))
+        with psycopg.connect(self._url, autocommit=True) as database:
+            database.execute("ANALYZE")
+            with self._worker():
+                drain_s = self._await_jobs(database, BATCH + 1) - self._read()[1]
+        return {"enqueue": enqueue, "drain": BATCH / drain_s}
 
     def run_slow_jobs(self, server_pid: int) -> Figures:
         """Fill the queue with jobs that sleep, and drain it. Raises CaseFailed."""

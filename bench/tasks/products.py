@@ -18,6 +18,7 @@ class Product:
 
 CONCORD, ATOMIC, OWN_ATOMIC = "Concord", "consumer, atomic=True", "consumer, own atomic()"
 PROCRASTINATE, PGQUEUER = "Procrastinate", "pgqueuer"
+GROUP = "Concord, with then="
 FLOOR = "hand-written queue"
 _UNACKED = "(SELECT count(*) FROM concord_queue_message)"
 _CONSUME = "django concord consume jobs --handler bench.tasks.project.consumer_job"
@@ -63,3 +64,9 @@ PRODUCTS = {
     ATOMIC: _CONSUMER,
     OWN_ATOMIC: replace(_CONSUMER, worker=f"{_CONSUME}.insert_in_atomic"),
 }
+_PARTS = "SELECT count(*) FROM concord_task WHERE status = 'SUCCESSFUL' AND call ? 'group'"
+_HAS_FINISHED = "NOT EXISTS (SELECT FROM concord_task_group WHERE finished_at IS NULL)"
+VARIANTS = {
+    GROUP: replace(PRODUCTS[CONCORD], job="group_job", finished=f"{_PARTS} AND {_HAS_FINISHED}")
+}
+"""The ways to use a product that only some workloads measure."""

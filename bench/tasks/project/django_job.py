@@ -1,6 +1,9 @@
 """The job as a Django task."""
 
+from functools import partial
+
 from bench.tasks.project import record
+from coordination.django_tasks import enqueue_many
 from coordination.django_tasks.framework import task
 
 
@@ -11,3 +14,4 @@ def job(sent_at: float) -> None:
 
 
 enqueue = job.enqueue
+enqueue_batch = partial(enqueue_many, job)

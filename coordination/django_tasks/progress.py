@@ -11,7 +11,6 @@ from django.db.models import Q, QuerySet
 
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.django_tasks.reporting import Report
 from coordination.django_tasks.row_encryption import (
     clear_or_placeholder,
     converted,
@@ -19,6 +18,7 @@ from coordination.django_tasks.row_encryption import (
 )
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.text_sanitizer import storable
+from coordination.queues.client.attempt import Report
 from coordination.queues.core.resent_ids import original_of
 
 if TYPE_CHECKING:

@@ -21,9 +21,6 @@ if TYPE_CHECKING:
 NOTE_CHARS_MAX: Final = 200
 AMOUNT_LIMIT: Final = 2**63
 
-Report = tuple[int, float, float | None, str]
-"""A report's serial number, `done`, `total` and `note`. A named tuple would be slow to pickle."""
-
 _attempt: Final = ContextVar["HandlerAttempt | None"]("concord_reporting_task", default=None)
 _serial_numbers: Final = count(1)
 

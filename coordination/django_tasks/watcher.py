@@ -16,10 +16,9 @@ from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind,
 from coordination.django_tasks import progress, stop_requests
 from coordination.django_tasks.core.stop_rules import PendingStop, StopAction, stop_action
 from coordination.django_tasks.errors import TaskCancelled, TaskInterrupted
-from coordination.django_tasks.reporting import Report
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.queues.client import exactly_once
-from coordination.queues.client.attempt import HandlerAttempt
+from coordination.queues.client.attempt import HandlerAttempt, Report
 from coordination.runtime import clock
 from coordination.runtime.shutdown import background_thread
 

@@ -127,7 +127,7 @@ class _TaskLoad:
         self._read_at = now
         jobs = tuple(
             RunningTask(task=handler.label(delivery), ms=round((now - started_at) * 1000))
-            for delivery, (handler, started_at, _pool) in list(running.items())[:JOBS_MAX]
+            for delivery, (handler, _attempt, started_at, _pool) in list(running.items())[:JOBS_MAX]
         )
         return replace(status, slots=self._slots, busy=len(running), rate=round(rate, 1), jobs=jobs)
 

@@ -1,6 +1,7 @@
 """The second question about all work: does waiting work advance?
 
-Only an ending advances it. A message that is put back, as during an outage, is still waiting.
+Only an ending advances it. A message that is put back, as during an outage, is still waiting. A
+running attempt hangs only if its reported progress does not change either.
 """
 
 from collections.abc import Sequence
@@ -9,11 +10,8 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from coordination.queues.core.attempt_history import AttemptHistory
-from coordination.queues.core.stall_rules import BusyConsumer
+from coordination.queues.core.stall_rules import HUNG_MS, USUAL_FACTOR, BusyConsumer, is_overdue
 
-HUNG_MS: Final = 30_000
-USUAL_FACTOR: Final = 2
-"""A run is overdue only once it has taken this many times as long as the longest recent one."""
 LONG_WAIT_MS: Final = 300_000
 RECENT_DEPTHS: Final = 4
 SKIPS_MIN: Final = 3
@@ -55,13 +53,15 @@ def assess_progress(
         is_ongoing: Whether the queue was falling behind.
     """
     recent = depths[-RECENT_DEPTHS:]
-    if busy and all(map(_is_overdue, busy)):
+    if busy and all(is_overdue(consumer.ms, usual_ms=consumer.usual_ms) for consumer in busy):
         is_idle = idle_ms is None or idle_ms >= HUNG_MS
         # At first, the store's count still includes the time before the threads hung.
         has_other_consumer = finished and min(consumer.ms for consumer in busy) > 2 * HUNG_MS
         if is_idle and not has_other_consumer:
             will_end = any(consumer.has_timeout for consumer in busy)
             return QueueProgress.FALLING_BEHIND if will_end else QueueProgress.HUNG
+    elif _is_partly_hung(busy) and not finished:
+        return QueueProgress.FALLING_BEHIND
     elif busy and recent and recent[-1] <= recent[0] and not is_ongoing:
         return QueueProgress.DRAINING  # long runs end too rarely to show in the samples
     if is_ongoing or waited_ms > LONG_WAIT_MS:
@@ -71,8 +71,11 @@ def assess_progress(
     return QueueProgress.DRAINING if shrinks and finished != 0 else QueueProgress.FALLING_BEHIND
 
 
-def _is_overdue(consumer: BusyConsumer) -> bool:
-    return consumer.ms >= max(HUNG_MS, USUAL_FACTOR * consumer.usual_ms)
+def _is_partly_hung(busy: Sequence[BusyConsumer]) -> bool:
+    """Return whether some attempts advance, but at least as many others seem to hang."""
+    overdue = sum(consumer.overdue for consumer in busy)
+    advancing = sum(consumer.advancing for consumer in busy)
+    return 0 < advancing <= overdue
 
 
 def find_skipped_runs(histories: Sequence[AttemptHistory], *, now_ms: int) -> SkippedRuns | None:
@@ -89,4 +92,6 @@ def find_skipped_runs(histories: Sequence[AttemptHistory], *, now_ms: int) -> Sk
     usual_ms = max(history.usual_ms for history in histories)
     is_unusual = done_ms is None or skips[-1] - done_ms >= USUAL_FACTOR * usual_ms
     is_long = skips[-1] - skips[0] >= LONG_WAIT_MS
-    return SkippedRuns(since_ms=skips[0], is_overdue=is_long and is_unusual)
+    advances = [history.advanced_ms for history in histories if history.advanced_ms is not None]
+    is_advancing = any(now_ms - at_ms < LONG_WAIT_MS for at_ms in advances)
+    return SkippedRuns(since_ms=skips[0], is_overdue=is_long and is_unusual and not is_advancing)

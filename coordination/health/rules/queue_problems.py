@@ -42,7 +42,7 @@ from coordination.queues.core.attempt_history import AttemptHistory
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.stall_rules import BusyConsumer
 from coordination.queues.declared_consumers import declared_consumers
-from coordination.translatable import Text
+from coordination.translatable import Text, join_sentences
 
 _DEPTHS_MIN = 5
 """The minimum number of queue length samples from which a growing backlog is inferred.
@@ -110,7 +110,17 @@ def _backlog(
         yield from problem_if_any(Cause.CONSUMER_MISSING, sample, subject=key, status=status)
     else:
         status = HealthStatus.OK if progress is QueueProgress.DRAINING else HealthStatus.DEGRADED
-        yield from problem_if_any(Cause.BACKLOG, sample, subject=key, status=status, task=task)
+        threads = {} if progress is QueueProgress.HUNG else _count_threads(busy)
+        yield from problem_if_any(
+            Cause.BACKLOG, sample, subject=key, status=status, task=task, threads=threads
+        )
+
+
+def _count_threads(busy: Sequence[BusyConsumer]) -> dict[str, int]:
+    return {
+        "advancing": sum(consumer.advancing for consumer in busy),
+        "overdue": sum(consumer.overdue for consumer in busy),
+    }
 
 
 def _busiest_task(histories: Sequence[AttemptHistory]) -> str:
@@ -160,6 +170,10 @@ def _describe_backlog(key: str, params: Params) -> ProblemDescription:
     fix = _("Add consumers, or find out why they are slow.")
     if is_task_queue(key):
         fix = _("Add task workers, or find out why the tasks are slow.")
+    threads = params.get("threads", {})
+    if threads.get("advancing"):  # only tasks can report progress
+        effect = join_sentences(effect, *_running_tasks(threads["advancing"], threads["overdue"]))
+        fix = _("Add task workers, so that the waiting tasks can start.")
     return ProblemDescription(
         with_detail(title, params.get("task", "")),
         effect,
@@ -167,6 +181,20 @@ def _describe_backlog(key: str, params: Params) -> ProblemDescription:
         _consumer_command(key),
         link=link,
     )
+
+
+def _running_tasks(advancing: int, overdue: int) -> Iterator[Text]:
+    text = ngettext_lazy(
+        "{count:,} running task is advancing.", "{count:,} running tasks are advancing.", advancing
+    )
+    yield format_lazy(text, count=advancing)
+    if overdue:
+        text = ngettext_lazy(
+            "{count:,} other has made no progress for a long time.",
+            "{count:,} others have made no progress for a long time.",
+            overdue,
+        )
+        yield format_lazy(text, count=overdue)
 
 
 def _waiting_work(key: str, params: Params) -> Text:

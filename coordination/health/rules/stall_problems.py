@@ -61,7 +61,7 @@ def _describe_stall(queue: str, params: Params) -> ProblemDescription:
     )
     if params.get("is_hung"):
         title = _("Every thread of the queue {name} hangs")
-        effect = _("No run has ended for a long time, so the waiting work cannot start.")
+        effect = _("No run has ended or advanced for a long time, so waiting work cannot start.")
         terms["status"] = "running"
     elif params.get("overrunning"):
         title = _("A thread of the queue {name} has outlived its timeout")

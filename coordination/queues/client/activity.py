@@ -17,7 +17,7 @@ from coordination.queues.core.attempt_history import (
 )
 from coordination.queues.core.events import queue_key
 from coordination.queues.core.retry_rules import attempts_of
-from coordination.queues.core.stall_rules import BusyConsumer
+from coordination.queues.core.stall_rules import BusyConsumer, is_overdue
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.runtime import clock, upcalls
 
@@ -32,8 +32,6 @@ HISTORIES_MAX: Final = 100
 SUSPICIOUS_FAILURES: Final = 3
 EXPIRIES_MAX: Final = 1_000
 BUSY_S = 10.0
-USUAL_DECAY: Final = 0.8
-"""How much of the longest duration remains after each further success."""
 
 _Histories = dict[tuple[str, str], AttemptHistory]
 
@@ -50,8 +48,18 @@ class RunningAttempt(NamedTuple):
     """A handler's call that has not ended."""
 
     handler: Handler
+    attempt: HandlerAttempt
     started_at: float
     pool: WorkerPool
+
+
+class _ThreadPause(NamedTuple):
+    """How long one running attempt has gone without progress."""
+
+    task: str
+    ms: int
+    usual_ms: int
+    has_reported: bool
 
 
 class ConsumerActivity:
@@ -96,8 +104,7 @@ class ConsumerActivity:
                 task = handler.label(attempt.delivery)
                 history = self._count(key, task, attempt.delivery, outcome, attempt.ending)
                 if outcome.action is SettleAction.ACK and attempt.ending is AttemptEnding.DONE:
-                    usual_ms = max(attempt.run_s * 1000, history.usual_ms * USUAL_DECAY)
-                    history.usual_ms = int(usual_ms)
+                    history.add_duration(run_s=attempt.run_s, pause_s=attempt.pause_s)
                 counted.append(history)
         self._notify(counted)
 
@@ -123,6 +130,7 @@ class ConsumerActivity:
     def histories(self) -> tuple[AttemptHistory, ...]:
         """Return a copy of each task's history, in which the present is time 0."""
         with self._mutex:
+            self._note_progress()
             return _copies(self._histories)
 
     def busy_consumers(self) -> Iterator[BusyConsumer]:
@@ -131,20 +139,32 @@ class ConsumerActivity:
         by_pool = defaultdict(list)
         for delivery, running in self.running.copy().items():
             if now - running.started_at >= BUSY_S:
-                by_pool[running.pool, _key(delivery.queue)].append((delivery, running))
-        for (pool, key), attempts in by_pool.items():
-            if len(attempts) < pool.threads:
-                continue
-            tasks = Counter(running.handler.label(delivery) for delivery, running in attempts)
-            histories = [self._histories.get((key, task)) for task in tasks]
-            yield BusyConsumer(
-                queue=key,
-                task=tasks.most_common(1)[0][0],
-                threads=pool.threads,
-                ms=round((now - max(running.started_at for _, running in attempts)) * 1000),
-                usual_ms=max((history.usual_ms for history in histories if history), default=0),
-                has_timeout=pool.has_timeout,
-            )
+                key = _key(delivery.queue)
+                by_pool[running.pool, key].append(self._pause_of(key, running, now))
+        for (pool, key), pauses in by_pool.items():
+            if len(pauses) >= pool.threads:
+                yield _busy_consumer(key, pool, pauses)
+
+    def _pause_of(self, key: str, running: RunningAttempt, now: float) -> _ThreadPause:
+        task = running.handler.label(running.attempt.delivery)
+        history = self._histories.get((key, task))
+        pace = running.attempt.pace
+        return _ThreadPause(
+            task=task,
+            ms=round((now - pace.advanced_at) * 1000),
+            usual_ms=max(
+                history.usual_pause_ms if history else 0, int(pace.longest_pause_s * 1000)
+            ),
+            has_reported=pace.done is not None,
+        )
+
+    def _note_progress(self) -> None:
+        for delivery, running in self.running.copy().items():
+            pace = running.attempt.pace
+            if pace.done is not None:
+                task = running.handler.label(delivery)
+                history = _history(self._histories, _key(delivery.queue), task)
+                history.advanced_ms = max(history.advanced_ms or 0, round(pace.advanced_at * 1000))
 
     def _task_of(self, item: Delivery | str) -> str:
         if not isinstance(item, str) and (attempt := self.running.get(item)):
@@ -174,6 +194,20 @@ class ConsumerActivity:
     def _notify(self, changed: Sequence[AttemptHistory]) -> None:
         if self._expiries or any(map(_is_suspicious, changed)):
             upcalls.report_attempts()
+
+
+def _busy_consumer(key: str, pool: WorkerPool, pauses: Sequence[_ThreadPause]) -> BusyConsumer:
+    timely = [pause for pause in pauses if not is_overdue(pause.ms, usual_ms=pause.usual_ms)]
+    return BusyConsumer(
+        queue=key,
+        task=Counter(pause.task for pause in pauses).most_common(1)[0][0],
+        threads=pool.threads,
+        ms=min(pause.ms for pause in pauses),
+        usual_ms=max(pause.usual_ms for pause in pauses),
+        has_timeout=pool.has_timeout,
+        advancing=sum(pause.has_reported for pause in timely),
+        overdue=len(pauses) - len(timely),
+    )
 
 
 def _is_suspicious(history: AttemptHistory) -> bool:

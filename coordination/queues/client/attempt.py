@@ -9,6 +9,7 @@ from coordination.kernel.callables import layers
 from coordination.queues.client.delivery import Delivery, progress_of
 from coordination.queues.client.interruption import AttemptInterruption
 from coordination.queues.core.attempt_history import AttemptEnding
+from coordination.queues.core.attempt_pace import AttemptPace
 from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.types import POSTPONE_MS, SettleAction, Settlement
@@ -16,6 +17,9 @@ from coordination.runtime import clock
 from coordination.runtime.attempt_context import on_skip
 from coordination.runtime.attempt_identity import AttemptIdentity, enter_attempt
 from coordination.security.redaction import redact_text
+
+Report = tuple[int, float, float | None, str]
+"""A report's serial number, `done`, `total` and `note`. A named tuple would be slow to pickle."""
 
 
 class HandlerAttempt:
@@ -28,9 +32,11 @@ class HandlerAttempt:
     ending = AttemptEnding.DONE
     """What an ack of this attempt means for health. It is copied back from a child process."""
     run_s = 0.0
+    pause_s = 0.0
+    """The longest time that the finished attempt went without progress."""
     timeout_s: float | None = None
     """How long the handler may run."""
-    report: Any = None
+    report: Report | None = None
     """The handler's latest report of its progress. It reaches the parent while a child runs."""
     is_error_examined = False
     """Whether it is decided if the handler's exception uses the attempt."""
@@ -46,6 +52,7 @@ class HandlerAttempt:
         self.progress = progress_of(delivery)
         self.interruption = AttemptInterruption()
         self.reserved_at = clock.monotonic()
+        self.pace = AttemptPace(self.reserved_at)
 
     def postpone(self, reason: str, *, delay_ms: int = POSTPONE_MS) -> None:
         """Have the consumer put the message back without counting the attempt.
@@ -84,11 +91,14 @@ class HandlerAttempt:
         if self._share_uncommitted is not None:
             self._share_uncommitted(is_uncommitted)
 
-    def set_report(self, report: object) -> None:
+    def set_report(self, report: Report) -> None:
         """Replace the handler's report. This does not block."""
         self.report = report
+        _serial_number, done, _total, _note = report
         if self._share_report is not None:
             self._share_report(report)
+        elif done != self.pace.done:
+            self.pace = self.pace.after_progress(done, clock.monotonic())
 
     def use_timer(self, restart: Callable[[float], object] | None) -> None:
         """Set or remove the function behind `restart_timeout`."""

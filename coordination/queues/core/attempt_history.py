@@ -19,6 +19,8 @@ PERIODS_MAX: Final = 8
 FAILURES_MAX: Final = 5
 SKIPS_MAX: Final = 7
 SKIP_SPACING_MS: Final = 50_000
+USUAL_DECAY: Final = 0.8
+"""How much of the longest duration remains after each further success."""
 _EXCEPTION: Final = re.compile(r"([A-Za-z_]\w{0,99}): ")
 
 
@@ -92,6 +94,10 @@ class AttemptHistory:
     """When the latest failures left dead letters."""
     skipped_ms: list[int] = field(default_factory=list)
     """When some of the runs since the last success were skipped."""
+    usual_pause_ms: int = 0
+    """About the longest that a recent successful attempt has gone without progress."""
+    advanced_ms: int | None = None
+    """When a running attempt was last seen to make progress."""
 
     def add_successes(self, count: int, *, at_ms: int) -> None:
         """Count acked messages."""
@@ -100,6 +106,11 @@ class AttemptHistory:
         period.success_streak += count
         period.failure_streak = 0
         self.skipped_ms.clear()
+
+    def add_duration(self, *, run_s: float, pause_s: float) -> None:
+        """Note how long a successful attempt has taken, and its longest time without progress."""
+        self.usual_ms = int(max(run_s * 1000, self.usual_ms * USUAL_DECAY))
+        self.usual_pause_ms = int(max(pause_s * 1000, self.usual_pause_ms * USUAL_DECAY))
 
     def add_skip(self, *, at_ms: int) -> None:
         """Note a run that `@locked` has skipped."""
@@ -131,6 +142,7 @@ class AttemptHistory:
         return replace(
             self,
             refused_ms=None if self.refused_ms is None else self.refused_ms + ms,
+            advanced_ms=None if self.advanced_ms is None else self.advanced_ms + ms,
             dead_ms=[at_ms + ms for at_ms in self.dead_ms],
             skipped_ms=[at_ms + ms for at_ms in self.skipped_ms],
             due_ms=self.due_ms + ms,

@@ -15,6 +15,14 @@ HELD_S_MAX: Final = 60.0
 """The longest that a consumer tries to start a message. Any further time, it was frozen."""
 OVERRUN_S = 10.0
 """How long a thread may outlive its timeout before it is reported."""
+HUNG_MS = 30_000
+USUAL_FACTOR: Final = 2
+"""A pause is overdue only once it has taken this many times as long as the longest recent one."""
+
+
+def is_overdue(pause_ms: float, *, usual_ms: float) -> bool:
+    """Return whether an attempt that has made no progress for this long probably hangs."""
+    return pause_ms >= max(HUNG_MS, USUAL_FACTOR * usual_ms)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,10 +34,14 @@ class BusyConsumer:
     """The task or handler that occupies most of the threads."""
     threads: int
     ms: int
-    """How long the newest of the attempts has been running."""
+    """How long ago one of the attempts last started or made progress."""
     usual_ms: int = 0
-    """About the longest that one of the running tasks has recently taken to succeed."""
+    """About the longest pause after which one of the running tasks has recently gone on."""
     has_timeout: bool = False
+    advancing: int = 0
+    """How many of the attempts report progress. Earlier releases send neither count."""
+    overdue: int = 0
+    """How many of them have made none for too long."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

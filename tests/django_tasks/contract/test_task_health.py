@@ -158,6 +158,26 @@ def test_a_worker_without_a_free_thread_reports_its_task(database, name, worker,
 
 
 @pytest.mark.slow
+@pytest.mark.core(1)
+@pytest.mark.parametrize("pool", ["processes", "threads"])
+def test_only_a_change_of_done_is_progress(database, name, worker, monkeypatch, pool):
+    monkeypatch.setattr(activity_module, "BUSY_S", 0)
+    monkeypatch.setattr(stall_rules, "HUNG_MS", 1_000)
+    for last_page in (0, 5, 10**9):
+        task_bodies.paging.using(queue_name=name).enqueue(last_page)
+    task_bodies.paging_async.using(queue_name=name).enqueue()
+    worker(database, concurrency=4, pool=pool)
+
+    def reported():
+        busy = [busy for last in known().read() for busy in last.report.busy_consumers]
+        return [(each.advancing, each.overdue, each.ms < 1_000) for each in busy]
+
+    until(lambda: reported() == [(2, 2, True)])
+    histories = attempt_reports.read_histories(deadline_ms=5_000)
+    assert [history.advanced_ms is not None for history in histories] == [True, True]
+
+
+@pytest.mark.slow
 def test_the_workers_page_counts_running_tasks(database, name, worker):
     for _ in range(2):
         task_bodies.endless.using(queue_name=name).enqueue()

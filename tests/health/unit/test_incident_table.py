@@ -310,6 +310,16 @@ TABLE = {
         "sync_rates",
         [busy("sync_rates"), waiting(6, 6, 6, 6, finished=0)],
     ),
+    "tasks pile up behind exports that advance": (
+        "degraded",
+        "export advancing workers -hangs -Restart -slow -progress",
+        [busy("export", ms=500, advancing=4), waiting(6, 7, 8, 9, finished=0)],
+    ),
+    "three threads hang beside an export that advances": (
+        "degraded",
+        "export advancing others -hangs -Restart",
+        [busy("export", ms=500, advancing=1, overdue=3), waiting(6, 6, 6, 6, finished=0)],
+    ),
     "threads are busy within their timeout": (
         "degraded",
         "sync_rates",
@@ -410,6 +420,16 @@ TABLE = {
         "ok",
         "",
         [busy("encode", usual_ms=90_000), waiting(9, 9, 9, 9, finished=0)],
+    ),
+    "one task waits behind exports that advance": (
+        "ok",
+        "",
+        [busy("export", ms=500, advancing=4), waiting(1, 1, 1, 1, finished=0)],
+    ),
+    "run that advances holds the lock": (
+        "ok",
+        "",
+        [{"attempts": [history("sync", advanced_ms=-500)]}, skipped("sync", range(400, 0, -2))],
     ),
     "twelve rejects": ("ok", "", [done("newsletter", [45], count=20), REJECTS, dead(12)]),
     "rejects not reported yet": ("ok", "", [dead(12, ago_s=5)]),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -10,10 +11,11 @@ from django.contrib.auth.models import Group
 from django.db import transaction
 
 from coordination import Postpone, Reject, locked
+from coordination.django_tasks import report_progress
 from coordination.django_tasks.framework import TaskContext, task
 from coordination.testing.child_processes import die
 from tests.support.queues.handlers import write
-from tests.support.waiting import pass_time
+from tests.support.waiting import apass_time, pass_time
 
 
 @task
@@ -102,6 +104,21 @@ def calls_exclusive(name: str) -> None:
 @task
 def endless() -> None:
     pass_time(600)
+
+
+@task
+def paging(last_page: int) -> None:
+    """Report for ever, but stop advancing at `last_page`."""
+    for page in count():
+        report_progress(min(page, last_page), note=f"try {page}")
+        pass_time(0.05)
+
+
+@task
+async def paging_async() -> None:
+    for page in count():
+        report_progress(page % 50)
+        await apass_time(0.05)
 
 
 @task

@@ -289,7 +289,8 @@ class _Child:
         if not is_interruptible:
             return self._channel.poll(None if wait_s == math.inf else wait_s)
         has_message = self._channel.poll(min(wait_s, RELAY_S))
-        attempt.report = self._slots.report.read() or attempt.report
+        if (report := self._slots.report.read()) is not None:
+            attempt.set_report(report)
         return has_message
 
     def _interrupt(self, error: Exception) -> None:

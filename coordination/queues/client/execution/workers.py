@@ -26,6 +26,7 @@ from coordination.queues.client.execution.stall_tracker import OverrunningThread
 from coordination.queues.client.execution.watchdog import HandlerWatchdog
 from coordination.queues.client.handlers import Handler
 from coordination.queues.client.prefetch_buffer import PrefetchBuffer
+from coordination.queues.core.attempt_pace import AttemptPace
 from coordination.queues.core.outage_rules import OutageRecord
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
@@ -196,7 +197,8 @@ class Workers:
         delivery = attempt.delivery
         is_last = is_last_attempt(self.declared, delivery.attempts)
         started = clock.monotonic()
-        activity.running[delivery] = RunningAttempt(self._handler, started, self._pool)
+        attempt.pace = AttemptPace(started)
+        activity.running[delivery] = RunningAttempt(self._handler, attempt, started, self._pool)
         if is_timed:
             attempt.timeout_s = self._options.timeout
             attempt.outage = self._outages.pop(delivery.id)
@@ -213,7 +215,9 @@ class Workers:
                 "%r could not be acked or nacked and will be delivered again", delivery
             )
             outcome = None
-        attempt.run_s = clock.monotonic() - started
+        ended = clock.monotonic()
+        attempt.run_s = ended - started
+        attempt.pause_s = attempt.pace.longest_pause_until(ended)
         if attempt.outage is not None and outcome is not None and outcome.action in _RETURNING:
             self._outages.add(delivery.id, attempt.outage)
         waits = outcome is not None and outcome.action is SettleAction.ACK and not is_last

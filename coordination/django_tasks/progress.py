@@ -18,11 +18,10 @@ from coordination.django_tasks.row_encryption import (
 )
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.text_sanitizer import storable
-from coordination.queues.client.attempt import Report
 from coordination.queues.core.resent_ids import original_of
 
 if TYPE_CHECKING:
-    from coordination.queues.client.attempt import HandlerAttempt
+    from coordination.queues.client.attempt import HandlerAttempt, Report
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -149,12 +149,11 @@ class ConsumerActivity:
         task = running.handler.label(running.attempt.delivery)
         history = self._histories.get((key, task))
         pace = running.attempt.pace
+        usual_ms = history.usual_pause_ms if history else 0
         return _ThreadPause(
             task=task,
             ms=round((now - pace.advanced_at) * 1000),
-            usual_ms=max(
-                history.usual_pause_ms if history else 0, int(pace.longest_pause_s * 1000)
-            ),
+            usual_ms=max(usual_ms, int(pace.longest_pause_s * 1000)),
             has_reported=pace.done is not None,
         )
 

@@ -25,6 +25,7 @@ from coordination.django_tasks.message_tasks import (
     results_database,
     task_in_body,
 )
+from coordination.kernel.timestamps import to_us
 from coordination.queues import selection
 from coordination.queues.core.types import Capability, PeekedMessage, QueueStats, ScannedMessage
 from coordination.queues.operations import QueueRef
@@ -70,7 +71,7 @@ class DeadLetterIndex:
     stats: QueueStats
     scanned_s: float
     settings: object
-    _body_searches: dict[str, set[str]] = field(default_factory=dict)
+    _body_searches: dict[str, set[tuple[str, int]]] = field(default_factory=dict)
 
     @property
     def unlisted(self) -> int:
@@ -107,13 +108,16 @@ class DeadLetterIndex:
                     tasks[stored.id] = task
         return [letter._replace(task=tasks.get(letter.message.id)) for letter in letters]
 
-    def ids_with_content(self, text: str) -> set[str]:
-        """Return the messages whose masked body or headers contain the casefolded `text`."""
+    def with_content(self, text: str) -> set[tuple[str, int]]:
+        """Return the messages whose masked body or headers contain the casefolded `text`.
+
+        Each has its id and `published_us`, because another program may use an id twice.
+        """
         if (found := self._body_searches.get(text)) is None:
             queue = self.holder.queue
             keys = [(seq, each.message.id) for seq, each in self.letters.items()]
             found = {
-                each.id
+                (each.id, to_us(each.published_at))
                 for each in queue.store.read(queue.declared, keys)
                 # Masking is the slow part, so it is left to the messages that may match.
                 if text in _content(each) and text in _content(masked_message(each))

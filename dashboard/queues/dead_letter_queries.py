@@ -152,8 +152,8 @@ def _test(term: FilterTerm, index: DeadLetterIndex) -> Callable[[DeadLetter], bo
         case "source":
             return lambda each: matches_any_glob(each.message.source, term.values)
         case "body":
-            ids = {id_ for each in term.values for id_ in index.ids_with_content(each.casefold())}
-            return lambda each: each.message.id in ids
+            found = {key for each in term.values for key in index.with_content(each.casefold())}
+            return lambda each: (each.message.id, each.message.published_us) in found
         case "since" | "until":
             bound_ms, sign = term.bound_ms(), 1 if term.above else -1
             return lambda each: sign * (each.message.published_us // 1000 - bound_ms) >= 0

@@ -6,12 +6,11 @@ from typing import Any
 
 from coordination.exceptions import HandlerTimeout
 from coordination.kernel.callables import layers
-from coordination.queues.client.delivery import Delivery, progress_of
+from coordination.queues.client.delivery import Delivery, identity_of, progress_of
 from coordination.queues.client.interruption import AttemptInterruption
 from coordination.queues.core.attempt_history import AttemptEnding
 from coordination.queues.core.attempt_pace import AttemptPace
 from coordination.queues.core.outage_rules import OutageRecord
-from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.types import POSTPONE_MS, SettleAction, Settlement
 from coordination.runtime import clock
 from coordination.runtime.attempt_context import on_skip
@@ -75,7 +74,7 @@ class HandlerAttempt:
                 self.ending = AttemptEnding.SKIPPED
 
         on_skip.set(note)
-        run = f"message:{self.delivery.queue.name}:{original_of(self.delivery.id)}"
+        run = f"message:{self.delivery.queue.name}:{identity_of(self.delivery)}"
         enter_attempt(AttemptIdentity(run=run, function=function))
 
     def share(

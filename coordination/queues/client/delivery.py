@@ -11,6 +11,7 @@ from coordination.kernel.timestamps import from_us
 from coordination.queues.client.options import Seconds
 from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.attempt import AttemptProgress
+from coordination.queues.core.resent_ids import original_of
 from coordination.queues.core.types import ReservedMessage
 
 _NOT_DECODED: Final = object()
@@ -163,6 +164,11 @@ def progress_of(delivery: Delivery) -> AttemptProgress:
 def message_of(delivery: Delivery) -> ReservedMessage:
     """Return the message as the store sent it, from which a child process builds its delivery."""
     return delivery._message
+
+
+def identity_of(delivery: Delivery) -> str:
+    """Return the text that all attempts at a message share, and no other message of its queue."""
+    return original_of(delivery._message.key or delivery.id)
 
 
 def decode_body(body: str | bytes) -> Any:

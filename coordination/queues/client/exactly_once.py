@@ -27,7 +27,7 @@ from coordination.failpoints import hit
 from coordination.kernel.timestamps import to_us
 from coordination.queues.client import op_ids
 from coordination.queues.client.attempt import HandlerAttempt
-from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.delivery import Delivery, identity_of, message_of
 from coordination.queues.client.handler_failures import capture_after_success
 from coordination.queues.client.postponement import postpone_for, postpone_unstarted
 from coordination.queues.core.attempt_rules import may_commit
@@ -46,6 +46,10 @@ STALE_LEASES: Final = 3
 COMMIT_WAIT_S: Final = 3.0
 COMMIT_POLL_S: Final = 0.1
 RUNNING_ELSEWHERE: Final = "The transaction of an earlier attempt is still open."
+MAY_HAVE_COMMITTED: Final = (
+    "Concord 0.7 has committed a message with this id, and did not record its body. Redrive this "
+    "message if it is another one, or else delete it."
+)
 
 handler_database: Final = ContextVar[str | None]("concord_handler_database", default=None)
 """The database of the running atomic handler. Its event loop and `to_thread()` inherit this."""
@@ -69,7 +73,7 @@ def require_inbox(using: str) -> None:
 
 def key_of(delivery: Delivery) -> UUID:
     """Return the key of the message's inbox record."""
-    return repository.key_of(delivery.queue.name, original_of(delivery.id))
+    return repository.key_of(delivery.queue.name, identity_of(delivery))
 
 
 def run_once(
@@ -120,12 +124,20 @@ def run_once(
     if is_committed:
         hit("queue.atomic.after")
         return True
+    return _conclude_uncommitted(attempt, claim, using)
+
+
+def _conclude_uncommitted(attempt: HandlerAttempt, claim: Claim | None, using: str) -> bool:
+    """End an attempt that has committed nothing. Return whether its message has taken effect."""
+    delivery = attempt.delivery
     if claim is Claim.DONE:
         logger.info("%r has already taken effect; skipping it", delivery)
         return True
     if claim is Claim.BUSY:
         is_running_elsewhere(delivery, using=using)
         attempt.postpone(RUNNING_ELSEWHERE)
+    elif claim is Claim.AMBIGUOUS:
+        delivery.reject(error=MAY_HAVE_COMMITTED)
     elif may_commit(attempt.progress.state):
         raise TransactionManagementError(
             f"The handler returned, but its transaction on {using!r} was rolled back. Catch a "
@@ -182,6 +194,10 @@ def _claim(delivery: Delivery, using: str) -> Claim:
     )
     if clock.monotonic() > delivery.trusted_until + ttl_ms / 1000:
         return Claim.BUSY  # this process was frozen for so long that a record may have expired
+    if claim is Claim.NEW and message_of(delivery).may_have_committed:
+        earlier_key = repository.key_of(delivery.queue.name, original_of(delivery.id))
+        if repository.exists(earlier_key, using=using):
+            return Claim.AMBIGUOUS
     return claim
 
 

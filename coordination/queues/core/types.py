@@ -164,6 +164,10 @@ class ReservedMessage(NamedTuple):
     """For a dead letter, the queue in which it failed."""
     error: str = ""
     """The error of the previous attempt."""
+    key: str = ""
+    """The message's identity, if that is not `id`, which another program may use twice."""
+    may_have_committed: bool = False
+    """Whether Concord 0.7 may have handled the message, and knew it only by `id`."""
 
 
 class ReserveResult(NamedTuple):

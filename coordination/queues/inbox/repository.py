@@ -57,6 +57,8 @@ class Claim(StrEnum):
     """The message has already taken effect."""
     BUSY = auto()
     """Another attempt has its transaction open."""
+    AMBIGUOUS = auto()
+    """This message has taken effect under Concord 0.7, or another one with its id has."""
 
 
 def key_of(queue: str, message: str) -> UUID:
@@ -84,6 +86,11 @@ def claim(key: UUID, *, published_us: int, replaces_us: int, using: str) -> Clai
         if not records.filter(is_obsolete, key=key).update(**fields, result=None):
             return Claim.DONE
     return Claim.NEW
+
+
+def exists(key: UUID, *, using: str) -> bool:
+    """Return whether a record with this key counts."""
+    return InboxRecord.objects.using(using).filter(key=key, forget_at__gte=Now()).exists()
 
 
 def mark_attempt(key: UUID, connection: BaseDatabaseWrapper) -> None:

@@ -6,7 +6,7 @@ from django.db import models
 class InboxRecord(models.Model):
     """Proof that a message has taken effect. It commits together with the handler's writes."""
 
-    # A hash of the queue's name and the message's id.
+    # A hash of the queue's name and the message's identity.
     key = models.UUIDField(primary_key=True)
     published_us = models.BigIntegerField()
     # When the record stops counting, and may be pruned.

@@ -86,9 +86,7 @@ class RabbitMQBulkOperations:
         arrived: thread_queues.SimpleQueue[UnackedMessage] = thread_queues.SimpleQueue()
         deadline_ms, numbers = self._store.deadline_ms, itertools.count()
         channel: Channel = topology.run_on_consumer(self._store, queue, RabbitMQConnection.channel)
-        channel.on_delivery = lambda each: arrived.put(
-            UnackedMessage(channel, each, messages.id_of(each))
-        )
+        channel.on_delivery = lambda each: arrived.put(messages.received(channel, each))
 
         def read(count: int) -> Iterator[UnackedMessage]:
             def steps(_connection: RabbitMQConnection) -> Steps[None]:
@@ -128,13 +126,13 @@ class RabbitMQBulkOperations:
             matching = [each for each in fetched if includes(each)]
             if to is None:
                 # If the broker misses the acks, the redelivered messages are dropped.
-                ids = [each.id for each in matching if each.message.id]
-                self._state.mark_done(source.name, ids, op=op)
+                keys = [each.key for each in matching if each.message.id]
+                self._state.mark_done(source.name, keys, op=op)
             elif matching:
                 # Reset the source too, so that a message that returns there starts with no
                 # attempts.
                 for name in (to.name, source.name):
-                    self._state.reset_attempts(name, [each.id for each in matching])
+                    self._state.reset_attempts(name, [each.key for each in matching])
                 copies = [
                     messages.fresh_copy(each.message, each.id, to=to.name) for each in matching
                 ]
@@ -176,7 +174,7 @@ class RabbitMQBulkOperations:
         done: list[UnackedMessage] = []
         try:
             # After a lost connection, the broker offers messages that a consumer still processes.
-            busy = self._state.in_flight(queue.name, [each.id for each in fetched])
+            busy = self._state.in_flight(queue.name, [each.key for each in fetched])
             free = [each for each, is_leased in zip(fetched, busy, strict=True) if not is_leased]
             yield free, left
             done = free
@@ -210,7 +208,7 @@ class RabbitMQBulkOperations:
             for reply in [channel.get(name) for _ in range(min(limit, left))]:
                 message = yield reply
                 if message is not None:
-                    fetched.append(UnackedMessage(channel, message, messages.id_of(message)))
+                    fetched.append(messages.received(channel, message))
                 if is_abandoned:
                     abandon()
             return fetched, left

@@ -26,6 +26,7 @@ from coordination.exceptions import StoreUnavailable
 from coordination.queues.core.types import BATCH_BYTES_MAX, Declaration
 from coordination.queues.stores.rabbitmq import messages, topology
 from coordination.queues.stores.rabbitmq.delivery_state import DeliveryState
+from coordination.queues.stores.rabbitmq.duplicates import DuplicateReporter
 from coordination.queues.stores.rabbitmq.messages import UnackedMessage
 from coordination.runtime import clock, deadlines
 from coordination.runtime.wakeup import WakeupRegistry
@@ -69,6 +70,7 @@ class Inbox:
         state: DeliveryState,
     ) -> None:
         self._state = state
+        self.duplicates = DuplicateReporter(queue.name, state)
         self.queue = queue
         self._store = store
         self._wakeups = wakeups
@@ -123,6 +125,7 @@ class Inbox:
         if duplicates:
             try:
                 self._state.announce_removal(self.queue.name, deadline_ms=deadline_ms)
+                self.duplicates.report(duplicates, deadline_ms=deadline_ms)
             except BaseException:
                 self.put_back([*batch, *duplicates])
                 raise
@@ -142,21 +145,21 @@ class Inbox:
     def _pop_batch(self, count: int) -> tuple[list[UnackedMessage], list[UnackedMessage]]:
         """Pop up to `count` prefetched messages, limited to `BATCH_BYTES_MAX` in total.
 
-        Return (batch, duplicates). A duplicate has the same id as a message that is already leased
+        Return (batch, duplicates). A duplicate has the key of a message that is already leased
         or in the batch. It is safe to drop, because RabbitMQ keeps that other message until it is
         acked.
         """
         batch: list[UnackedMessage] = []
         duplicates: list[UnackedMessage] = []
-        ids = {unacked.id for _, unacked in self._leased.values()}
+        keys = {unacked.key for _, unacked in self._leased.values()}
         size = 0
         while self._ready and len(batch) < count:
             size += len(self._ready[0].message.body)
             if batch and size > BATCH_BYTES_MAX:
                 break
             unacked = self._ready.popleft()
-            (duplicates if unacked.id in ids else batch).append(unacked)
-            ids.add(unacked.id)
+            (duplicates if unacked.key in keys else batch).append(unacked)
+            keys.add(unacked.key)
         return batch, duplicates
 
     def claim(self, op: str, unacked: Sequence[UnackedMessage]) -> None:
@@ -209,7 +212,7 @@ class Inbox:
 
         Used when another consumer's lease on the message has not expired yet.
         """
-        self.hold(_withheld_key(unacked.id), unacked, until)
+        self.hold(_withheld_key(unacked.key), unacked, until)
 
     def extend(self, receipt: str, until: float) -> None:
         """Extend the lease of the message with this `receipt`, if this process has reserved it."""
@@ -217,14 +220,14 @@ class Inbox:
             if receipt in self._leased:
                 self._leased[receipt] = (until, self._leased[receipt][1])
 
-    def pop_leased(self, receipt: str, id_: str) -> UnackedMessage | None:
+    def pop_leased(self, receipt: str, key: str) -> UnackedMessage | None:
         """Stop tracking a leased message and return it, or return None if this process lacks it.
 
-        The message is looked up by `receipt`, and then by `id_`. The second lookup finds a copy
+        The message is looked up by `receipt`, and then by `key`. The second lookup finds a copy
         that RabbitMQ redelivered to this process while the lease was still valid (see `withhold`).
         """
         with self._mutex:
-            entry = self._leased.pop(receipt, None) or self._leased.pop(_withheld_key(id_), None)
+            entry = self._leased.pop(receipt, None) or self._leased.pop(_withheld_key(key), None)
         return None if entry is None else entry[1]
 
     def ack(self, unacked: Iterable[UnackedMessage]) -> None:
@@ -405,7 +408,7 @@ class Inbox:
             self._silent_since = clock.monotonic()
             unwanted = not self._consumers
             if not unwanted:
-                self._ready.append(UnackedMessage(channel, message, messages.id_of(message)))
+                self._ready.append(messages.received(channel, message))
             waiter = self._pop_waiter()
         if unwanted:
             channel.requeue(message.tag)
@@ -512,5 +515,5 @@ class Inbox:
             yield reply
 
 
-def _withheld_key(id_: str) -> str:
-    return f"held.{id_}"
+def _withheld_key(key: str) -> str:
+    return f"held.{key}"

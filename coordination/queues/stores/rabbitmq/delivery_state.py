@@ -1,6 +1,8 @@
 """The state that RabbitMQ cannot keep: each message's attempts, last error and completion.
 
-This state is saved by message id in the project's DEFAULT store, together with the queues' options.
+This state is saved in the project's DEFAULT store, together with the queues' options. A message's
+`id` here is its `UnackedMessage.key`.
+
 RabbitMQ's own delivery count is unusable: it includes deliveries whose handler never started, and
 it resets when a message is republished. RabbitMQ also never confirms an ack. Concord therefore
 counts each attempt here before the handler runs, and records each ack here. If RabbitMQ misses the
@@ -52,6 +54,16 @@ class Disposition(StrEnum):
     """
 
 
+class EarlierStart(StrEnum):
+    """Whether Concord 0.7 has started a foreign message, whose body it did not record."""
+
+    NONE = ""
+    CONTINUED = "continued"
+    """It left an attempt with this id unfinished, and the message has taken over that count."""
+    POSSIBLE = "possible"
+    """It may have completed this message, or another one with the same id."""
+
+
 class DeliveredCopy(NamedTuple):
     """Identifies a message that RabbitMQ delivered. Retries republish a message under the same
     `id`, so `copy` tells the copies apart.
@@ -62,6 +74,8 @@ class DeliveredCopy(NamedTuple):
     """Tells this copy apart from other published copies of the same message. A copy that is
     republished for a delayed retry gets the value from `delayed_copy_id`.
     """
+    earlier_id: str = ""
+    """The `id` under which Concord 0.7 may have started the message."""
 
 
 class AttemptStart(NamedTuple):
@@ -81,6 +95,7 @@ class AttemptStart(NamedTuple):
     """The time until the message's retry is due (for `Disposition.EARLY`), or until its previous
     consumer's lease expires (for `Disposition.LEASED`).
     """
+    earlier: EarlierStart = EarlierStart.NONE
 
 
 class AttemptOutcome(NamedTuple):
@@ -170,8 +185,11 @@ class DeliveryState(PermitStore, Protocol):
     def may_be_browsed(self, queue: str) -> bool:
         """Return whether a reader may hold the queue's messages, and will requeue them."""
 
-    def count_died(self, queue: str) -> int:
-        """Return the total number of dead letters that `mark_done` has recorded."""
+    def totals(self, queue: str) -> dict[str, int]:
+        """Return the total numbers of dead letters (`died`) and of dropped `duplicates`."""
+
+    def add_duplicates(self, queue: str, count: int, *, deadline_ms: int) -> None:
+        """Add to the number of dropped duplicates. A repeated call counts again."""
 
     def first_digest(
         self, queue: str, op: str, content: str, result_ttl_ms: int, *, deadline_ms: int | None

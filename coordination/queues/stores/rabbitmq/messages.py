@@ -22,6 +22,7 @@ from coordination.queues.core.types import (
 )
 from coordination.queues.stores.message_encryption import decode_for_peek
 from coordination.queues.stores.rabbitmq import topology
+from coordination.queues.stores.rabbitmq.delivery_state import AttemptStart, EarlierStart
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -33,6 +34,8 @@ COPY = "concord-copy"
 If two deliveries have the same message id, this header shows whether RabbitMQ redelivered one copy
 or the message was published twice.
 """
+FOREIGN = "concord-foreign"
+"""The header that marks Concord's copy of a message that another program has published."""
 _COPIED_HEADERS = (HEADERS, AT)
 _VALID_ID = re.compile(r"[!-~]{1,255}")
 
@@ -44,6 +47,34 @@ class UnackedMessage(NamedTuple):
     message: AmqpDelivery
     id: str
     """The message's id in a form that fits in a receipt, from `id_of(message)`."""
+    key: str
+    """The identity under which its attempts are counted and its duplicates are recognized."""
+
+
+def received(channel: Channel, message: AmqpDelivery) -> UnackedMessage:
+    """Identify a delivered message. Another program may give different messages the same id."""
+    id_ = id_of(message)
+    if not is_foreign(message):
+        return UnackedMessage(channel, message, id_, key=id_)
+    body = message.body.encode() if isinstance(message.body, str) else message.body
+    digest = blake2b(ascii((id_, message.headers.get(HEADERS))).encode(), digest_size=16)
+    digest.update(body)
+    return UnackedMessage(channel, message, id_, key=f"foreign-{digest.hexdigest()}")
+
+
+def is_foreign(message: AmqpDelivery) -> bool:
+    """Return whether another program has published the message, or the original of this copy."""
+    return FOREIGN in message.headers or not copy_id_of(message)
+
+
+def earlier_key(unacked: UnackedMessage) -> str:
+    """Return the key under which Concord 0.7 may have started a foreign message, or ''.
+
+    That release used the id alone. Its own copies of a message keep that key.
+    """
+    message = unacked.message
+    is_original = not copy_id_of(message)
+    return unacked.id if message.id and is_original and _deliveries(message) else ""
 
 
 def envelope(message: OutgoingMessage, queue: Declaration) -> AmqpMessage:
@@ -63,6 +94,8 @@ def fresh_copy(message: AmqpDelivery, id_: str, *, to: str) -> AmqpMessage:
     headers = {name: message.headers[name] for name in _COPIED_HEADERS if name in message.headers}
     headers.setdefault(AT, _now_us())
     headers[COPY] = token_hex(6)
+    if is_foreign(message):
+        headers[FOREIGN] = 1
     return AmqpMessage(to, id_, message.body, headers)
 
 
@@ -110,7 +143,7 @@ def warn_missing_id(queue: str) -> None:
     logger.warning(
         "queue %r receives messages without a message_id from another program. If a consumer "
         "loses its connection, such a message is processed twice and the attempt is not "
-        "counted. Make the publisher set message_id.",
+        "counted. Make the publisher set a message_id that is unique for each message.",
         queue,
     )
 
@@ -130,7 +163,11 @@ def needs_republish(message: AmqpDelivery) -> bool:
     attempts are counted by id.
     """
     limit = topology.REPUBLISH_AFTER_DELIVERIES if message.id else 1
-    return int(message.headers.get("x-delivery-count", 0)) >= limit
+    return _deliveries(message) >= limit
+
+
+def _deliveries(message: AmqpDelivery) -> int:
+    return int(message.headers.get("x-delivery-count", 0))
 
 
 def source_queue(headers: Mapping[str, Any]) -> str:
@@ -144,28 +181,30 @@ def source_queue(headers: Mapping[str, Any]) -> str:
     return ""
 
 
-def to_reserved(
-    message: AmqpDelivery, id_: str, *, receipt: str, attempts: int, suspect: bool, error: str
-) -> ReservedMessage:
+def to_reserved(unacked: UnackedMessage, start: AttemptStart, *, receipt: str) -> ReservedMessage:
     """Convert an AMQP message to a `ReservedMessage`."""
+    message = unacked.message
     headers = message.headers
+    is_unsure = start.earlier is EarlierStart.POSSIBLE and start.attempts == 1
     return ReservedMessage(
-        id_,
+        unacked.id,
         receipt,
-        attempts,
+        start.attempts,
         message.body,
         str(headers.get(HEADERS, "{}")),
         # Another program's message has no timestamp, so use the time of its arrival.
         int(headers.get(AT, _now_us())),
-        suspect=suspect,
+        suspect=start.suspect,
         source=source_queue(headers),
-        error=error or str(headers.get(ERROR, "")),
+        error=start.error or str(headers.get(ERROR, "")),
+        key=unacked.id if start.earlier is EarlierStart.CONTINUED else unacked.key,
+        may_have_committed=is_unsure,
     )
 
 
 def seq_of(unacked: UnackedMessage) -> int:
     """Return the hash that stands in for a sequence number. Only `exact_copy` preserves it."""
-    identity = f"{unacked.id} {copy_id_of(unacked.message)}"
+    identity = f"{unacked.key} {copy_id_of(unacked.message)}"
     return int.from_bytes(blake2b(identity.encode(), digest_size=7).digest())
 
 

@@ -140,7 +140,7 @@ class Redelivery:
         try:
             (verdict,) = self._publisher.send(queue, [envelope], deadline_ms=deadline_ms)
             if verdict is ConfirmStatus.CONFIRMED:
-                self._state.mark_done(queue.name, [unacked.id], op=op, died=True)
+                self._state.mark_done(queue.name, [unacked.key], op=op, died=True)
         except BaseException:
             inbox.give_back([unacked])
             raise
@@ -154,7 +154,7 @@ class Redelivery:
             unacked.id,
             self._publisher.rejection_error(declarations.for_dead_letters(queue), [verdict]),
         )
-        inbox.hold(f"dead.{op}.{unacked.id}", unacked, clock.monotonic() + DEAD_LETTER_RETRY_S)
+        inbox.hold(f"dead.{op}.{unacked.key}", unacked, clock.monotonic() + DEAD_LETTER_RETRY_S)
         inbox.schedule_expiry()
 
     def republish(
@@ -183,9 +183,9 @@ class Redelivery:
             inbox.give_back(stale)
             raise
         renewed = {
-            each.id
+            each.key
             for each, verdict in zip(stale, verdicts, strict=True)
             if verdict is ConfirmStatus.CONFIRMED
         }
-        inbox.ack(each for each in stale if each.id in renewed)
-        return [each for each in stale if each.id not in renewed]
+        inbox.ack(each for each in stale if each.key in renewed)
+        return [each for each in stale if each.key not in renewed]

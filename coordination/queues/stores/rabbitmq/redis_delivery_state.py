@@ -25,6 +25,7 @@ from coordination.queues.stores.rabbitmq.delivery_state import (
     AttemptStart,
     DeliveredCopy,
     Disposition,
+    EarlierStart,
 )
 
 LUA = LuaFolder(Path(__file__).parent / "lua")
@@ -46,6 +47,7 @@ class Outflow(NamedTuple):
     died: int
     untracked_until_us: int
     browsed_until_us: int
+    duplicates: int
 
 
 class RedisDeliveryState:
@@ -197,8 +199,13 @@ class RedisDeliveryState:
         outflow = self.outflow(queue)
         return outflow.at_us < outflow.browsed_until_us
 
-    def count_died(self, queue: str) -> int:
-        return self.outflow(queue).died
+    def totals(self, queue: str) -> dict[str, int]:
+        outflow = self.outflow(queue)
+        return {"died": outflow.died, "duplicates": outflow.duplicates}
+
+    def add_duplicates(self, queue: str, count: int, *, deadline_ms: int) -> None:
+        key = self._key(queue, "outflow")
+        self._store.call("HINCRBY", key, "duplicates", count, deadline_ms=deadline_ms)
 
     def outflow(self, queue: str) -> Outflow:
         """Return how many deliveries the consumers have received, and how reliable that is."""
@@ -254,11 +261,18 @@ def pin_key(record: str) -> str:
 
 
 def _attempt_start(
-    code: bytes, attempts: int, suspect: int, detail: bytes, left_ms: int
+    code: bytes, attempts: int, suspect: int, detail: bytes, left_ms: int, earlier: bytes = b""
 ) -> AttemptStart:
     disposition, text = Disposition(code.decode()), detail.decode()
     if disposition is Disposition.EARLY:
         return AttemptStart(
             disposition, attempts, suspect=False, error="", reserved_by=text, left_ms=left_ms
         )
-    return AttemptStart(disposition, attempts, suspect == 1, text, left_ms=left_ms)
+    return AttemptStart(
+        disposition,
+        attempts,
+        suspect == 1,
+        text,
+        left_ms=left_ms,
+        earlier=EarlierStart(earlier.decode()),
+    )

@@ -370,7 +370,8 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
         """
         ready, in_flight = self._count(queue)
         delayed = self._state.count_delayed(queue.name)
-        dead, died = 0, self._state.count_died(queue.name)
+        totals = self._state.totals(queue.name)
+        dead = 0
         if queue.dead_letter is not None:
             dead = sum(self._count(declarations.for_dead_letters(queue), dead_letters=True))
         return QueueStats(
@@ -382,7 +383,7 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
             in_flight=in_flight,
             dead=dead,
             declaration=queue,
-            extra=MappingProxyType({"in_flight": "counts this process only", "died": died}),
+            extra=MappingProxyType({"in_flight": "counts this process only", **totals}),
         )
 
     def departed(self, queue: Declaration, ids: Sequence[str]) -> set[str]:
@@ -445,7 +446,10 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
         op: str,
         deadline_ms: int,
     ) -> list[AttemptStart]:
-        delivered = [DeliveredCopy(each.id, messages.copy_id_of(each.message)) for each in unacked]
+        delivered = [
+            DeliveredCopy(each.key, messages.copy_id_of(each.message), messages.earlier_key(each))
+            for each in unacked
+        ]
         try:
             return self._state.start_attempts(
                 queue.name,
@@ -505,20 +509,13 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
             elif start.disposition is Disposition.DEAD:
                 dead.append((each, LEASE_EXPIRED_ERROR if start.suspect else start.error))
             else:
-                receipt = f"{start.attempts}.{op}.{each.id}"
+                receipt = f"{start.attempts}.{op}.{each.key}"
                 inbox.hold(receipt, each, lease_ends)
-                reserved.append(
-                    messages.to_reserved(
-                        each.message,
-                        each.id,
-                        receipt=receipt,
-                        attempts=start.attempts,
-                        suspect=start.suspect,
-                        error=start.error,
-                    )
-                )
+                reserved.append(messages.to_reserved(each, start, receipt=receipt))
         inbox.ack(done)
         inbox.schedule_expiry()
+        if done:
+            inbox.duplicates.report(done, deadline_ms=_left_ms(due))
         dead_lettered = [
             self._redelivery.try_dead_letter(
                 queue, inbox, each, error, op=op, deadline_ms=_left_ms(due)

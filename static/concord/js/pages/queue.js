@@ -122,6 +122,9 @@ effect(() => {
   document.getElementById("pause-open").hidden = paused;
   document.getElementById("resume-open").hidden = !paused;
   document.getElementById("refused").textContent = number(row.value.refused);
+  const { duplicates } = row.value.extra;
+  document.getElementById("duplicates-fact").hidden = duplicates === undefined;
+  document.getElementById("duplicates").textContent = number(duplicates ?? 0);
 });
 
 const figures = () => ({ ready: number(row.value.ready), "in-flight": number(row.value.in_flight) });

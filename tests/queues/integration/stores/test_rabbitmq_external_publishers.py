@@ -5,10 +5,12 @@ from typing import Any
 
 import amqp
 import pytest
+from django.contrib.auth.models import Group
 
 from coordination import queue
 from coordination.queues.api import Queue
 from tests.support.connections.rabbitmq_node import Node
+from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import one
 from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.waiting import until
@@ -81,3 +83,73 @@ def test_poison_message_without_id_is_eventually_dead_lettered(q: Queue, node: N
     assert brief.stats().held == 0
     put(node, brief, "poison")
     until(lambda: not brief.reserve(wait=0.3) and brief.stats().dead == 1)
+
+
+def put_all(node, q, *bodies):
+    """Publish messages that share one id."""
+    q.stats()
+    for body in bodies:
+        put(node, q, body, message_id="order-7")
+
+
+def test_different_messages_with_one_id_are_all_delivered(q, node):
+    put_all(node, q, "paid", "packed")
+    leased = [one(q), one(q)]
+    q.ack(leased)
+    put_all(node, q, b"\xffshipped")
+    last = one(q)
+    last.ack()
+
+    assert [each.body for each in (*leased, last)] == ["paid", "packed", b"\xffshipped"]
+    assert {(each.id, each.attempts) for each in (*leased, last)} == {("order-7", 1)}
+    assert q.stats().extra["duplicates"] == 0
+
+
+def test_true_duplicates_are_dropped_counted_and_logged_once(q, node, caplog):
+    put_all(node, q, "paid", "paid", "shipped")
+    paid, shipped = one(q), one(q)
+    q.ack([paid, shipped])
+    put_all(node, q, "paid", "shipped", "returned")
+
+    assert (paid.body, shipped.body, one(q).body) == ("paid", "shipped", "returned")
+    assert q.stats().extra["duplicates"] == 3
+    (warning,) = (each for each in caplog.messages if "dropped a duplicate" in each)
+    assert q.name in warning
+    assert "order-7" in warning
+
+
+def test_messages_with_one_id_stay_apart_through_retry_dead_letters_and_redrive(q, node):
+    put_all(node, q, "paid", "shipped")
+    q.nack([one(q), one(q)], delay=0.064)
+    retried = [one(q), one(q)]
+    assert {(each.body, each.attempts) for each in retried} == {("paid", 2), ("shipped", 2)}
+    q.reject(retried)
+    until(lambda: q.stats().dead == 2)
+
+    assert q.redrive() == 2
+
+    redriven = [one(q), one(q)]
+    q.ack(redriven)
+    assert {(each.body, each.attempts) for each in redriven} == {("paid", 1), ("shipped", 1)}
+    put_all(node, q, "paid", "returned")
+    assert one(q).body == "returned"
+
+
+def test_purge_does_not_affect_a_later_message_with_the_same_id(q, node):
+    put_all(node, q, "paid")
+    until(lambda: q.stats().ready == 1)
+    assert q.purge() == 1
+    put_all(node, q, "shipped")
+    assert one(q).body == "shipped"
+
+
+@pytest.mark.django_db(transaction=True)
+def test_atomic_consumer_commits_each_of_the_messages_with_one_id(q, node):
+    put_all(node, q, "paid", "shipped", "paid")
+    for id_ in "order-8", "order-8~retry-1":
+        put(node, q, id_, message_id=id_)
+
+    with running(q, lambda message: Group.objects.create(name=message.body), atomic=True):
+        until(lambda: Group.objects.count() == 4 and q.stats().extra["duplicates"] == 1)
+
+    assert q.stats().dead == 0

@@ -6,7 +6,7 @@
 --   ARGV[2]    attempts after which a message with an expired lease is dead-lettered; 0 for never
 --   ARGV[3]    the record's time to live, in milliseconds
 --   ARGV[4]    the initial lease, in milliseconds
---   ARGV[5…]   for each message, its id and its copy id, then the process's prefetch limit
+--   ARGV[5…]   for each message, its id, copy id and earlier id, then the process's prefetch limit
 --
 -- A record is a hash with these fields. Times are milliseconds of the server's clock.
 --
@@ -21,21 +21,49 @@
 --   last       when the last of all delayed copies is due
 --   done       the op id that completed the message
 --   dead       present once the message must be dead-lettered
+--   earlier    an `EarlierStart`
+--   claimed    1 once a message has continued this record of Concord 0.7
 --   c          always 1; without it, an auditor of 0.5 or 0.6 reports no loss in this queue
 --#key_types 1 zset
 local op, max_attempts, ttl, lease = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
+
+-- Concord 0.7 kept the record of a foreign message under its id alone. Let the first redelivered
+-- message with that id continue the record. Return the time left of a lease that must end first.
+local function continue_earlier(key, earlier_key)
+  if redis.call('EXISTS', key) == 1 then return 0 end
+  local copy, open, ends, due, claimed =
+    unpack(redis.call('HMGET', earlier_key, 'copy', 'open', 'until', 'due', 'claimed'))
+  if claimed then return 0 end
+  if copy == '' and open == '1' and tonumber(ends) > now then return ends - now end
+  if copy == '' and not due then
+    redis.call('HSET', key, 'earlier', 'continued', unpack(redis.call('HGETALL', earlier_key)))
+    redis.call('HSET', earlier_key, 'claimed', 1)
+  elseif not copy then
+    redis.call('HSET', key, 'earlier', 'possible', 'c', 1)
+  end
+  redis.call('PEXPIRE', key, ttl)
+  return 0
+end
+
 local results, started = {}, false
 for number = 2, #KEYS - 1 do
-  local key, id, copy = KEYS[number], ARGV[2 * number + 1], ARGV[2 * number + 2]
+  local key, id, copy, earlier_id = KEYS[number], unpack(ARGV, 3 * number - 1, 3 * number + 1)
+  local earlier_lease = 0
+  if earlier_id ~= '' then
+    earlier_lease = continue_earlier(key, string.sub(key, 1, #key - #id) .. earlier_id)
+  end
   local record = redis.call('HMGET', key, 'n', 'op', 'open', 'suspect', 'error', 'done', 'dead',
-    'copy', 'until', 'due', 'last')
+    'copy', 'until', 'due', 'last', 'earlier')
+  local earlier = record[12] or ''
   local attempts, suspect, error = tonumber(record[1] or '0'), record[3] == '1', record[5] or ''
   local due, last = tonumber(record[10] or '0'), tonumber(record[11] or '0')
   local delayed = attempts .. '.' .. (record[2] or '') .. '.'
   local other = record[8] and record[8] ~= copy
-  if record[6] then
+  if earlier_lease > 0 then
+    results[#results + 1] = {'held', 0, 0, '', earlier_lease}
+  elseif record[6] then
     results[#results + 1] = {'done', 0, 0, '', 0}
   elseif record[7] then
     results[#results + 1] = {'dead', attempts, 0, error, 0}
@@ -44,7 +72,7 @@ for number = 2, #KEYS - 1 do
     results[#results + 1] = {'twin', 0, 0, '', 0}
   elseif suspect and record[2] == op and not other then
     started = true
-    results[#results + 1] = {'begun', attempts, tonumber(record[4]), error, 0}
+    results[#results + 1] = {'begun', attempts, tonumber(record[4]), error, 0, earlier}
     if record[4] == '1' then break end
     redis.call('ZREM', KEYS[1], id)
   elseif suspect and tonumber(record[9]) > now then
@@ -63,7 +91,7 @@ for number = 2, #KEYS - 1 do
         'copy', copy, 'until', now + lease, 'c', 1)
       redis.call('HDEL', key, 'due')
       redis.call('PEXPIRE', key, ttl + math.max(0, last - now))
-      results[#results + 1] = {'begun', attempts, suspect and 1 or 0, error, 0}
+      results[#results + 1] = {'begun', attempts, suspect and 1 or 0, error, 0, earlier}
       if suspect then
         redis.call('ZREM', KEYS[1], id)
         break

@@ -6,6 +6,7 @@
 --                died       the messages that were dead-lettered
 --                untracked  until when Concord may remove messages without counting them
 --                browsed    until when Concord may hold messages that it will requeue
+--                duplicates the duplicates that were dropped
 --   ARGV       optionally, a time field to extend, and the milliseconds from now
 --   Returns    {now, the fields in this order}
 local clock = redis.call('TIME')
@@ -16,6 +17,7 @@ if ARGV[1] then
   redis.call('HDEL', KEYS[1], ARGV[1])
   redis.call('HSET', KEYS[1], ARGV[1], string.format('%.0f', ends))
 end
-local reply = redis.call('HMGET', KEYS[1], 'received', 'prefetch', 'died', 'untracked', 'browsed')
+local reply = redis.call('HMGET', KEYS[1], 'received', 'prefetch', 'died', 'untracked', 'browsed',
+  'duplicates')
 for index = 1, #reply do reply[index] = tonumber(reply[index] or 0) end
 return {now, unpack(reply)}

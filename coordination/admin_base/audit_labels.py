@@ -31,6 +31,7 @@ ACTION_LABELS: Final[dict[str, Text]] = {
     Action.CANCEL_TASK: _("Cancel task"),
     Action.STOP_TASK: _("Stop task"),
     Action.RETRY_TASK: _("Retry task"),
+    Action.RUN_TASK_NOW: _("Run task now"),
     Action.RESEND_CELERY_TASK: _("Send Celery task again"),
     Action.DISCARD_CELERY_TASK: _("Discard Celery task"),
     Action.RUN_SCHEDULE: _("Run periodic task"),

@@ -28,6 +28,7 @@ class Action(StrEnum):
     CANCEL_TASK = "cancel_task"
     STOP_TASK = "stop_task"
     RETRY_TASK = "retry_task"
+    RUN_TASK_NOW = "run_task_now"
     RESEND_CELERY_TASK = "resend_celery_task"
     DISCARD_CELERY_TASK = "discard_celery_task"
     RUN_SCHEDULE = "run_schedule"

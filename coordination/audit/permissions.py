@@ -125,7 +125,7 @@ PERMISSIONS: Final = (
         "retry_task",
         "taskrow",
         "Can retry tasks",
-        actions=(Action.RETRY_TASK, Action.RESEND_CELERY_TASK),
+        actions=(Action.RETRY_TASK, Action.RUN_TASK_NOW, Action.RESEND_CELERY_TASK),
     ),
     NamedPermission(
         "run_schedule", "taskrow", "Can run a periodic task now", actions=(Action.RUN_SCHEDULE,)

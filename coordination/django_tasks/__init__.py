@@ -9,7 +9,7 @@ from coordination.kernel.exports import lazy_exports
 
 if TYPE_CHECKING:
     from coordination.django_tasks.backend import QueueBackend
-    from coordination.django_tasks.control import cancel, get_progress, retry, stop
+    from coordination.django_tasks.control import cancel, get_progress, retry, run_now, stop
     from coordination.django_tasks.errors import (
         TaskCancelled,
         TaskDeadLettered,
@@ -38,6 +38,7 @@ __all__ = [
     "report_progress",
     "resume_schedule",
     "retry",
+    "run_now",
     "stop",
     "task_options",
 ]
@@ -57,6 +58,7 @@ _MODULES = {
     "report_progress": "reporting",
     "resume_schedule": "schedule.operations",
     "retry": "control",
+    "run_now": "control",
     "stop": "control",
     "task_options": "options",
 }

@@ -73,6 +73,7 @@ from coordination.queues.declared_consumers import validate_queue_options
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.companions import with_companion
 from coordination.queues.stores.declaration_cache import set_options_in_code
+from coordination.queues.stores.message_encryption import encrypt_batch
 from coordination.queues.stores.postgresql.store import PostgreSQLQueues
 from coordination.security.project_identity import HEADER, ProjectIdentity, own_identity
 
@@ -239,12 +240,15 @@ class QueueBackend(BaseTaskBackend):
 
     def publish_again(self, message_id: str, call: TaskCall) -> None:
         """Publish a new message for a task, in the open transaction on `database`."""
-        if tenants.aliases() and "tenants" not in call:
-            raise InvalidArgument(
-                f"Task {call['task']} was enqueued by a release that did not save its tenant with "
-                "its result. Redrive its dead letter, or enqueue a new task."
-            )
+        _require_tenant(call)
         self._publish(message_id, call, self.database, is_new=False)
+
+    def message_copy(self, message_id: str, call: TaskCall) -> OutgoingMessage:
+        """Build a task's message again, as it is stored."""
+        _require_tenant(call)
+        queue_name = PREFIX + call["queue"]
+        (message,) = encrypt_batch([self._message(message_id, call, queue_name)], queue_name)
+        return message
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
         """Return a task's result. Raises TaskResultDoesNotExist if it is unknown or has been
@@ -309,7 +313,7 @@ class QueueBackend(BaseTaskBackend):
         """Publish a task's message. Return whether the same statement has inserted its row."""
         target = self.queue(call["queue"])
         store = target.store
-        message = self._envelope(call, target.name)._replace(id=id_, body=self.body_of(call))
+        message = self._message(id_, call, target.name)
         is_joined = is_new and isinstance(store, PostgreSQLQueues)
         insertion = batched_results.insertion(id_, call) if is_joined else None
         publish(
@@ -325,6 +329,15 @@ class QueueBackend(BaseTaskBackend):
         )
         return insertion is not None and insertion.result == "ok"  # the outbox does not apply it
 
+    def _message(self, id_: str, call: TaskCall, queue_name: str) -> OutgoingMessage:
+        body = trusted_json(
+            call,
+            what=f"a message for queue {queue_name!r}",
+            bytes_max=conf.current().queues.body_bytes_max,
+            setting=BODY_SETTING,
+        )
+        return self._envelope(call, queue_name)._replace(id=id_, body=body)
+
     def _envelope(self, call: TaskCall, queue_name: str) -> OutgoingMessage:
         """Return a task's message without its id and body."""
         priority = message_priority(call["priority"]) if self.supports_priority else 0
@@ -334,6 +347,14 @@ class QueueBackend(BaseTaskBackend):
         if schemas or run_after:
             return _encode_envelope(*usual, schemas, run_after)
         return _cached_envelope(*usual)
+
+
+def _require_tenant(call: TaskCall) -> None:
+    if tenants.aliases() and "tenants" not in call:
+        raise InvalidArgument(
+            f"Task {call['task']} was enqueued by a release that did not save its tenant with "
+            "its result. Redrive its dead letter, or enqueue a new task."
+        )
 
 
 def _encode_envelope(

@@ -1,4 +1,4 @@
-"""Cancels, stops and retries tasks, and reads their progress.
+"""Cancels, stops and retries tasks, makes them due, and reads their progress.
 
 The task's row decides, because a worker must update it before it starts the task. A message that
 a call has made obsolete is harmless: a worker drops it, or the sweeper deletes it.
@@ -19,8 +19,7 @@ from coordination.connections.django_db.deadlines import (
     translate_connection_errors,
 )
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.django_tasks import progress, result_changes, stop_requests
-from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks import due_requests, progress, result_changes, stop_requests
 from coordination.django_tasks.configured_backends import task_backends
 from coordination.django_tasks.core.free_runs import FREE_RUNS
 from coordination.django_tasks.core.transitions import TaskEvent
@@ -28,8 +27,9 @@ from coordination.django_tasks.errors import TaskCancelled
 from coordination.django_tasks.progress import TaskProgress
 from coordination.django_tasks.reconciliation.redrives import waiting_messages
 from coordination.django_tasks.reporting import current_attempt
+from coordination.django_tasks.row_backends import backend_of
 from coordination.django_tasks.row_encryption import converted
-from coordination.django_tasks.tables import TaskRow
+from coordination.django_tasks.tables import RUN_NOW, TaskRow
 from coordination.django_tasks.unique.cancelling import delete_keys_on_commit
 from coordination.django_tasks.watcher import unwatched
 from coordination.exceptions import CoordinationError, InvalidArgument
@@ -119,6 +119,21 @@ def retry(result_id: str) -> bool:
     )
 
 
+def run_now(result_id: str) -> bool:
+    """Make a scheduled, postponed or retrying task due, and return whether it was such a task.
+
+    The task keeps its errors and its remaining attempts. Any other task is left as it is. The call
+    joins an open transaction on the database of the results. If the queue's store is down, the
+    sweeper makes the task due later.
+
+    Raises InvalidArgument, DecryptionFailed, StoreUnavailable or OutcomeUnknown.
+    """
+    ids = [_checked(result_id)]
+    return any(
+        due_requests.request(ids, using=using) for using in task_backends(strict=True).databases
+    )
+
+
 def cancel_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -> list[str]:
     """Cancel tasks in one transaction on `using`, and return the ids of those that were waiting."""
     why = storable(f"Cancelled by {metadata['actor']}: {metadata['reason']}")
@@ -156,7 +171,8 @@ def retry_many(ids: Sequence[str], *, using: str, metadata: Mapping[str, str]) -
         for row in sorted(rows, key=lambda row: row.enqueued_at):
             call = converted(row, "call", decrypt_json)
             call.pop(FREE_RUNS, None)
-            _backend_of(row, using).publish_again(resent(row.pk, row.retries + 1), call)
+            call.pop(RUN_NOW, None)
+            backend_of(row, using).publish_again(resent(row.pk, row.retries + 1), call)
         result_changes.reopen(rows, TaskEvent.RETRY, using=using)
         _delete_messages_on_commit(rows, is_retry=True, metadata=metadata, using=using)
     return [row.pk for row in rows]
@@ -191,17 +207,6 @@ def _checked(result_id: object) -> str:
     return storable(result_id)
 
 
-def _backend_of(row: TaskRow, using: str) -> QueueBackend:
-    alias = row.call["backend"]
-    backend = task_backends().named(alias)
-    if backend is None or backend.database != using:
-        raise InvalidArgument(
-            f"Task {row.pk} was enqueued with TASKS[{alias!r}], which is no longer a QueueBackend "
-            f"on database {using!r}. Restore that entry, or enqueue a new task."
-        )
-    return backend
-
-
 def _delete_messages_on_commit(
     rows: Sequence[TaskRow], *, is_retry: bool, metadata: Mapping[str, str], using: str
 ) -> None:
@@ -232,7 +237,7 @@ def _delete_message(row: TaskRow, is_retry: bool, metadata: Mapping[str, str], u
     """Delete a waiting task's message, or a failed one's dead letter. Return whether it is gone."""
     if row.is_cancelled:
         return True  # unless `has_obsolete_message` says otherwise
-    queue = _backend_of(row, using).queue(row.call["queue"])
+    queue = backend_of(row, using).queue(row.call["queue"])
     store = queue.store
     if Capability.PICK not in store.capabilities:
         return False

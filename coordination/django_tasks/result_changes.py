@@ -41,7 +41,7 @@ def lock(ids: Collection[str], event: TaskEvent, *, using: str) -> list[TaskRow]
 
     An event that ends a task does not apply to one that has committed, which becomes SUCCESSFUL.
     """
-    locked = _lock(ids, row_states.allowing(event, using=using), using)
+    locked = lock_matching(ids, row_states.allowing(event, using=using), using)
     if TRANSITIONS[event].target not in QUEUED:
         locked = _record_commits(locked, using)
     rows = []
@@ -88,12 +88,12 @@ def record_lost_commits(ids: Collection[str], *, using: str) -> None:
     """Record the success of those tasks whose worker was lost after the last attempt's commit."""
     is_lost = row_states.in_any({TaskState.LOST_FINALLY}, using=using)
     with read_committed(using):
-        _record_commits(_lock(ids, is_lost, using), using)
+        _record_commits(lock_matching(ids, is_lost, using), using)
 
 
 def request_stop(ids: Collection[str], why: str, *, using: str) -> list[str]:
     """Lock the unfinished tasks, ask the running ones to stop, and return the ids of those."""
-    rows = _lock(ids, Q(status__in=row_states.OPEN_STATUSES), using)
+    rows = lock_matching(ids, Q(status__in=row_states.OPEN_STATUSES), using)
     running = [row.pk for row in rows if row_states.state_of(row) is TaskState.RUNNING]
     TaskRow.objects.using(using).filter(pk__in=running, stop_request=None).update(stop_request=why)
     return running
@@ -111,7 +111,7 @@ def end_stopped(
     """Cancel a task if `receipt` is its running attempt, which counts only if it `has_run`."""
     is_running = row_states.allowing(TaskEvent.STOP, using=using) & Q(receipt=receipt)
     with read_committed(using):
-        for row in _lock([id_], is_running, using):
+        for row in lock_matching([id_], is_running, using):
             results.add_error(row, kind, why)
             if has_run:
                 attempts = results.attempts_with(row, ended_at=timezone.now(), next_at=None)
@@ -138,8 +138,9 @@ def clear_obsolete(versions: Mapping[str, RowVersion], *, using: str) -> None:
     if not versions:
         return
     with read_committed(using):
-        rows = _lock(list(versions), Q(has_obsolete_message=True), using)
-        ids = [row.pk for row in rows if (row.retries, row.is_cancelled) == versions[row.pk]]
+        rows = lock_matching(list(versions), Q(has_obsolete_message=True), using)
+        unchanged = [row for row in rows if (row.retries, row.is_cancelled) == versions[row.pk]]
+        ids = [row.pk for row in unchanged if not row.must_become_due]
         TaskRow.objects.using(using).filter(pk__in=ids).update(has_obsolete_message=False)
 
 
@@ -159,12 +160,17 @@ def _record_commits(rows: Sequence[TaskRow], using: str) -> list[TaskRow]:
     return [row for row in rows if row.pk not in committed]
 
 
-def _lock(ids: Collection[str], condition: Q, using: str) -> list[TaskRow]:
+def lock_matching(
+    ids: Collection[str], condition: Q, using: str, *, skip_locked: bool = False
+) -> list[TaskRow]:
+    """Lock and return those of the rows that meet `condition`, in the open transaction."""
+    features = connections[using].features
     matching = TaskRow.objects.using(using).filter(condition, pk__in=ids)
-    if not connections[using].features.has_select_for_update:
+    if not features.has_select_for_update:
         # SQLite waits for the write lock only in a transaction that has not read yet.
         matching.update(retries=F("retries"))
-    return list(matching.select_for_update().order_by("pk"))
+    skips = skip_locked and features.has_select_for_update_skip_locked
+    return list(matching.select_for_update(skip_locked=skips).order_by("pk"))
 
 
 def _update(rows: Sequence[TaskRow], event: TaskEvent, more: Mapping[str, Any], using: str) -> None:

@@ -15,7 +15,7 @@ from django.db.models.functions import Cast, Now
 from django.utils.translation import gettext_lazy as _
 
 from coordination.columns import ExactTextField
-from coordination.django_tasks.core.free_runs import FREE_RUNS, FreeRun
+from coordination.django_tasks.core.free_runs import FREE_RUNS, FreeRun, count
 from coordination.queues.core.resent_ids import resent
 from coordination.runtime.datetimes import for_database
 
@@ -23,6 +23,8 @@ SKIPPED: Final = "skipped"
 """The key in a row's `call` behind `was_skipped`."""
 REPLACED: Final = "replaced"
 """The key in a row's `call` that tells a run that its schedule has cancelled from other tasks."""
+RUN_NOW: Final = "run_now"
+"""The key in a row's `call` behind `must_become_due`. It holds the row's `current_wait`."""
 IS_OPEN: Final = models.Q(finished_at=None) | models.Q(has_obsolete_message=True)
 """The rows that the sweeper compares with the queues."""
 
@@ -80,7 +82,8 @@ class TaskRow(models.Model):
     is_cancelled = models.BooleanField(default=False, db_default=False)
     # How often `retry()` has enqueued the task again.
     retries = models.IntegerField(default=0, db_default=0)
-    # Whether a message that must not run may still exist. The row is not pruned meanwhile.
+    # Whether a message that must not run may still exist, or one is yet to be made due. The row is
+    # not pruned meanwhile.
     has_obsolete_message = models.BooleanField(default=False, db_default=False)
     # The latest attempt's `done`, `total` and `note`; see `progress`.
     progress = models.JSONField(null=True)
@@ -134,6 +137,16 @@ class TaskRow(models.Model):
     def was_skipped(self) -> bool:
         """Whether `@locked` has skipped the task. Django has only SUCCESSFUL for that."""
         return SKIPPED in self.call
+
+    @property
+    def current_wait(self) -> list[str | int]:
+        """A value that changes when the task starts, is cancelled or is retried."""
+        return [self.status, self.retries, len(self.workers), count(self.free_runs)]
+
+    @property
+    def must_become_due(self) -> bool:
+        """Whether `run_now()` was called during this wait, and the message may still be delayed."""
+        return bool(self.call.get(RUN_NOW) == self.current_wait)
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from django.db import connections
 
-from coordination.django_tasks import results
+from coordination.django_tasks import due_requests, results
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.backend_options import PREFIX, retried_errors, worker_options
 from coordination.django_tasks.follow_ups import group_sweeper
@@ -65,6 +65,7 @@ class TaskRunner:
         commits.relay_outboxes()
         self._read_publications()
         for backend in self._backends:
+            due_requests.apply_remaining(backend)  # a `TestCase` runs no commit hooks
             for name in _queues_with_results(backend):  # `setUpTestData` leaves no publications
                 self._add_queue(backend.store, PREFIX + name)
         steps = self._run_one_of_each_queue, self._finish_groups, self._skip_next_delay

@@ -21,11 +21,12 @@ from .result_list import GRAMMAR, filtered_database
 
 
 def denied_actions(request: HttpRequest) -> dict[str, str]:
-    """Return why the user may not cancel, stop or retry tasks, or an empty string for each."""
+    """Return why the user may not perform each action on tasks, or an empty string."""
     return {
         "cancel": disabled_reason(request, Action.CANCEL_TASK),
         "stop": disabled_reason(request, Action.STOP_TASK),
         "retry": disabled_reason(request, Action.RETRY_TASK),
+        "run": disabled_reason(request, Action.RUN_TASK_NOW),
     }
 
 
@@ -53,9 +54,11 @@ _DIALOGS = TaskDialogs(page=_PAGE, changes=actions.CHANGES, select=_select)
 cancel = _PAGE.view(actions.cancel)
 stop = _PAGE.view(actions.stop)
 retry = _PAGE.view(actions.retry)
+run_now = _PAGE.view(actions.run_task_now)
 confirm_cancel = _DIALOGS.view(actions.cancel, "tasks-cancel")
 confirm_stop = _DIALOGS.view(actions.stop, "tasks-stop")
 confirm_retry = _DIALOGS.view(actions.retry, "tasks-retry", is_retry=True)
+confirm_run = _DIALOGS.view(actions.run_task_now, "tasks-run", is_retry=True)
 _SCHEDULE_PAGE = ActionPage(
     target=lambda request: ("schedule", request.POST.get("name", "")),
     url=lambda _attempt: reverse_page("schedule"),

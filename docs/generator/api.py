@@ -21,8 +21,8 @@ UNLISTED = """
     allow_migrate changeform_view collect db_for_read delete_model delete_queryset delete_view
     filter form_valid full_clean get_fields get_form get_form_class get_formset run_validation
     save_formset save_model setUpClass
-    accepted_nodes allows call expire producer publish_again refusal remaining_ms saved see
-    signatures started stored_signatures SharedDatabaseScheduler.reserve
+    accepted_nodes allows call expire message_copy producer publish_again refusal remaining_ms
+    saved see signatures started stored_signatures SharedDatabaseScheduler.reserve
     CoherentCache.add CoherentCache.clear CoherentCache.close CoherentCache.delete CoherentCache.get
     CoherentCache.incr CoherentCache.touch incr_version iter_keys persist pttl WriteNotifyCache.ttl
     FencedQuerySet.create FencedQuerySet.delete VersionedQuerySet.delete

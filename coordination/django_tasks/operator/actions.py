@@ -17,7 +17,7 @@ from coordination.admin_base.operator_actions import (
 from coordination.admin_base.task_actions import TaskChange, bulk_result, posted_task_ids
 from coordination.audit.actions import Action
 from coordination.django_tasks.operator import operations
-from coordination.django_tasks.operator.states import FAILED_STATES, READY_STATES
+from coordination.django_tasks.operator.states import DELAYED_STATES, FAILED_STATES, READY_STATES
 
 CHANGES: Final = {
     Action.CANCEL_TASK: TaskChange(
@@ -49,6 +49,13 @@ CHANGES: Final = {
             "Enqueued {count} task again.", "Enqueued {count} tasks again.", "count"
         ),
     ),
+    Action.RUN_TASK_NOW: TaskChange(
+        states=DELAYED_STATES,
+        rule=_("Only scheduled and retrying tasks can be run now."),
+        effect=_("Each task becomes due at once, and keeps the attempts that it has left."),
+        title=ngettext_lazy("Run {count} task now", "Run {count} tasks now", "count"),
+        done=ngettext_lazy("{count} task is due now.", "{count} tasks are due now.", "count"),
+    ),
 }
 
 
@@ -73,6 +80,12 @@ retry = operator_action(
     Action.RETRY_TASK,
     posted_task_ids,
     AdminAction("retry", _("Retry task"), applies=lambda row: row.state in FAILED_STATES),
+)(_change_tasks)
+
+run_task_now = operator_action(
+    Action.RUN_TASK_NOW,
+    posted_task_ids,
+    AdminAction("run_now", _("Run task now"), applies=lambda row: row.state in DELAYED_STATES),
 )(_change_tasks)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from coordination.admin_base.task_actions import BulkOutcome, audit_name
@@ -18,7 +18,7 @@ TIME_LIMIT_S: Final = 20
 
 
 def change_tasks(action: Action, ids: Sequence[str], *, actor: str, reason: str) -> BulkOutcome:
-    """Cancel, stop or retry tasks as one audited action. Batches before an error stay applied."""
+    """Change tasks as one audited action. Batches before an error stay applied."""
     outcome = BulkOutcome(remaining=len(ids))
     metadata = {"actor": actor, "reason": reason}
     deadline = monotonic() + TIME_LIMIT_S
@@ -69,16 +69,17 @@ def _change_batch(
     outcome: BulkOutcome,
 ) -> list[Sequence[str]]:
     """Change one batch. If one of its tasks is unusable, return its halves to try separately."""
-    from coordination.django_tasks import control
+    from coordination.django_tasks import control, due_requests
 
-    change = {
+    changes: dict[Action, Callable[..., list[str]]] = {
         Action.CANCEL_TASK: control.cancel_many,
         Action.STOP_TASK: control.stop_many,
         Action.RETRY_TASK: control.retry_many,
-    }[action]
+        Action.RUN_TASK_NOW: lambda ids, using, **_: due_requests.request(ids, using=using),
+    }
     for using in databases:
         try:
-            changed = change(ids, using=using, metadata=metadata)
+            changed = changes[action](ids, using=using, metadata=metadata)
         except (DecryptionFailed, InvalidArgument) as error:
             outcome.error = error
             middle = len(ids) // 2

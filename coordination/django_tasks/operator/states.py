@@ -65,6 +65,8 @@ READY_STATES: Final = _allowing(TaskEvent.CANCEL)
 """The states of a task whose result is READY. Such a task can be cancelled."""
 FAILED_STATES: Final = _allowing(TaskEvent.RETRY)
 """The states of a task whose result is FAILED. Such a task can be retried."""
+DELAYED_STATES: Final = ("scheduled", "retrying")
+"""The states of a task that waits for a time. Such a task can be run now."""
 
 
 def is_stopping(state: str, stop_request: str | None) -> bool:

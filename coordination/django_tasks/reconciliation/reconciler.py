@@ -14,7 +14,7 @@ from typing import Final
 
 from django.utils import timezone
 
-from coordination.django_tasks import result_changes
+from coordination.django_tasks import due_requests, result_changes
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.backend_options import PREFIX
 from coordination.django_tasks.reconciliation import overdue_tasks, search_rules
@@ -97,6 +97,7 @@ class TaskReconciler:
             self._queues.clear()
             return
         receive_results(self._backend)
+        due_requests.apply_remaining(self._backend)
         self._tasks.postpone_pruning()
         if lost := self._tasks.lost_finally():
             result_changes.record_lost_commits(lost, using=self._backend.database)

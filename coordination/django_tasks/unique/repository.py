@@ -53,6 +53,8 @@ SELECT 1 FROM concord_task WHERE id = %(id)s AND EXISTS (SELECT FROM closed)
 FOR KEY SHARE SKIP LOCKED"""
 """The lock on the task's row shows the change to older snapshots, through `_IS_UNTOUCHED`."""
 _EXISTS: Final = "SELECT 1 FROM concord_task_key WHERE task_id = %(id)s"
+_MAKE_DUE: Final = """
+UPDATE concord_task_key SET due_ms = %(now_ms)s WHERE task_id = %(id)s AND due_ms > %(now_ms)s"""
 _VALUES: Final = """
 concord_task_key (task_id, digest, due_ms, priority, expires_ms) VALUES (%s, %s, %s, %s, %s)"""
 _EXPIRED: Final = f"SELECT task_id FROM concord_task_key WHERE expires_ms < %s LIMIT {BATCH}"
@@ -115,6 +117,10 @@ class KeyRepository:
             sql = f"INSERT INTO {_VALUES} ON CONFLICT DO NOTHING"
         expires_ms = round(results.first_prune_at(call).timestamp() * 1000)
         self._run(Statement(sql, (task_id, call[UNIQUE], *urgency_of(call), expires_ms)))
+
+    def make_due(self, task_id: str, now_ms: int) -> None:
+        """Let a task stand in for callers that ask for one now, and no longer for later ones."""
+        self._run(Statement(_MAKE_DUE, {"id": task_id, "now_ms": now_ms}))
 
     def delete(self, task_ids: Sequence[str]) -> None:
         """Delete the keys of these tasks, except those that callers have locked."""

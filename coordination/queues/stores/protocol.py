@@ -282,6 +282,13 @@ class QueueStore(PermitStore, Protocol):
         flight. Raises QueueFull.
         """
 
+    def make_due(self, queue: Declaration, ids: Sequence[str]) -> set[str]:
+        """End the delays of up to BATCH_MAX messages, which keep their attempts.
+
+        Return those that are now due. That omits a message that is in flight or missing, and may
+        omit one that was never delayed.
+        """
+
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
     ) -> None:
@@ -317,6 +324,12 @@ class UnlistedStore(Protocol):
 
     def seems_empty(self, queue: Declaration) -> bool:
         """Return whether no message is ready, delayed or leased. One may still be in transit."""
+
+    def publish_early(self, queue: Declaration, copies: Sequence[OutgoingMessage]) -> set[str]:
+        """Like `make_due`, by publishing copies of the delayed messages, which cannot be reached.
+
+        A copy shares its message's attempts, and the later of the two is dropped as a duplicate.
+        """
 
 
 class QueueHolds(Protocol):

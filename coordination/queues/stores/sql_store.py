@@ -58,6 +58,14 @@ UNION ALL
 SELECT {{columns}} FROM {_MESSAGES} AND m.stage = {MessageStage.IN_FLIGHT}
     AND m.message {{is_listed}}
 ORDER BY seq"""  # noqa: S608
+# The next `reserve` makes these messages ready, as it does when a delay ends by itself.
+MAKE_DUE = f"""
+UPDATE concord_queue_message AS m
+SET sort = CASE WHEN m.stage = {MessageStage.DELAYED} AND m.sort > {{now}} THEN {{now}}
+    ELSE m.sort END
+WHERE m.message {{is_listed}} AND m.stage + 0 < {MessageStage.IN_FLIGHT}
+    AND m.queue_id + 0 = {_QUEUE_ID}
+RETURNING message"""  # noqa: S608
 _READ_COLUMNS = f"{ARRIVAL_SEQ} AS seq, m.stage, {sql_codec.PEEK_COLUMNS}"
 _WAITING_LANES = (
     *(f"m.stage = {MessageStage.READY} AND m.sort = {sort}" for sort in range(-1, 10)),

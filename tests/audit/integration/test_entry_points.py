@@ -133,6 +133,8 @@ ROUTES = {
     "tasks-confirm-resend": "resend_celery_task",
     "celery-discard": "discard_celery_task",
     "tasks-confirm-discard": "discard_celery_task",
+    "tasks-run": "retry_task",
+    "tasks-confirm-run": "retry_task",
     "schedule-run": "run_schedule",
     "schedule-pause": "pause_schedule",
     "schedule-resume": "resume_schedule",
@@ -162,6 +164,7 @@ ADMIN_ACTIONS = {
     "taskrow retry": "retry_task",
     "celerymessage send_again": "resend_celery_task",
     "celerymessage discard": "discard_celery_task",
+    "taskrow run_now": "retry_task",
     "schedulerow pause": "pause_schedule",
     "schedulerow resume": "resume_schedule",
     "cacherecord invalidate": "invalidate_cache",
@@ -237,6 +240,7 @@ def requests(rows):
         "tasks-retry": {"ids": rows["taskrow"].pk},
         "celery-resend": {"ids": rows["celerymessage"].pk},
         "celery-discard": {"ids": rows["celerymessage"].pk},
+        "tasks-run": {"ids": rows["taskrow"].pk},
         "reveal": {"name": lock},
     }
     patterns = {each.name: each for each in urls.urlpatterns}

@@ -21,6 +21,7 @@ from coordination.django_tasks import (
     enqueue_many,
     get_progress,
     report_progress,
+    run_now,
     stop,
 )
 from coordination.django_tasks.framework import task_backends
@@ -159,6 +160,19 @@ def test_task_expires_by_the_tests_clock(concord, declare, after, monkeypatch):
 
     assert [result.return_value for result in concord.run_tasks()] == ["FAILED", [0, 1]]
     assert summary(late) == ["FAILED", 0, TaskExpired]
+
+
+@on(WITH_DELAYS)
+def test_run_now_moves_a_task_ahead_of_earlier_delays(concord):
+    by_task = enqueue("by task", hours=4)
+    by_test = enqueue("by test", hours=3)
+    last = enqueue("last", hours=2)
+    caller = enqueue("caller", lambda: run_now(by_task.id), hours=1)
+
+    assert run_now(by_test.id)
+
+    order = [result.id for result in concord.run_tasks()]
+    assert order == [by_test.id, caller.id, by_task.id, last.id]
 
 
 @pytest.mark.slow

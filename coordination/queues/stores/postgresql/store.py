@@ -53,7 +53,7 @@ from coordination.queues.stores.postgresql import publish_calls
 from coordination.queues.stores.postgresql.commit_wakeups import wake_after_commit
 from coordination.queues.stores.postgresql.repair import QueueRepair
 from coordination.queues.stores.protocol import StaleSnapshot
-from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
+from coordination.queues.stores.sql_store import MAKE_DUE, MessageTransfer, SqlQueues
 from coordination.runtime import clock
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
@@ -358,6 +358,13 @@ class PostgreSQLQueues(SqlQueues):
         }
         queues = (source,) if to is None else (source, to)
         return self._with_redeclare(lambda: self._run_operation(sql, params, deadline_ms), *queues)
+
+    def make_due(self, queue: Declaration, ids: Sequence[str]) -> set[str]:
+        sql = MAKE_DUE.format(now=_NOW, is_listed=self.in_json_array.format("$2"))
+        due = {str(id_) for (id_,) in self._run(sql, queue.name, json.dumps(list(ids)))}
+        if due:
+            self._rows(WAKE, [json.dumps({queue.name: len(due)})])
+        return due
 
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]

@@ -25,7 +25,7 @@ from coordination.connections.rabbitmq.store import (
 from coordination.exceptions import StoreUnavailable
 from coordination.queues.core.types import BATCH_BYTES_MAX, Declaration
 from coordination.queues.stores.rabbitmq import messages, topology
-from coordination.queues.stores.rabbitmq.delivery_state import DeliveryState
+from coordination.queues.stores.rabbitmq.delivery_state import EARLY_SUFFIX, DeliveryState
 from coordination.queues.stores.rabbitmq.duplicates import DuplicateReporter
 from coordination.queues.stores.rabbitmq.messages import UnackedMessage
 from coordination.runtime import clock, deadlines
@@ -158,7 +158,9 @@ class Inbox:
             if batch and size > BATCH_BYTES_MAX:
                 break
             unacked = self._ready.popleft()
-            (duplicates if unacked.key in keys else batch).append(unacked)
+            # An early copy can arrive while this process still holds the attempt that it follows.
+            is_early = messages.copy_id_of(unacked.message).endswith(EARLY_SUFFIX)
+            (duplicates if unacked.key in keys and not is_early else batch).append(unacked)
             keys.add(unacked.key)
         return batch, duplicates
 

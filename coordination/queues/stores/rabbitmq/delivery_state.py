@@ -11,7 +11,7 @@ ack and redelivers the message, the consumer drops it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from secrets import token_hex
 from typing import NamedTuple, Protocol
@@ -24,6 +24,7 @@ from coordination.queues.stores.rabbitmq import topology
 
 ANY_ATTEMPT = -1
 """In an `AttemptOutcome`: whichever attempt its `reserve` call has started."""
+EARLY_SUFFIX = ".early"
 ATTEMPTS_TTL_MS = 14 * 86_400_000
 """How long a message's attempt count is kept after its last attempt.
 
@@ -118,6 +119,21 @@ def delayed_copy_id(attempt: int, reserved_by: str) -> str:
     The id starts with the failed attempt's number and op id.
     """
     return f"{attempt}.{reserved_by}.{token_hex(4)}"
+
+
+class MessageDelay(NamedTuple):
+    """What a message is waiting for."""
+
+    is_leased: bool
+    attempts: int
+    reserved_by: str
+    due_ms: int
+    """When its delay ends, by the store's clock, or 0 if it has none."""
+
+
+def early_copy_id(delay: MessageDelay) -> str:
+    """Return the id of a copy that overtakes the delayed one, and is accepted in its place."""
+    return delayed_copy_id(delay.attempts, delay.reserved_by) + EARLY_SUFFIX
 
 
 class AttemptRef(NamedTuple):
@@ -240,6 +256,12 @@ class DeliveryState(PermitStore, Protocol):
 
     def in_flight(self, queue: str, ids: Sequence[str]) -> list[bool]:
         """Return whether each message is leased, even by a consumer that lost its connection."""
+
+    def delays(self, queue: str, ids: Sequence[str]) -> dict[str, MessageDelay]:
+        """Return what each message is waiting for."""
+
+    def end_delays(self, queue: str, delays: Mapping[str, MessageDelay]) -> None:
+        """Record that these delays have ended. A later delay of the same message stays."""
 
     def mark_done(self, queue: str, ids: Sequence[str], *, op: str, died: bool = False) -> None:
         """Mark messages as completed or moved to another queue, so redeliveries are dropped."""

@@ -77,13 +77,13 @@ def earlier_key(unacked: UnackedMessage) -> str:
     return unacked.id if message.id and is_original and _deliveries(message) else ""
 
 
-def envelope(message: OutgoingMessage, queue: Declaration) -> AmqpMessage:
+def envelope(message: OutgoingMessage, queue: Declaration, *, copy: str = "") -> AmqpMessage:
     """Convert an outgoing Concord message to an AMQP message.
 
     Its timestamp comes from the publisher's clock, because the broker's timestamps have only whole
     seconds.
     """
-    headers: dict[str, Any] = {AT: _now_us(), COPY: token_hex(6)}
+    headers: dict[str, Any] = {AT: _now_us(), COPY: copy or token_hex(6)}
     if message.headers != "{}":
         headers[HEADERS] = message.headers
     return AmqpMessage(queue.name, message.id, message.body, headers)

@@ -5,7 +5,7 @@ Each message has one small Redis hash, and each operation is one Lua script.
 
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import compress
 from pathlib import Path
 from typing import NamedTuple
@@ -26,6 +26,7 @@ from coordination.queues.stores.rabbitmq.delivery_state import (
     DeliveredCopy,
     Disposition,
     EarlierStart,
+    MessageDelay,
 )
 
 LUA = LuaFolder(Path(__file__).parent / "lua")
@@ -72,6 +73,9 @@ class RedisDeliveryState:
             "count_delayed",
             "count_returning",
             "outflow",
+            "delays",
+            "end_delays",
+            "reset_attempts",
         )
         self._scripts = {name: store.script(LUA.source(name)) for name in names}
 
@@ -163,6 +167,18 @@ class RedisDeliveryState:
         reply = self._scripts["in_flight"](self._records(queue, ids), []) if ids else ()
         return [each == 1 for each in reply]
 
+    def delays(self, queue: str, ids: Sequence[str]) -> dict[str, MessageDelay]:
+        reply = self._scripts["delays"](self._records(queue, ids), [])
+        return {
+            id_: MessageDelay(is_leased == 1, attempts, op.decode(), due_ms)
+            for id_, (is_leased, attempts, op, due_ms) in zip(ids, reply, strict=True)
+        }
+
+    def end_delays(self, queue: str, delays: Mapping[str, MessageDelay]) -> None:
+        keys = [self._key(queue, "delayed"), *self._records(queue, list(delays))]
+        args = [item for id_, delay in delays.items() for item in (id_, delay.due_ms)]
+        self._scripts["end_delays"](keys, args)
+
     def mark_done(self, queue: str, ids: Sequence[str], *, op: str, died: bool = False) -> None:
         if ids:
             keys = [self._key(queue, "outflow"), *self._records(queue, ids)]
@@ -176,7 +192,7 @@ class RedisDeliveryState:
         return done
 
     def reset_attempts(self, queue: str, ids: Sequence[str]) -> None:
-        self._store.call("DEL", *self._records(queue, ids))
+        self._scripts["reset_attempts"](self._records(queue, ids), [])
 
     def count_delayed(self, queue: str) -> int:
         return int(self._scripts["count_delayed"]([self._key(queue, "delayed")], [_GRACE_MS]))

@@ -58,6 +58,7 @@ from coordination.queues.stores.rabbitmq.delivery_state import (
     DeliveryState,
     Disposition,
     delayed_copy_id,
+    early_copy_id,
     outcome_of,
     parse_receipt,
 )
@@ -391,6 +392,19 @@ class RabbitMQQueues(UnsupportedOperations, DeclaringStore):
 
     def seems_empty(self, queue: Declaration) -> bool:
         return not (self.stats(queue).held or self._state.count_leased(queue.name))
+
+    def publish_early(self, queue: Declaration, copies: Sequence[OutgoingMessage]) -> set[str]:
+        delays = self._state.delays(queue.name, [each.id for each in copies])
+        delayed = {id_: delay for id_, delay in delays.items() if delay.due_ms}
+        envelopes = [
+            messages.envelope(each, queue, copy=early_copy_id(delayed[each.id]))
+            for each in copies
+            if each.id in delayed
+        ]
+        if envelopes:
+            self._publisher.publish(queue, envelopes, op=token_hex(8), deadline_ms=None)
+            self._state.end_delays(queue.name, delayed)
+        return {id_ for id_, delay in delays.items() if not delay.is_leased}
 
     def awaits_redelivery(self, queue: Declaration) -> bool:
         """Return whether a message is due to return. On its way, it is in no count of `stats()`."""

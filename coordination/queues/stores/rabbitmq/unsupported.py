@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from coordination.exceptions import NotSupportedByStore
 from coordination.queues.core.capability_errors import unsupported
@@ -57,6 +57,10 @@ class UnsupportedOperations:
         deadline_ms: int | None = None,
     ) -> bool:
         """Raise NotSupportedByStore: RabbitMQ cannot move or delete a single message by its id."""
+        raise unsupported(Capability.PICK, queue=queue.name, store=self.alias)
+
+    def make_due(self, queue: Declaration, ids: Sequence[str]) -> set[str]:
+        """Raise NotSupportedByStore: RabbitMQ cannot reach a message in a delay queue."""
         raise unsupported(Capability.PICK, queue=queue.name, store=self.alias)
 
     def pause(

@@ -18,6 +18,7 @@ SCRIPT_NAMES = (
     "move",
     "purge",
     "pick_message",
+    "make_due",
     "pause",
     "stats",
     "scan",

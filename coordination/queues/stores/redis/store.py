@@ -330,6 +330,9 @@ class RedisQueues(DeclaringStore):
             reply.decode(), message, queue=queue, to=to, store=self.alias
         )
 
+    def make_due(self, queue: Declaration, ids: Sequence[str]) -> set[str]:
+        return {id_.decode() for id_ in self._run("make_due", queue, "", *ids)}
+
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
     ) -> None:

@@ -9,6 +9,7 @@ Idle polls and inspections do not take the write lock. By default, SQLite fails 
 the project at once if that has read and then meets another writer.
 """
 
+import json
 import sqlite3
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -40,7 +41,7 @@ from coordination.queues.core.types import (
 from coordination.queues.stores import sql_codec
 from coordination.queues.stores.companions import Companion
 from coordination.queues.stores.option_resolution import resolve
-from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
+from coordination.queues.stores.sql_store import MAKE_DUE, MessageTransfer, SqlQueues
 from coordination.queues.stores.sqlite import bulk_operations, operations
 from coordination.queues.stores.sqlite.transaction import QueueTransaction
 from coordination.queues.stores.sqlite.waiters import SqliteQueueWaiters
@@ -225,6 +226,14 @@ class SqliteQueues(SqlQueues):
                 to=None if to is None else tx.for_queue(self._queue_id(tx.db, to), to.name),
                 max_length=None if to is None else to.max_length,
             )
+
+    def make_due(self, queue: Declaration, ids: Sequence[str]) -> set[str]:
+        sql = MAKE_DUE.format(now="$3", is_listed=self.in_json_array.format("$2"))
+        with self._transaction(queue) as tx:
+            params = _numbered(queue.name, json.dumps(list(ids)), tx.now_us)
+            due = {id_ for (id_,) in tx.db.execute(sql, params).fetchall()}
+            tx.wake(len(due))
+        return due
 
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]

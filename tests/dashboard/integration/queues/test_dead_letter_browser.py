@@ -5,6 +5,7 @@ import json
 import secrets
 from functools import partial
 
+import amqp
 import pytest
 
 from coordination import queue
@@ -20,6 +21,7 @@ from dashboard.format.links import message_url, queue_url
 from dashboard.lists import pagination
 from dashboard.queues import message_export
 from tests.support.connections import frozen_redis
+from tests.support.connections.rabbitmq_node import Node
 from tests.support.dashboard.queue_dialogs import REASON, dialog, url
 from tests.support.dashboard.queues import queue_operator
 from tests.support.dashboard.users import signed_in, viewer
@@ -116,6 +118,26 @@ def test_a_long_queue_shows_its_newest_dead_letters_and_says_so(client, q, monke
     assert wider["window"] is None
     text, _ = dialog(client, q, verb="purge", scope="dead_letters", matching="timeout")
     assert "Purge 3 dead letters" in text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("q", ["rabbitmq_queues"], indirect=True)
+def test_purge_by_body_spares_another_message_with_the_same_id(client, q, servers, rabbitmq_url):
+    q.stats()
+    for body in "paid", "shipped":
+        with Node(servers, rabbitmq_url).client() as channel:
+            message = amqp.Message(body, message_id="order-7")
+            channel.basic_publish(message, routing_key=topology.queue_name(q.name))
+        q.reject(q.reserve(wait=30))
+    until(lambda: q.stats().dead == 2)
+
+    text, form = dialog(client, q, verb="purge", scope="dead_letters", matching="body:paid")
+    assert "Purge 1 dead letter" in text
+    client.post(url(q, "apply"), form)
+    finish()
+
+    (kept,) = queue(f"{q.name}.dlq", using=q.store.alias).reserve(wait=30)
+    assert kept.body == "shipped"
 
 
 @pytest.mark.sample(3)

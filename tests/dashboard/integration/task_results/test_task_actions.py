@@ -95,6 +95,27 @@ def test_stop_asks_only_the_running_task_and_the_pages_say_so(client, database, 
         assert "Stopping<" in client.get(listing).text
 
 
+@pytest.mark.core(2)
+@pytest.mark.parametrize("entry_point", ["dashboard", "admin"])
+def test_run_now_makes_the_matching_tasks_due(client, either, name, entry_point):
+    other, *shown = scheduled(name, "other", "spring-sale", "spring-sale")
+    if entry_point == "admin":
+        url = f"{ADMIN}?q=spring-sale"
+        everything = {"action": "run_now", "index": 0, "select_across": 1}
+        page = client.post(url, everything | {"_selected_action": shown[0]})
+    else:
+        url = "/task-results/run"
+        page = client.post("/task-results/confirm-run", {"matching": "spring-sale"})
+
+    assert message(client, url, confirmed(page)) == "2 tasks are due now."
+
+    assert {each.id for each in either.queue(name).reserve(batch=3)} == set(shown)
+    (entry,) = (entry for entry in outcomes() if entry.status == "done")
+    assert (entry.action, entry.actor, entry.entry_point) == ("run_task_now", "otto", entry_point)
+    assert "confirm-run" in client.get(f"/task-results/{other}/").text
+    assert "confirm-run" not in client.get(f"/task-results/{shown[0]}/").text
+
+
 def test_admin_retries_a_task_from_its_page(client, either, name):
     (task_id,) = scheduled(name, 1)
     cancel(task_id)

@@ -14,7 +14,7 @@ from coordination.queues.stores.rabbitmq.delivery_state import (
     Disposition,
     delayed_copy_id,
 )
-from coordination.queues.stores.rabbitmq.redis_delivery_state import RedisDeliveryState
+from coordination.queues.stores.rabbitmq.redis_delivery_state import RedisDeliveryState, record_key
 from tests.support.waiting import pass_time, until
 
 DAY_MS = 86_400_000
@@ -173,3 +173,17 @@ def test_op_id_keeps_its_first_digest(ledger: RedisDeliveryState, name: str) -> 
     assert (
         ledger.first_digest(f"{name}:other", "op", "second", 60_000, deadline_ms=None) == "second"
     )
+
+
+def test_redriven_message_stays_completed_until_its_delayed_copy_is_due(ledger, name):
+    start_attempt(ledger, name)
+    retry = AttemptOutcome("id", 1, "op", SettleAction.RETRY, delay_ms=20 * DAY_MS)
+    assert settled(ledger, name, retry)
+    ledger.mark_done(name, ["id"], op="died")
+    ledger.reset_attempts(name, ["id"])
+
+    assert start_attempt(ledger, name, "redriven", op="next").attempts == 1
+    ledger.mark_done(name, ["id"], op="died again")
+
+    kept_ms = registry.redis_store("redis").call("PTTL", record_key("rabbitmq", name, "id"))
+    assert kept_ms > 20 * DAY_MS

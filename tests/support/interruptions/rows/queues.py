@@ -172,6 +172,23 @@ class FailedTask(WaitingTask):
         return django_tasks.retry(self.first.id)
 
 
+class RetryingTask(WaitingTask):
+    before = "READY delayed=1"
+
+    def set_up(self):
+        super().set_up()
+        self.queue.nack(self.queue.reserve(wait=10), delay=3600)
+        self.rows().update(receipt="1.op")
+
+    def state(self):
+        for delivery in self.queue.reserve():  # only a consumer makes a due message ready
+            delivery.nack(delay=0)
+        return super().state()
+
+    def run_now(self):
+        return django_tasks.run_now(self.first.id)
+
+
 class PurgedTask(WaitingTask):
     before = "READY"
     is_role = True
@@ -284,6 +301,13 @@ ROWS = [
         after="READY ready=1",
         returns=True,
         covers="retry QueueBackend.publish_again",
+    ),
+    *rows(
+        RetryingTask,
+        "run_now",
+        after="READY ready=1",
+        returns=True,
+        covers="run_now QueueBackend.message_copy",
     ),
     *rows(PurgedTask, "reconcile", after="FAILED"),
     *rows(Schedule, "run_now", after="ready=2"),

@@ -12,6 +12,7 @@ for number = 2, #KEYS do
   redis.call('DEL', key)
   redis.call('HSET', key, 'done', ARGV[1], 'c', 1)
   -- Keep the record at least until the last delayed copy is due.
+  if last > now then redis.call('HSET', key, 'last', last) end
   if redis.call('EXISTS', key .. ':held') == 0 then
     redis.call('PEXPIRE', key, ARGV[2] + math.max(0, last - now))
   end

@@ -123,6 +123,7 @@ def _connect_upcalls() -> None:
     upcalls.ping_store.connect(_ping_store)
     upcalls.read_overdue_follow_ups.connect(_read_overdue_follow_ups)
     upcalls.read_schedules.connect(_read_schedules)
+    upcalls.count_finished_tasks.connect(_count_finished_tasks)
     upcalls.record_refused_commit.connect(_record_refused_commit)
     upcalls.report_attempts.connect(_report_attempts)
     upcalls.report_expiries.connect(_report_expiries)
@@ -175,6 +176,12 @@ def _read_overdue_follow_ups() -> Iterable[object]:
     from coordination.django_tasks.operator.follow_up_facts import read_overdue_follow_ups
 
     return read_overdue_follow_ups()
+
+
+def _count_finished_tasks(store: str, message_ids: Sequence[str]) -> int:
+    from coordination.django_tasks.message_tasks import count_finished
+
+    return count_finished(store, message_ids)
 
 
 def _read_schedules(alias: str, deadline_ms: int) -> Iterable[object]:

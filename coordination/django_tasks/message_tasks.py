@@ -1,4 +1,4 @@
-"""Finds the tasks that queue messages carry, for the dashboard and the admin.
+"""Finds the tasks that queue messages carry, for the dashboard, the admin and health.
 
 A task's name is readable in its result row, even if its message is encrypted or has been acked.
 """
@@ -50,6 +50,21 @@ def find_tasks(store: str, message_ids: Collection[str]) -> dict[str, MessageTas
         for message_id, task_id in task_ids.items()
         if task_id in paths
     }
+
+
+def count_finished(store: str, message_ids: Collection[str]) -> int:
+    """Return how many of the messages' tasks have ended, or 0 if the results cannot be read."""
+    using = results_database(store)
+    if using is None:
+        return 0
+    task_ids = {storable(original_of(message_id)) for message_id in message_ids}
+    rows = TaskRow.objects.using(using).filter(pk__in=task_ids, finished_at__isnull=False)
+    try:
+        with statement_deadline(using):
+            return rows.count()
+    except DatabaseError as error:
+        logger.info("The states of tasks could not be read from database %r: %r", using, error)
+        return 0
 
 
 def task_in_body(body: Any) -> MessageTask | None:

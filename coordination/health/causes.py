@@ -116,7 +116,7 @@ class Cause(StrEnum):
     SCHEDULE_FAILED = "schedule_failed"
     """A periodic task's last run has failed. The subject is the schedule's key."""
     QUEUE_FAILING = "queue_failing"
-    """A queue, or one of its tasks, mostly fails. The subject is `<store> <queue name>`."""
+    """A queue, or one of its tasks, keeps failing. The subject is `<store> <queue name>`."""
     BACKLOG = "backlog"
     """Messages wait too long or pile up in a queue. The subject is `<store> <queue name>`."""
     DEAD_LETTERS = "dead_letters"

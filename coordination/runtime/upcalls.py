@@ -48,6 +48,9 @@ read_overdue_follow_ups: Upcall[[], Iterable[Any]] = Upcall()
 read_schedules: Upcall[[str, int], Iterable[Any]] = Upcall()
 """Returns the `ScheduleFacts` of a task backend, within a deadline in milliseconds."""
 
+count_finished_tasks: Upcall[[str, Sequence[str]], int] = Upcall()
+"""Returns how many of a store's messages, by id, belong to tasks that are known to have ended."""
+
 record_refused_commit: Upcall[[Any], None] = Upcall()
 """Shows on the page of a grant's lock that a transaction could not commit. It never raises."""
 

@@ -175,14 +175,17 @@ def _mostly_fails(
         failed = attempts = streak
 
     bad_run = takewhile(lambda period: period.failed > period.succeeded, periods)
-    starts = [period.first_ms for period in (*window, *bad_run) if period.failed]
-    since_ms = min(starts, default=last_failure.at_ms)
+    failing = [period for period in (*window, *bad_run) if period.failed]
+    since_ms = min((period.first_ms for period in failing), default=last_failure.at_ms)
     dead = sum(at_ms >= start_ms for history in histories for at_ms in history.dead_ms)
     is_harm_done = dead >= FAILURES_MIN
     has_retries = any(period.failed > period.failed_first for period in window)
     is_burst = is_harm_done and not has_retries and last_failure.at_ms - since_ms < BURST_MS
     if is_burst and now_ms - last_failure.at_ms < BURST_MS and not is_ongoing:
         return None  # it may be the start of lasting failures, which must not alert twice
+    # An outage that has ended must not be confirmed while its retries are still to come.
+    has_resumed = _successes_since(periods, last_failure.at_ms) >= MESSAGES_MIN
+    lasted_ms = (last_failure.at_ms if has_resumed else now_ms) - _onset_ms(failing, since_ms)
     return replace(
         _evidence(recent, now_ms),
         failed=failed,
@@ -190,13 +193,23 @@ def _mostly_fails(
         since_ms=since_ms,
         is_burst=is_burst and not is_ongoing,
         is_stopped=streak >= STOPPED_STREAK,
-        is_confirmed=is_ongoing or is_harm_done or now_ms - since_ms >= CONFIRM_MS,
+        is_confirmed=is_ongoing or is_harm_done or lasted_ms >= CONFIRM_MS,
     )
 
 
+def _onset_ms(failing: Sequence[AttemptPeriod], since_ms: int) -> int:
+    """Return when messages began to fail widely. An earlier bad one must not prolong an outage."""
+    wide = [period for period in failing if 2 * period.failed_first > period.succeeded]
+    return min((period.first_ms for period in wide), default=since_ms)
+
+
 def _has_recovered(periods: Sequence[AttemptPeriod], *, failed_ms: int, now_ms: int) -> bool:
-    successes = sum(period.success_streak for period in periods if period.last_ms >= failed_ms)
+    successes = _successes_since(periods, failed_ms)
     return successes >= MESSAGES_MIN and now_ms - failed_ms >= RECOVERY_MS
+
+
+def _successes_since(periods: Sequence[AttemptPeriod], failed_ms: int) -> int:
+    return sum(period.success_streak for period in periods if period.last_ms >= failed_ms)
 
 
 def _has_mostly_recovered(

@@ -1,7 +1,7 @@
-"""Finds and describes the tasks and handlers whose attempts mostly fail, or are skipped."""
+"""Finds and describes the tasks and handlers whose attempts keep failing, or are skipped."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -11,6 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.core.failure_rules import WorkFailure, find_failure
 from coordination.health.core.progress_rules import find_skipped_runs
+from coordination.health.core.retry_rules import NOTICE_MESSAGES_MIN, UnmendedWork, find_unmended
 from coordination.health.findings import AffectedObject, PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Ongoing, Params, RuleSet
 from coordination.health.rules.stall_problems import stalled_queue
@@ -32,8 +33,12 @@ def problems_of(
     *,
     now_ms: int,
     are_messages_gone: Callable[[str, WorkFailure], bool],
+    count_waiting: Callable[[str, Sequence[str]], int] = lambda _key, messages: len(messages),
 ) -> Iterator[RawProblem]:
-    """Yield the problems in the consumers' histories, in which the present is time 0."""
+    """Yield the problems in the consumers' histories, in which the present is time 0.
+
+    The two functions take a queue's key, and know what was purged or cancelled since the failures.
+    """
     by_queue = defaultdict(list)
     for history in histories:
         by_queue[history.queue].append(history.shifted(now_ms))
@@ -41,11 +46,31 @@ def problems_of(
         if skipped := list(_skipped_tasks(key, of_queue, now_ms)):
             yield max(skipped, key=lambda problem: problem.status.severity)
         is_ongoing = (Cause.QUEUE_FAILING, key) in ongoing
+        unmended = [
+            work
+            for work in find_unmended(of_queue, now_ms=now_ms, is_ongoing=is_ongoing)
+            if count_waiting(key, work.messages) >= NOTICE_MESSAGES_MIN
+        ]
         failure = find_failure(of_queue, now_ms=now_ms, is_ongoing=is_ongoing)
-        if failure is None or not failure.is_confirmed:
-            continue
-        if failure.is_dead_lettering or not are_messages_gone(key, failure):
-            yield _burst(key, failure) if failure.is_burst else _failing_queue(key, failure)
+        is_failing = (
+            failure is not None
+            and failure.is_confirmed
+            and (failure.is_dead_lettering or not are_messages_gone(key, failure))
+        )
+        yield from _failure_problems(key, failure if is_failing else None, unmended)
+
+
+def _failure_problems(
+    key: str, failure: WorkFailure | None, unmended: Sequence[UnmendedWork]
+) -> Iterator[RawProblem]:
+    if failure and not failure.is_burst:
+        names = dict.fromkeys([*failure.names, *(work.task for work in unmended if work.task)])
+        yield _failing_queue(key, replace(failure, names=tuple(names)))
+        return
+    if failure:
+        yield _burst(key, failure)
+    if unmended:
+        yield _unmended_queue(key, unmended)
 
 
 def _skipped_tasks(key: str, histories: list[AttemptHistory], now_ms: int) -> Iterator[RawProblem]:
@@ -79,7 +104,52 @@ def _failing_queue(key: str, failure: WorkFailure) -> RawProblem:
     )
 
 
+def _unmended_queue(key: str, unmended: Sequence[UnmendedWork]) -> RawProblem:
+    worst = max(unmended, key=lambda work: (work.is_lasting, len(work.messages)))
+    names = dict.fromkeys(work.task for work in (worst, *unmended) if work.task)
+    return RawProblem(
+        cause=Cause.QUEUE_FAILING,
+        subject=key,
+        status=HealthStatus.DEGRADED if worst.is_lasting else HealthStatus.OK,
+        params={
+            "unmended": sum(len(work.messages) for work in unmended),
+            "is_lasting": worst.is_lasting,
+            "failed": len(worst.messages),  # this and the next are for earlier releases
+            "attempts": len(worst.messages),
+            "task": name_list(list(names)),
+            "error": worst.error,
+            "affected": [AffectedObject("queue", key, queue_name(key))],
+        },
+        since_ms=worst.since_ms,
+    )
+
+
+def _describe_unmended(key: str, params: Params) -> ProblemDescription:
+    count = params["unmended"]
+    if is_task_queue(key):
+        lasting = _("Some tasks of the queue {name} keep failing")
+        brief = _("Failed tasks of the queue {name} wait for a retry")
+        effect = _("At least {count:,} tasks have failed, and no retry has mended them.")
+        fix = _("Read their errors and fix the cause. Then run them now, or cancel them.")
+        link = link_to_tasks_of(key, _("View failing tasks"), status="retrying,failed")
+    else:
+        lasting = _("Some messages of the queue {name} keep failing")
+        brief = _("Failed messages of the queue {name} wait for a retry")
+        effect = _("At least {count:,} messages have failed, and no retry has mended them.")
+        fix = _("Read their errors and fix the cause.")
+        link = PageLink(_("View queue"), "queue", key=key)
+    title = format_lazy(lasting if params["is_lasting"] else brief, name=queue_label(key))
+    return ProblemDescription(
+        with_detail(title, params["task"], params["error"]),
+        format_lazy(effect, count=count),
+        fix,
+        link=link,
+    )
+
+
 def _describe(key: str, params: Params) -> ProblemDescription:
+    if "unmended" in params:
+        return _describe_unmended(key, params)
     error = params.get("error", "")
     effect = format_lazy(
         _("{failed:,} of the last {attempts:,} attempts have failed."),

@@ -14,6 +14,7 @@ from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.core.failure_rules import usual_failure
 from coordination.health.core.progress_rules import RECENT_DEPTHS, QueueProgress, assess_progress
+from coordination.health.core.retry_rules import NOTICE_MESSAGES_MIN
 from coordination.health.facts import CoordinatorFacts, HealthFacts, ObjectSample, QueueFacts
 from coordination.health.findings import (
     AffectedObject,
@@ -224,9 +225,11 @@ def _dead_letters(
         failure
         for history in histories
         for failure in history.failures
-        if grows and failure.at_ms > -thresholds.DEAD_LETTER_WINDOW_MS
+        if failure.at_ms > -thresholds.DEAD_LETTER_WINDOW_MS
     ]
-    task, error = usual_failure([failure for failure in failures if failure.is_final] or failures)
+    final = [failure for failure in failures if failure.is_final]
+    is_repeated = grows or len(final) >= NOTICE_MESSAGES_MIN
+    task, error = usual_failure(final or failures) if is_repeated else ("", "")
     status = HealthStatus.DEGRADED if grows else HealthStatus.OK
     yield from problem_if_any(
         Cause.DEAD_LETTERS, sample, subject=key, status=status, grows=grows, task=task, error=error

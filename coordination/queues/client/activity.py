@@ -177,7 +177,10 @@ class ConsumerActivity:
             ending = AttemptEnding.REFUSED if outcome.is_refusal else AttemptEnding.FAILED
         self.finished += 1
         history = _history(self._histories, key, task)
+        is_retry = attempts_of(outcome.receipt) > 1
         match ending:
+            case AttemptEnding.DONE if is_retry:
+                history.add_mended(_message_of(item), at_ms=_now_ms())
             case AttemptEnding.DONE:
                 history.add_successes(1, at_ms=_now_ms())
             case AttemptEnding.REFUSED:
@@ -185,7 +188,6 @@ class ConsumerActivity:
             case AttemptEnding.SKIPPED:
                 history.add_skip(at_ms=_now_ms())
             case AttemptEnding.FAILED:
-                is_retry = attempts_of(outcome.receipt) > 1
                 failure = _failure(task, item, outcome)
                 history.add_failure(failure, is_retry=is_retry, delay_ms=outcome.delay_ms)
         return history
@@ -210,7 +212,7 @@ def _busy_consumer(key: str, pool: WorkerPool, pauses: Sequence[_ThreadPause]) -
 
 
 def _is_suspicious(history: AttemptHistory) -> bool:
-    has_failures = len(history.failures) >= SUSPICIOUS_FAILURES
+    has_failures = len(history.failures) >= SUSPICIOUS_FAILURES or bool(history.retries)
     return has_failures or history.refused_ms is not None or bool(history.skipped_ms)
 
 
@@ -235,7 +237,7 @@ def _copies(histories: _Histories) -> tuple[AttemptHistory, ...]:
 def _failure(task: str, item: Delivery | str, outcome: Settlement) -> FailedAttempt:
     exception = exception_in(outcome.error)
     return FailedAttempt(
-        message=_unknown_message(item) if isinstance(item, str) else item.id,
+        message=_message_of(item),
         at_ms=_now_ms(),
         task=task,
         exception=exception,
@@ -244,9 +246,11 @@ def _failure(task: str, item: Delivery | str, outcome: Settlement) -> FailedAtte
     )
 
 
-def _unknown_message(receipt: str) -> str:
-    """Return a stand-in for a message's id. All retries may be those of one message."""
-    return str(hash(receipt)) if attempts_of(receipt) == 1 else ""
+def _message_of(item: Delivery | str) -> str:
+    """Return the message's id, or a stand-in for a receipt. All retries may be of one message."""
+    if not isinstance(item, str):
+        return item.id
+    return str(hash(item)) if attempts_of(item) == 1 else ""
 
 
 def _now_ms() -> int:

@@ -13,10 +13,12 @@ from typing import Any, Final
 
 from coordination.kernel.http_statuses import with_http_status
 from coordination.queues.core.encrypted_formats import parse_error
+from coordination.queues.core.retry_samples import DISTANT_MS, AwaitedRetry, with_retry
 
 PERIOD_MS: Final = 10_000
 PERIODS_MAX: Final = 8
 FAILURES_MAX: Final = 5
+MENDED_MAX: Final = 10
 SKIPS_MAX: Final = 7
 SKIP_SPACING_MS: Final = 50_000
 USUAL_DECAY: Final = 0.8
@@ -51,6 +53,8 @@ class AttemptPeriod:
     """The successes after the period's last failure."""
     failure_streak: int = 0
     """The failed first attempts after the period's last success."""
+    mended: int = 0
+    """How many of the successes were retries."""
 
     @property
     def messages(self) -> int:
@@ -98,6 +102,10 @@ class AttemptHistory:
     """About the longest that a recent successful attempt has gone without progress."""
     advanced_ms: int | None = None
     """When a running attempt was last seen to make progress."""
+    retries: list[AwaitedRetry] = field(default_factory=list)
+    """A sample of the retries that this process has scheduled. Another may have run them."""
+    mended_ms: dict[str, int] = field(default_factory=dict)
+    """When the latest retries succeeded, by message."""
 
     def add_successes(self, count: int, *, at_ms: int) -> None:
         """Count acked messages."""
@@ -106,6 +114,13 @@ class AttemptHistory:
         period.success_streak += count
         period.failure_streak = 0
         self.skipped_ms.clear()
+
+    def add_mended(self, message: str, *, at_ms: int) -> None:
+        """Count an acked message that had failed before."""
+        self.add_successes(1, at_ms=at_ms)
+        self.periods[-1].mended += 1
+        self.mended_ms = dict([*self.mended_ms.items(), (message, at_ms)][-MENDED_MAX:])
+        self.retries = [retry for retry in self.retries if retry.message != message]
 
     def add_duration(self, *, run_s: float, pause_s: float) -> None:
         """Note how long a successful attempt has taken, and its longest time without progress."""
@@ -128,6 +143,8 @@ class AttemptHistory:
         # RabbitMQ may lengthen a delay by half.
         wait_ms = 0 if failure.is_final else delay_ms * 3 // 2
         self.due_ms = max(self.due_ms, failure.at_ms + wait_ms)
+        if is_retry or delay_ms > DISTANT_MS:
+            self._sample_retry(failure, due_ms=failure.at_ms + wait_ms)
         if failure.is_final:
             self.dead_ms = [*self.dead_ms, failure.at_ms][-FAILURES_MAX:]
         for earlier in self.failures:
@@ -151,6 +168,8 @@ class AttemptHistory:
                 for period in self.periods
             ],
             failures=[replace(failure, at_ms=failure.at_ms + ms) for failure in self.failures],
+            retries=[retry.shifted(ms) for retry in self.retries],
+            mended_ms={message: at_ms + ms for message, at_ms in self.mended_ms.items()},
         )
 
     def compacted(self) -> AttemptHistory:
@@ -164,7 +183,11 @@ class AttemptHistory:
             return self
         count = sum(period.succeeded for period in earlier)
         merged = replace(
-            earlier[0], last_ms=earlier[-1].last_ms, succeeded=count, success_streak=count
+            earlier[0],
+            last_ms=earlier[-1].last_ms,
+            succeeded=count,
+            success_streak=count,
+            mended=sum(period.mended for period in earlier),
         )
         return replace(self, periods=[merged, latest])
 
@@ -177,7 +200,24 @@ class AttemptHistory:
             failures=[
                 FailedAttempt(**known_fields(FailedAttempt, row)) for row in data["failures"]
             ],
+            retries=[
+                AwaitedRetry(**known_fields(AwaitedRetry, row)) for row in data.get("retries", ())
+            ],
         )
+
+    def _sample_retry(self, failure: FailedAttempt, *, due_ms: int) -> None:
+        message = failure.message
+        earlier_ms = [retry.first_ms for retry in self.retries if retry.message == message]
+        earlier_ms += [other.at_ms for other in self.failures if other.message == message]
+        others = [retry for retry in self.retries if retry.message != message]
+        newest = AwaitedRetry(
+            message=message,
+            first_ms=min(earlier_ms, default=failure.at_ms),
+            last_ms=failure.at_ms,
+            due_ms=due_ms,
+            exception=failure.exception,
+        )
+        self.retries = others if failure.is_final else with_retry(others, newest)
 
     def _period(self, at_ms: int, *, is_retry: bool) -> AttemptPeriod:
         if self.periods:

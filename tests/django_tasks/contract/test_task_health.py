@@ -1,11 +1,13 @@
 """Health sees failing tasks and schedules, and heartbeats count the running tasks."""
 
+from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
+from django.utils import timezone
 
 from coordination import lock
-from coordination.django_tasks import pause_schedule, periodic
+from coordination.django_tasks import cancel, pause_schedule, periodic
 from coordination.django_tasks.schedule import declarations, repository, status
 from coordination.django_tasks.schedule.scheduler import TaskScheduler
 from coordination.django_tasks.schedule.tables import ScheduleRow
@@ -100,6 +102,26 @@ def test_a_process_without_heartbeats_reports_until_the_queue_is_purged(
     assert not known().read()
     q.purge()
     assert not problems(Cause.QUEUE_FAILING)
+
+
+@pytest.mark.slow
+@pytest.mark.core(1)
+def test_a_few_tasks_with_a_distant_retry_are_named_until_they_are_cancelled(
+    database, name, worker, settings
+):
+    settings.COORDINATION = settings.COORDINATION | {"QUEUES": {"BACKOFF": 600}}
+    task = task_bodies.broken.using(queue_name=name)
+    results = [task.enqueue(fails=number % 10 == 0) for number in range(30)]
+    for _ in range(3):  # they keep the queue from being empty
+        task.using(run_after=timezone.now() + timedelta(days=1)).enqueue()
+    worker(database)
+
+    def titles():
+        return [str(problem.title) for problem in problems(Cause.QUEUE_FAILING)]
+
+    until(lambda: "keep failing" in "".join(titles()) and task.module_path in "".join(titles()))
+    assert all(cancel(result.id) for result in results[::10])
+    assert titles() == []
 
 
 def test_postponing_is_no_attempt(database, name, tmp_path):

@@ -13,13 +13,16 @@ from coordination.health.types import Cause, Health, HealthStatus, Problem, Prob
 _ONGOING_MS: Final = 10_000
 _OUTCOME_AFTERMATH_MS: Final = thresholds.OUTCOME_WINDOW_MS + thresholds.RECONNECT_MS
 """How long after an outage its aborted transactions can still raise the abort rate."""
+_DETECTION_MS: Final = 30_000
+"""How much sooner than its cause a symptom may show."""
 
 
 class ProblemSighting(NamedTuple):
-    """A problem, and when it was last seen."""
+    """A problem, and when it was last and first seen without a break."""
 
     problem: Problem
     at_ms: int
+    first_ms: int
 
 
 Sightings = Mapping[ProblemKey, ProblemSighting]
@@ -34,7 +37,7 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
     found = [Problem.from_raw(raw) for raw in find_problems(facts, ongoing)]
     found = _without_redundant(found, facts)
     active = [each for each in found if each.status is not HealthStatus.OK]
-    unproven = _silenced(active) + _recovering(active, recent, facts.now_ms)
+    unproven = _silenced(active, recent, facts.now_ms) + _recovering(active, recent, facts.now_ms)
     problems = root_causes.group([each for each in active if each not in unproven])
     notices = tuple(each for each in found if each.status is HealthStatus.OK)
     unknown = _unknown_causes(facts)
@@ -67,7 +70,20 @@ def remember(recent: Sightings, health: Health, now_ms: int) -> Sightings:
     kept = {
         key: seen for key, seen in recent.items() if now_ms - seen.at_ms < _OUTCOME_AFTERMATH_MS
     }
-    return kept | {each.key: ProblemSighting(each, now_ms) for each in health.problems_and_symptoms}
+    return kept | {each.key: _seen(each, recent, now_ms) for each in health.problems_and_symptoms}
+
+
+def _seen(problem: Problem, recent: Sightings, now_ms: int) -> ProblemSighting:
+    earlier = recent.get(problem.key)
+    if earlier is None or now_ms - earlier.at_ms >= _DETECTION_MS:
+        return ProblemSighting(problem, at_ms=now_ms, first_ms=now_ms)
+    return ProblemSighting(problem, at_ms=now_ms, first_ms=earlier.first_ms)
+
+
+def _came_first(symptom: Problem, root: ProblemSighting, recent: Sightings, now_ms: int) -> bool:
+    """Return whether `symptom` was reported well before `root` began."""
+    began_ms = min(root.first_ms, root.problem.since_ms or root.first_ms)
+    return _seen(symptom, recent, now_ms).first_ms < began_ms - _DETECTION_MS
 
 
 def _without_redundant(found: list[Problem], facts: HealthFacts) -> list[Problem]:
@@ -85,10 +101,16 @@ def _without_redundant(found: list[Problem], facts: HealthFacts) -> list[Problem
     return [problem for problem in worst.values() if problem.cause not in redundant]
 
 
-def _silenced(active: list[Problem]) -> list[Problem]:
+def _silenced(active: list[Problem], recent: Sightings, now_ms: int) -> list[Problem]:
     """Return the missing processes that may be running, because another problem hides them."""
     return [
-        process for process in active if any(root_causes.silences(root, process) for root in active)
+        process
+        for process in active
+        if any(
+            root_causes.silences(root, process)
+            and not _came_first(process, _seen(root, recent, now_ms), recent, now_ms)
+            for root in active
+        )
     ]
 
 
@@ -108,7 +130,11 @@ def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[P
         symptom
         for symptom in active
         if symptom.cause not in SERVER_CAUSES
-        and any(_is_after_effect(symptom, seen, now_ms) for seen in ended)
+        and any(
+            _is_after_effect(symptom, seen, now_ms)
+            and not _came_first(symptom, seen, recent, now_ms)
+            for seen in ended
+        )
     ]
 
 
@@ -116,7 +142,7 @@ def _is_after_effect(symptom: Problem, ended: ProblemSighting, now_ms: int) -> b
     # A peer's silence is inferred from the last minute's timeouts, which outlast their cause.
     is_slow = DEFINITIONS[symptom.cause].recovers_slowly or "peer" in symptom.params
     aftermath_ms = _OUTCOME_AFTERMATH_MS if is_slow else thresholds.RECONNECT_MS
-    if now_ms - ended.at_ms >= aftermath_ms:
+    if now_ms - ended.at_ms >= aftermath_ms or symptom.has_evidence_after(ended.at_ms):
         return False
     root = ended.problem
     return root_causes.explains(root, symptom) or root_causes.silences(root, symptom)

@@ -57,6 +57,11 @@ class RawProblem:
     """The JSON values from which the texts, `affected` and `symptoms` are built."""
     since_ms: int | None = None
     """When the problem began, in milliseconds since the epoch, if that is known."""
+    evidence_ms: int | None = None
+    """The latest time from which the evidence alone proves the problem, if not `since_ms`.
+
+    A cause that had ended by then does not explain the problem. The value is not stored.
+    """
     was_shut_down: bool = False
     """For a problem about a missing process, whether that process is known to have exited cleanly.
 
@@ -70,6 +75,11 @@ class RawProblem:
         The subject is what the problem concerns, such as a store or a queue.
         """
         return self.cause, self.subject
+
+    def has_evidence_after(self, at_ms: int) -> bool:
+        """Return whether the problem is known to show in what has happened since `at_ms` alone."""
+        evidence_ms = self.since_ms if self.evidence_ms is None else self.evidence_ms
+        return evidence_ms is not None and evidence_ms > at_ms
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -132,7 +132,7 @@ class IncidentTracker:
         """
         self._started_ms: int | None = None
         self._saving_since_ms: int | None = None
-        self._catching_up_until_ms = 0
+        self._outage_ended_ms: int | None = None
         self._prune_at_ms = 0
 
     def step(self) -> int:
@@ -156,7 +156,7 @@ class IncidentTracker:
         ]
         self._tracked = _track(self._tracked, health, now_ms)
         if any(key not in self._tracked for key in outages):
-            self._catching_up_until_ms = now_ms + CATCH_UP_MS
+            self._outage_ended_ms = now_ms
         self._unsaved |= {key: each for key, each in self._tracked.items() if self._is_due(each)}
         saving_since_ms, self._saving_since_ms = self._saving_since_ms or now_ms, None
         if self._on_health is not None:
@@ -192,12 +192,20 @@ class IncidentTracker:
         if tracked.root_since_ms is None:
             return False
         problem = tracked.problem
-        if problem.cause in DELAY_CAUSES and tracked.last_ms < self._catching_up_until_ms:
+        if self._is_catching_up(tracked):
             return False
         is_unseen = (problem.since_ms or 0) < (self._started_ms or 0)
         may_be_starting = problem.cause in PROCESS_CAUSES and (problem.was_shut_down or is_unseen)
         lasted_ms = tracked.last_ms - tracked.root_since_ms
         return lasted_ms >= (RESTART_MS if may_be_starting else OPEN_AFTER_MS)
+
+    def _is_catching_up(self, tracked: TrackedProblem) -> bool:
+        """Return whether the problem may be work that a server's recent outage has delayed."""
+        ended_ms = self._outage_ended_ms
+        if ended_ms is None or tracked.last_ms >= ended_ms + CATCH_UP_MS:
+            return False
+        problem = tracked.problem
+        return problem.cause in DELAY_CAUSES and not problem.has_evidence_after(ended_ms)
 
     def _save(self, closable: list[Cause], unsampled_queues: list[str], now_ms: int) -> None:
         rows = [

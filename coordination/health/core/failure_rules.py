@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Final
 
+from coordination.health.thresholds import RECONNECT_MS
 from coordination.queues.core.attempt_history import AttemptHistory, AttemptPeriod, FailedAttempt
 
 WINDOW_MS: Final = 60_000
@@ -34,6 +35,8 @@ GOOD_RUN: Final = 10
 """This many successes end the problem even though one or two messages still fail."""
 SILENCES_MIN: Final = 3
 """So many missed deadlines in a row, or crashes of one message, are never normal."""
+DEADLINE_MS: Final = 10_000
+"""The default deadline of a transaction."""
 NO_SUCCESS_MS: Final = 10_000
 CRASH_MS: Final = 120_000
 """How long after its last crash a message is reported."""
@@ -46,6 +49,10 @@ class WorkFailure:
     failed: int
     attempts: int
     since_ms: int
+    lasting_ms: int
+    """See `lasting_until_ms`."""
+    waited_ms: int
+    """How long the failed work may have waited before it failed."""
     is_stopped: bool
     """Whether many messages have failed since the last success."""
     is_final: bool
@@ -60,6 +67,11 @@ class WorkFailure:
     """The failing tasks, handlers or commits, worst first."""
     error: str
     """The usual error of the first of them."""
+
+    @property
+    def evidence_ms(self) -> int:
+        """A cause that had ended before this time does not explain the failures."""
+        return max(self.since_ms, self.lasting_ms) - self.waited_ms
 
 
 def find_failure(
@@ -96,6 +108,11 @@ def usual_failure(failures: Sequence[FailedAttempt]) -> tuple[str, str]:
     return culprits.most_common(1)[0][0] if culprits else ("", "")
 
 
+def lasting_until_ms(failed_ms: Sequence[int]) -> int:
+    """Return the latest time after which several of the failures came, once all had reconnected."""
+    return min(sorted(failed_ms)[-MESSAGES_MIN:]) - RECONNECT_MS
+
+
 def _evidence(failures: Sequence[FailedAttempt], now_ms: int) -> WorkFailure:
     last = max(failures, key=lambda failure: failure.at_ms)
     name, error = usual_failure(failures)
@@ -103,6 +120,8 @@ def _evidence(failures: Sequence[FailedAttempt], now_ms: int) -> WorkFailure:
         failed=len(failures),
         attempts=len(failures),
         since_ms=min(failure.at_ms for failure in failures),
+        lasting_ms=lasting_until_ms([failure.at_ms for failure in failures]),
+        waited_ms=DEADLINE_MS if any(failure.has_missed_deadline for failure in failures) else 0,
         is_stopped=False,
         is_final=last.is_final,
         is_dead_lettering=last.is_final and now_ms - last.at_ms < CONFIRM_MS,

@@ -31,6 +31,12 @@ def find_silent_peers(waits: Iterable[PeerWait]) -> dict[str, list[PeerWait]]:
     return {node: of_node for node, of_node in by_node.items() if _is_harmful(of_node)}
 
 
+def evidence_ms(oldest_first: Sequence[PeerWait]) -> int:
+    """Return the latest time since which the requests to a silent peer have done harm."""
+    starts = reversed(range(len(oldest_first)))
+    return next(oldest_first[i].asked_ms for i in starts if _is_harmful(oldest_first[i:]))
+
+
 def _is_harmful(waits: Sequence[PeerWait]) -> bool:
     """Return False for what one slow step can explain."""
     timed_out = {wait.gid for wait in waits if wait.has_timed_out}

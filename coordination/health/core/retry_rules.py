@@ -30,6 +30,7 @@ class UnmendedWork:
     """The ids of a sample of them."""
     error: str
     since_ms: int
+    evidence_ms: int
     is_lasting: bool
     """False if two bad messages, or one brief outage, can explain them."""
 
@@ -52,6 +53,7 @@ def find_unmended(
             continue
         waiting.sort(key=lambda retry: retry.first_ms)
         since_ms = waiting[0].first_ms
+        failed_ms = [retry.last_ms for retry in waiting]
         is_lasting = _is_lasting(waiting)
         if is_lasting or now_ms - since_ms >= WINDOW_MS:
             yield UnmendedWork(
@@ -59,6 +61,7 @@ def find_unmended(
                 messages=tuple(retry.message for retry in waiting),
                 error=Counter(retry.exception for retry in waiting).most_common(1)[0][0],
                 since_ms=since_ms,
+                evidence_ms=max(since_ms, failure_rules.lasting_until_ms(failed_ms)),
                 is_lasting=is_lasting,
             )
 
@@ -108,5 +111,5 @@ def _do_retries_mostly_fail(histories: Sequence[AttemptHistory], now_ms: int) ->
         if now_ms - period.last_ms < WINDOW_MS
     ]
     failed = sum(period.failed - period.failed_first for period in periods)
-    attempts = failed + sum(period.mended for period in periods)
-    return failed >= FAILED_RETRIES_MIN and failed > failure_rules.SHARE * attempts
+    mended = sum(period.mended for period in periods)
+    return failed >= FAILED_RETRIES_MIN and failed > 2 * mended

@@ -154,7 +154,13 @@ def _problem(
         "percent": round(100 * failure.failed / failure.attempts),  # for earlier releases
         "affected": affected[: thresholds.AFFECTED_MAX],
     }
-    return RawProblem(cause=cause, status=status, params=params, since_ms=failure.since_ms)
+    return RawProblem(
+        cause=cause,
+        status=status,
+        params=params,
+        since_ms=failure.since_ms,
+        evidence_ms=failure.evidence_ms,
+    )
 
 
 def _fix(params: Params) -> Text:

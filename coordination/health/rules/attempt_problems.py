@@ -101,6 +101,7 @@ def _failing_queue(key: str, failure: WorkFailure) -> RawProblem:
             "affected": [AffectedObject("queue", key, queue_name(key))],
         },
         since_ms=failure.since_ms,
+        evidence_ms=failure.evidence_ms,
     )
 
 
@@ -121,6 +122,7 @@ def _unmended_queue(key: str, unmended: Sequence[UnmendedWork]) -> RawProblem:
             "affected": [AffectedObject("queue", key, queue_name(key))],
         },
         since_ms=worst.since_ms,
+        evidence_ms=worst.evidence_ms,
     )
 
 

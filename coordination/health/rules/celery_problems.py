@@ -188,6 +188,7 @@ def failing_task(task: str, failure: WorkFailure, now_ms: int) -> RawProblem:
         status=HealthStatus.DOWN if failure.is_stopped else HealthStatus.DEGRADED,
         params={"failed": failure.failed, "attempts": failure.attempts, "error": failure.error},
         since_ms=now_ms + failure.since_ms,
+        evidence_ms=now_ms + failure.evidence_ms,
     )
 
 

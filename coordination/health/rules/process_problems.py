@@ -16,7 +16,7 @@ from coordination.health.causes import (
     Cause,
     HealthStatus,
 )
-from coordination.health.core.peer_rules import find_silent_peers
+from coordination.health.core.peer_rules import evidence_ms, find_silent_peers
 from coordination.health.facts import HealthFacts, ObjectSample
 from coordination.health.findings import AffectedObject, PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
@@ -219,6 +219,7 @@ def _silent_peers(facts: HealthFacts) -> Iterator[RawProblem]:
             status=HealthStatus.DOWN if has_timeouts else HealthStatus.DEGRADED,
             params={"peer": node, "affected": list(affected.values())[: thresholds.AFFECTED_MAX]},
             since_ms=waits[0].asked_ms,
+            evidence_ms=evidence_ms(waits),
         )
 
 

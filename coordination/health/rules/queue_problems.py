@@ -72,7 +72,9 @@ def _find(
         # A delayed or redriven message is old as soon as it is ready, so its age proves nothing.
         if queue.ready and all(queue.depths[-RECENT_DEPTHS:]):
             yield from _backlog(queue, of_queue, busy, coordinator.now_ms, ongoing)
-        yield from _dead_letters(queue, of_queue, ongoing)
+        evidence_ms = _dead_letter_evidence_ms(queue, of_queue, coordinator.now_ms)
+        for problem in _dead_letters(queue, of_queue, ongoing):
+            yield replace(problem, evidence_ms=evidence_ms)
 
 
 def _backlog(
@@ -234,6 +236,16 @@ def _dead_letters(
     yield from problem_if_any(
         Cause.DEAD_LETTERS, sample, subject=key, status=status, grows=grows, task=task, error=error
     )
+
+
+def _dead_letter_evidence_ms(
+    queue: QueueFacts, histories: Sequence[AttemptHistory], now_ms: int
+) -> int | None:
+    """Return the latest time after which enough dead letters for a problem have arrived."""
+    ages_ms = sorted(-at_ms for history in histories for at_ms in history.dead_ms)
+    if len(ages_ms) >= thresholds.NEW_DEAD_LETTERS:
+        return now_ms - ages_ms[thresholds.NEW_DEAD_LETTERS - 1]
+    return None if queue.first_dead_ago_ms is None else now_ms - queue.first_dead_ago_ms
 
 
 def _do_failures_pile_up(

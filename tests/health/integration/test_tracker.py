@@ -255,3 +255,13 @@ def test_work_that_an_outage_has_delayed_gets_time_to_catch_up():
 
     see(having(Cause.STUCK), 11_000 + CATCH_UP_MS, tracker=tracker)
     assert "stuck" in open_causes()
+
+
+def test_work_that_is_newer_than_an_outage_gets_no_time_to_catch_up():
+    tracker = see(having(Cause.DATABASE_UNREACHABLE, subject="billing"), 0, 10_000)
+    see(OK, 11_000, tracker=tracker)
+    stuck = Problem(cause=Cause.STUCK, status=HealthStatus.DEGRADED, since_ms=START + 12_000)
+
+    see(Health(status=stuck.status, problems=(stuck,)), 42_000, 46_000, tracker=tracker)
+
+    assert "stuck" in open_causes()

@@ -1,11 +1,13 @@
 """The assessment of facts: which problems they show, and how those are grouped."""
 
 import json
+from collections import defaultdict
 from dataclasses import replace
+from itertools import permutations
 
 import pytest
 
-from coordination.health.assessment import assess, remember
+from coordination.health.assessment import ProblemSighting, assess, remember
 from coordination.health.core.peer_rules import PeerWait
 from coordination.health.facts import (
     CoordinatorFacts,
@@ -338,6 +340,72 @@ def test_a_peer_is_not_blamed_for_the_timeouts_of_our_own_outage(cause):
 
     assert after(CASES[cause][0], facts(peer_waits=waits), ms=30_000) == []
     assert after(CASES[cause][0], facts(peer_waits=waits), ms=80_000) != []
+
+
+def silent_peer(*ages_s):
+    fields = {"node": "far", "name": "ship", "answered_ms": None, "is_overdue": False}
+    return [
+        PeerWait(gid=str(age_s), asked_ms=NOW - age_s * 1000, has_timed_out=True, **fields)
+        for age_s in ages_s
+    ]
+
+
+@pytest.mark.parametrize("cause", ["broker", "finish"])
+@pytest.mark.parametrize(
+    ("ages_s", "is_named"), [((20, 19, 18), True), ((50, 20, 19, 18), True), ((50, 40, 18), False)]
+)
+def test_a_peer_is_blamed_for_the_requests_after_our_own_outage(cause, ages_s, is_named):
+    found = after(CASES[cause][0], facts(peer_waits=silent_peer(*ages_s)), ms=30_000)
+
+    assert found == (["down participant_worker_missing far.prepare"] if is_named else [])
+
+
+@pytest.mark.parametrize("cause", ["broker", "prepare"])
+def test_commits_that_go_on_failing_are_no_after_effect(cause):
+    failing = [ended(Ending.FAILED, 5, ago_ms) for ago_ms in (55_000, 35_000, 100)]
+
+    assert after(CASES[cause][0], facts(outcomes=failing), ms=30_000) == ["down commits_stopped"]
+    assert after(CASES[cause][0], facts(outcomes=failing[:2]), ms=30_000) == []
+
+
+@pytest.mark.parametrize(("first_s", "is_named"), [(28, True), (40, False)])
+def test_dead_letters_after_an_outage_of_their_store(first_s, is_named):
+    dead = queue(dead=9, new_dead=9, first_dead_ago_ms=first_s * 1000, last_dead_ago_ms=0)
+
+    assert bool(after(facts(outages=[REDIS]), facts(queues=dead), ms=30_000)) is is_named
+
+
+def test_no_cause_hides_any_problem_that_began_after_it_or_long_before():
+    params = defaultdict(bool, address="a:1", holds_heartbeats=True, task="t")
+    kinds = [
+        Problem(cause=cause, subject="redis emails", status=HealthStatus.DOWN, params=params)
+        for cause in Cause
+    ]
+
+    def is_reported(symptom, *sightings):
+        recent = {seen.problem.key: seen for seen in sightings}
+        return bool(assess(replace(facts(), inspected=[symptom]), recent).problems)
+
+    hidden = 0
+    for root, symptom in permutations(kinds, 2):
+        cause = ProblemSighting(root, at_ms=NOW - 5_000, first_ms=NOW - 20_000)
+        if not is_reported(replace(symptom, since_ms=NOW - 6_000), cause):
+            hidden += 1
+            older = ProblemSighting(symptom, at_ms=NOW - 1_000, first_ms=NOW - 60_000)
+            assert is_reported(replace(symptom, since_ms=NOW - 4_000), cause)
+            assert is_reported(symptom, cause, older)
+    assert hidden > 100
+
+
+def test_a_peer_that_was_silent_before_stays_named_without_the_finish_worker():
+    waits = silent_peer(100, 99, 98)
+    recent = {}
+    for ago_s in (60, 40, 20):
+        recent = remember(recent, assess(facts(peer_waits=waits), recent), NOW - ago_s * 1000)
+
+    health = assess(facts(peer_waits=waits, silent=["finish"]), recent)
+
+    assert summary(health)[0] == "down participant_worker_missing far.prepare"
 
 
 def test_commits_recover_within_their_incident():

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
 
 from coordination.health.causes import PROCESS_CAUSES
 from coordination.health.types import Cause, Health, PageLink, Problem
@@ -50,9 +51,11 @@ def with_symptoms(health: Health) -> Iterator[Problem]:
 
 
 def headline(health: Health) -> Text:
-    """Return a one-line health summary: the status, and the title of the worst problem if any."""
+    """Return a one-line health summary: the status, and the worst problem or else the notices."""
     if not health.problems:
-        return _("No problem is known")
+        count = len(health.notices)
+        notices = ngettext_lazy("OK, with {count:,} notice", "OK, with {count:,} notices", count)
+        return format_lazy(notices, count=count) if count else _("No problem is known")
     label = HEALTH_STATES[health.status][0]
     return format_lazy(_("{status}: {cause}"), status=label, cause=health.problems[0].title)
 

@@ -62,8 +62,9 @@ def supported_language(requested: str) -> str:
 
 
 def other_languages() -> list[tuple[str, str]]:
-    """Return the code and native name of each language that the viewer can switch to.
+    """Return the code and name of each language that the viewer can switch to.
 
+    The names are in the current language, because the viewer may lack the fonts of the others.
     The list is empty without `LocaleMiddleware`, because Django would ignore the viewer's choice.
     """
     if not settings.USE_I18N or not any(map(_is_locale_middleware, settings.MIDDLEWARE)):
@@ -71,7 +72,7 @@ def other_languages() -> list[tuple[str, str]]:
     enabled = {code for code, _ in settings.LANGUAGES}
     current = supported_language(get_language() or settings.LANGUAGE_CODE)
     return [
-        (code, get_language_info(code)["name_local"])
+        (code, str(get_language_info(code)["name_translated"]))
         for code in SHIPPED_LANGUAGES
         if code in enabled and code != current
     ]

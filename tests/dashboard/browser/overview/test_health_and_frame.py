@@ -74,6 +74,19 @@ def test_problems_come_first_with_their_fixes(web, open_tab):
         take(page, "overview-down")
 
 
+def test_the_headline_counts_notices_and_the_language_switch_needs_no_other_font(web, open_tab):
+    with all_processes_running(), open_tab(web, viewer()) as page:
+        live(page, "/")
+        expect(page.locator("h1")).to_have_text("No problem is known")
+        queues.record("tasks.default", dead=2, seen_at=queues.ago(-600))
+        expect(page.locator("h1")).to_have_text("OK, with 1 notice")
+        queues.record("emails", dead=1, seen_at=queues.ago(-600))
+        expect(page.locator("h1")).to_have_text("OK, with 2 notices")
+        expect_health(page, "ok")
+        expect(page.locator(".top .languages button")).to_have_text("Simplified Chinese")
+        take(page, "overview-notices")
+
+
 def test_pages_say_how_old_their_data_is_while_the_observer_is_stopped(web, open_tab):
     observe(Story(ago_s=20).committed(), Story(ago_s=20).refused("no funds"))
     verdict(state="HOLDS", checked=1, period_s=3600)

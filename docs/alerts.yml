@@ -95,7 +95,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "A task or handler in {{ $labels.queue }} mostly fails"
+          summary: "A task or handler in {{ $labels.queue }} keeps failing"
           description: "The dashboard's Overview links to the failing tasks or messages, and their errors."
       - alert: ConcordScheduleOverdue
         expr: concord_schedule_overdue > 0

@@ -121,7 +121,7 @@ class Health:
 
     @property
     def failing_queues(self) -> frozenset[str]:
-        """The keys of the queues whose attempts mostly fail."""
+        """The keys of the queues whose attempts keep failing."""
         problems = self.problems_and_symptoms
         return frozenset(p.subject for p in problems if p.cause is Cause.QUEUE_FAILING)
 

@@ -68,7 +68,7 @@ def _health(health: Health) -> Iterator[Metric]:
 
 def _failing_work(health: Health) -> Iterator[Metric]:
     failing = GaugeMetricFamily(
-        "concord_queue_failing", "1 while most attempts in a queue fail.", labels=["store", "queue"]
+        "concord_queue_failing", "1 while a queue's work keeps failing.", labels=["store", "queue"]
     )
     for key in sorted(health.failing_queues):
         failing.add_metric(key.split(" ", 1), 1)

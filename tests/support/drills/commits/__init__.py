@@ -1,0 +1,1 @@
+"""The app with the participants of the drills."""

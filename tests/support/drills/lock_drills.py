@@ -1,0 +1,53 @@
+"""A lock that stays busy, and a deadlock that none of its processes can see."""
+
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+
+from coordination import lock
+from coordination.exceptions import LockTimeout
+from tests.support.drills.watching import alarm, ends, repeated
+
+STORES = ("database", "east", "west")
+NEST = """
+import sys, django
+from django.conf import settings
+stores = {alias: settings.COORDINATION["STORES"][alias] for alias in sys.argv[1:]}
+settings.COORDINATION |= {"STORES": stores, "DEFAULT": sys.argv[1]}
+django.setup()
+from coordination import lock
+with lock("ring", using=sys.argv[1]):
+    print(flush=True)
+    input()
+    with lock("ring", using=sys.argv[2], wait=600):
+        pass
+"""
+
+
+def stuck():
+    def time_out(_number):
+        with suppress(LockTimeout), lock("ledger", wait=1):
+            pass
+
+    with lock("ledger"), repeated(time_out, 2):
+        alarm("lock_stuck", "ledger", says=["The lock ledger is stuck", "have timed out"])
+    ends("lock_stuck", "ledger")
+
+
+def deadlock():
+    """Each process knows two of three stores, so its own detector misses a part of the cycle."""
+    with ExitStack() as stack:
+        holders = []
+        for held, wanted in zip(STORES, (*STORES[1:], STORES[0]), strict=True):
+            command = [sys.executable, "-c", NEST, held, wanted]
+            holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            holders.append(stack.enter_context(holder))
+            stack.callback(holder.kill)
+        for holder in holders:
+            holder.stdout.readline()
+        for holder in holders:
+            holder.stdin.write(b"\n")
+            holder.stdin.flush()
+        alarm("deadlock", says=["3 locks are deadlocked", "stop one of the holders"])
+        holders[0].kill()
+        ends("deadlock")

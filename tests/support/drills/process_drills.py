@@ -1,0 +1,24 @@
+"""Workers that freeze."""
+
+from coordination.workers.heartbeat_store import get_heartbeat_store
+from tests.support.drills.watching import alarm, ends
+from tests.support.stack import frozen_process
+
+
+def frozen(is_chosen):
+    """Return a context manager that suspends the process whose status `is_chosen` accepts."""
+    heartbeats = get_heartbeat_store().read_reports(deadline_ms=30_000).heartbeats
+    (pid,) = [last.report.pid for last in heartbeats if is_chosen(last.report)]
+    return frozen_process(pid)
+
+
+def task_worker():
+    with frozen(lambda process: process.task_queues):
+        alarm("task_worker_missing", status="down", says=["task worker is not running"])
+    ends("task_worker_missing")
+
+
+def consumer():
+    with frozen(lambda process: process.consumes):
+        alarm("consumer_stopped", "declared", status="down", says=["declared is not running"])
+    ends("consumer_stopped", "declared")

@@ -1,0 +1,1 @@
+"""The app with the tasks and the consumer of the drills."""

@@ -1,0 +1,6 @@
+from coordination import consumer
+
+
+@consumer("declared")
+def handle(message):
+    pass

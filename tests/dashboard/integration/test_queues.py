@@ -286,6 +286,11 @@ def test_unsupported_actions_are_disabled_with_a_reason(rabbitmq_queues: str) ->
     assert [action for action, obstacle in able.items() if not obstacle] == ["redrive", "purge"]
 
 
+def test_the_page_counts_dropped_duplicates(rabbitmq_queues: str) -> None:
+    record("sms", store="rabbitmq", counts=False, extra={"duplicates": 1234})
+    assert 'id="duplicates">1,234<' in signed_in(viewer()).get("/queues/rabbitmq/sms").text
+
+
 def test_an_unconfigured_store_disables_all_actions() -> None:
     record("a", store="elsewhere", ready=6, dead=1)
     able = signed_in(queue_operator()).get("/queues/elsewhere/a").context["data"]["able"]

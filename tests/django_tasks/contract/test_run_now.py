@@ -20,6 +20,7 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies, unique_tasks
 from tests.support.django_tasks.task_queues import attempt_next, finished, fork_until, summary
 from tests.support.queues.consumption import balanced, one
+from tests.support.queues.encryption import use_keys
 from tests.support.threads import at_once
 from tests.support.waiting import until
 
@@ -217,3 +218,18 @@ def test_unknown_and_invalid_ids(database):
     assert run_now("unknown") is False
     with pytest.raises(InvalidArgument):
         run_now(7)
+
+
+def test_copy_on_rabbitmq_is_encrypted(rabbitmq_queues, backend, name, scripted, settings):
+    use_keys(settings, "k1")
+    tasks = backend(rabbitmq_queues)
+    q = tasks.queue(name)
+    result = scripted(3600, "secret")
+    attempt_next(tasks, name)
+
+    assert run_now(result.id)
+
+    (stored,) = until(lambda: q.store.reserve(q.declared, op="op", count=1, result_ttl_ms=1)[0])
+    assert "secret" not in stored.body
+    q.nack(stored.receipt, delay=0)
+    assert one(q).body["args"][1] == [3600, "secret"]

@@ -330,13 +330,7 @@ class QueueBackend(BaseTaskBackend):
         return insertion is not None and insertion.result == "ok"  # the outbox does not apply it
 
     def _message(self, id_: str, call: TaskCall, queue_name: str) -> OutgoingMessage:
-        body = trusted_json(
-            call,
-            what=f"a message for queue {queue_name!r}",
-            bytes_max=conf.current().queues.body_bytes_max,
-            setting=BODY_SETTING,
-        )
-        return self._envelope(call, queue_name)._replace(id=id_, body=body)
+        return self._envelope(call, queue_name)._replace(id=id_, body=self.body_of(call))
 
     def _envelope(self, call: TaskCall, queue_name: str) -> OutgoingMessage:
         """Return a task's message without its id and body."""

@@ -13,7 +13,7 @@ EXEMPT = {
         QueueBackend.queue ModelSource.verify WriteNotifyCache.close lock.register_scripts
         QueueBackend.accepted_nodes consumer periodic distributed_atomic distributed_atomic.__call__
         AtomicTransaction.* *.column_names get_cache *Cache.reading report_progress
-        task_options
+        task_options once
     """,
     "It is a method of the caches, which have rows under their own names.": "get_cache.*",
     "It is redis-py's lock, with redis-py's promises.": "WriteNotifyCache.lock",

@@ -89,13 +89,7 @@ def task_options(
     from coordination.queues.client.consumer_options import ConsumerOptions
     from coordination.queues.client.options import check_count
 
-    if misplaced:
-        raise InvalidArgument(
-            f"task_options takes only keyword arguments, not {short_repr(misplaced[0])}. Write "
-            "@task_options(max_attempts=3) above @task."
-        )
-    for name in unknown:
-        raise InvalidArgument(unknown_message("option", name, OPTIONS))
+    _reject_extra_arguments(misplaced, unknown)
     if max_attempts is not None:
         check_count(max_attempts, what="max_attempts")
     backoff_function = _backoff_function(backoff)
@@ -153,6 +147,16 @@ def require_arguments(
             f"{what} does not fit the task {task.module_path}{signature}: {error}. Correct the "
             "arguments, or the task's parameters."
         ) from None
+
+
+def _reject_extra_arguments(misplaced: Sequence[object], unknown: Mapping[str, object]) -> None:
+    if misplaced:
+        raise InvalidArgument(
+            f"task_options takes only keyword arguments, not {short_repr(misplaced[0])}. Write "
+            "@task_options(max_attempts=3) above @task."
+        )
+    for name in unknown:
+        raise InvalidArgument(unknown_message("option", name, OPTIONS))
 
 
 def _check_handler(handler: object) -> None:

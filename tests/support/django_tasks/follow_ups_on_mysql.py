@@ -2,9 +2,9 @@
 
 import json
 import secrets
-from unittest.mock import patch
 
 import django
+import pytest
 from django.core.management import call_command
 
 
@@ -23,7 +23,9 @@ def main():
 
     _, failed, _ = enqueue_many(task, [("return",), ("raise",), ("return",)], then=after.finish)
     attempt_next(backend, name, count=2)
-    with patch.object(expiry, "now_ms", return_value=expiry.now_ms() + 601_000):
+    later_ms = expiry.now_ms() + 601_000
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(expiry, "now_ms", lambda: later_ms)
         sweep(backend)
     assert retry(failed.id)
     attempt_next(backend, name)

@@ -6,6 +6,7 @@ module, so it imports neither library before it needs them.
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial, wraps
 from typing import Any, Final
 
@@ -173,6 +174,34 @@ def replace_connection_for_read(consumer: Any, connect: Callable[..., Any]) -> N
 def after_each_reconnect(consumer: Any, callback: Callable[[], None]) -> None:
     """Call `callback` whenever a worker is ready again. `worker_ready` is sent only once."""
     consumer.on_ready = _followed_by(consumer.on_ready, callback)
+
+
+def outlast_redis_with_unacked(consumer: Any) -> None:
+    """Keep a worker from exiting if Redis dies while it has unacknowledged messages.
+
+    Celery 5.7 collects the broken connection, and then closes it and sends its late acks. kombu
+    raises AttributeError for both, because it has dropped the connection's address. The messages
+    then stay unacknowledged, as after a crash.
+    """
+    recover = consumer.on_connection_error_after_connected
+
+    def recover_safely(error: Exception) -> None:
+        channel: Any = getattr(consumer.task_consumer, "channel", None)
+        if type(channel).__module__ == "kombu.transport.redis":
+            for name in ("restore_unacked", "ack", "reject"):
+                setattr(channel.qos, name, _unless_collected(getattr(channel.qos, name)))
+        recover(error)
+
+    consumer.on_connection_error_after_connected = recover_safely
+
+
+def _unless_collected(method: Callable[..., Any]) -> Callable[..., Any]:
+    def call(*args: Any, **kwargs: Any) -> Any:
+        with suppress(AttributeError):
+            return method(*args, **kwargs)
+        return None
+
+    return call
 
 
 def after_each_poll_request(channel: Any, callback: Callable[[], None]) -> None:

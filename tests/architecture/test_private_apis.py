@@ -41,7 +41,7 @@ PRIVATE = {
         "celery.fixups.django:DjangoWorkerFixup": "close_cache on_task_postrun on_task_prerun",
         "celery.local:Proxy": "_get_current_object",
         "celery.worker.consumer.consumer:Consumer": (
-            "connection_for_read on_ready self.amqheartbeat"
+            "connection_for_read on_connection_error_after_connected on_ready self.amqheartbeat"
         ),
         "celery.worker.state": "active_requests all_total_count reserved_requests",
     },
@@ -99,7 +99,7 @@ PRIVATE = {
     "kombu": {
         "kombu:Connection": "_reraise_as_library_errors",
         "kombu.transport.redis:Channel": "_brpop_start _in_poll _lookup self.Client",
-        "kombu.transport.redis:QoS": "restore_visible",
+        "kombu.transport.redis:QoS": "ack reject restore_unacked restore_visible",
     },
     "psycopg": {
         "psycopg:Connection": (

@@ -1,5 +1,6 @@
 """The broker loses its data, or the database is down, while real workers run."""
 
+import re
 import time
 
 import pytest
@@ -42,6 +43,22 @@ def test_loss_of_the_broker_is_no_purge(request, broker, fault):
         assert [site.effects(key) for key in keys] == [1, MANY, MANY, 1]
         ((sent_us,),) = site.sql("SELECT max(sent_us) FROM concord_celery_message")
         print(f"The last task was sent {sent_us / 1e6 - back_at:.0f} s after the broker's return.")
+
+
+@pytest.mark.slow
+def test_worker_outlasts_a_redis_that_dies_during_its_task(request):
+    with celery_site(request, "redis") as site:
+        worker = site.worker(QUEUE).ready()
+        site.send("atomic", "first", QUEUE, gate="gate")
+        site.wait(lambda: site.starts("first"))
+
+        with site.broker.stopped():
+            site.wait(lambda: re.search("Cannot connect|Unrecoverable", worker.log()))
+            site.open_gate("gate")
+
+        assert "Unrecoverable" not in worker.log()
+        site.send("plain", "second", QUEUE)
+        assert site.settled(QUEUE) == {"succeeded": 2}
 
 
 @pytest.mark.soak

@@ -112,8 +112,16 @@ class RedisBroker:
             client.flushall()
 
     def crash(self):
+        with self.stopped():
+            pass
+
+    @contextmanager
+    def stopped(self):
         self._server.kill()
-        self._server.start()
+        try:
+            yield
+        finally:
+            self._server.start()
 
     def close(self):
         self._server.kill()

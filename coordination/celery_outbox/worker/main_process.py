@@ -14,6 +14,7 @@ from coordination.celery_outbox.sending.interception import covers
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.leases import WorkerLeases
 from coordination.celery_outbox.worker.repository import ClaimedMessages
+from coordination.connections import celery_patches
 
 _leases: WorkerLeases | None = None
 _received: WeakValueDictionary[str, Any] = WeakValueDictionary()
@@ -33,6 +34,7 @@ def start(consumer: Any) -> WorkerLeases:
     if _leases is None or _leases.consumer is not consumer:
         _on_shutdown()
         _leases = WorkerLeases(consumer)
+        celery_patches.outlast_redis_with_unacked(consumer)  # which `@once` makes likely
     return _leases
 
 
@@ -77,7 +79,8 @@ def _on_revoked(request: Any, terminated: bool = False, expired: bool = False, *
 
 @signals.task_unknown.connect(dispatch_uid=__name__)
 def _on_unknown(message: Any, **_: Any) -> None:
-    _end_unstarted(message.headers or {}, CeleryState.FAILED, NotRegistered.__name__)
+    # The caller may have newer code than this worker, so an operator can send it again later.
+    _end_unstarted(message.headers or {}, CeleryState.LOST, NotRegistered.__name__)
 
 
 @signals.task_rejected.connect(dispatch_uid=__name__)

@@ -83,7 +83,7 @@ def test_time_limits_fail_a_task_for_good(site):
 
 
 @overlapping
-def test_rejected_and_unknown_tasks_end_as_in_celery(site):
+def test_rejected_task_ends_as_in_celery_and_an_unknown_one_is_kept(site):
     site.send("rejecting", "requeued", "refused", requeue=True)
     site.send("rejecting", "dropped", "refused", requeue=False)
     site.call("app.send_task('unknown', queue='refused').id")
@@ -91,7 +91,7 @@ def test_rejected_and_unknown_tasks_end_as_in_celery(site):
     assert site.settled("refused", "state, error, sends, starts") == {
         ("succeeded", "", 1, 2): 1,
         ("failed", "Reject", 1, 1): 1,
-        ("failed", "NotRegistered", 1, 0): 1,
+        ("lost", "NotRegistered", 1, 0): 1,
     }
 
 

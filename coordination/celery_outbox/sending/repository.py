@@ -11,7 +11,7 @@ from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, WAIT_END
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, STATE, TABLE, WAIT_END
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.statements import Row
 from coordination.runtime import clock
@@ -29,23 +29,23 @@ VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, %(queue)s, %(prior
 _EXISTS: Final = f"SELECT 1 FROM {TABLE} WHERE id = %(id)s"
 _DELETE: Final = f"DELETE FROM {TABLE} WHERE id {{among}}"
 _DUE: Final = f"""
-SELECT id FROM {TABLE} WHERE node = %(node)s AND state = 'saved' AND due_us <= {{now}}
+SELECT id FROM {INDEXED_TABLE} WHERE node = %(node)s AND state = 'saved' AND due_us <= {{now}}
 ORDER BY due_us LIMIT %(limit)s"""
 _UNSENT: Final = f"SELECT id, state, owner FROM {INDEXED_TABLE} WHERE id {{among}}"
 _TAKE: Final = f"""
-UPDATE {TABLE} SET owner = %(owner)s, due_us = {LEASE_END}
-WHERE id {{among}} AND state = 'saved' AND (owner = '' OR due_us <= {{now}}) AND {{unflushed}}"""
+UPDATE {INDEXED_TABLE} SET owner = %(owner)s, due_us = {LEASE_END}
+WHERE id {{among}} AND {STATE} = 'saved' AND (owner = '' OR due_us <= {{now}}) AND {{unflushed}}"""
 _TAKEN: Final = "id {among} AND owner = %(owner)s"
 # A worker may have claimed the row already.
 _SENT: Final = f"""
-UPDATE {TABLE} SET sends = sends + 1, sent_us = {{now}},
+UPDATE {INDEXED_TABLE} SET sends = sends + 1, sent_us = {{now}},
     due_us = CASE WHEN state = 'saved' THEN {WAIT_END} ELSE due_us END,
     error = CASE WHEN state = 'saved' THEN '' ELSE error END,
     state = CASE WHEN state = 'saved' THEN 'sent' ELSE state END
 WHERE id {{among}} AND {{unflushed}}"""
 _POSTPONE: Final = f"""
-UPDATE {TABLE} SET due_us = {{now}} + %(delay_us)s, error = %(error)s
-WHERE id {{among}} AND state = 'saved' AND {{unflushed}}"""
+UPDATE {INDEXED_TABLE} SET due_us = {{now}} + %(delay_us)s, error = %(error)s
+WHERE id {{among}} AND {STATE} = 'saved' AND {{unflushed}}"""
 
 
 class SavedMessages:
@@ -121,7 +121,8 @@ class SavedMessages:
         if others := [task.id for task in tasks if not task.queue]:
             ending = row_sql.ending(CeleryState.HANDED_OVER)
             changes = f"{ending}, sends = sends + 1, sent_us = {{now}}, error = ''"
-            self._sql.change(f"UPDATE {TABLE} SET {changes} WHERE id {{among}}", among=others)
+            sql = f"UPDATE {INDEXED_TABLE} SET {changes} WHERE id {{among}}"
+            self._sql.change(sql, among=others)
 
     def postpone(self, ids: Sequence[str], error: Exception, *, delay_s: float) -> None:
         """Record why these rows stay unsent, and end their lease after the delay."""

@@ -8,6 +8,7 @@ from coordination.celery_outbox.core.loss_rules import QueueWorker
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, TABLE
+from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import job, repository, vanished_messages
 from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
@@ -88,6 +89,7 @@ def hold():
 
 def actions():
     due, claimed = DueMessages("default"), ClaimedMessages("default")
+    saved = SavedMessages("default")
     request = ClaimRequest(
         **dict.fromkeys(("id", "copy_id", "task_id", "task", "owner", "worker"), "few1"),
         **dict.fromkeys(("may_rerun", "has_once", "is_redelivered"), False),
@@ -106,6 +108,9 @@ def actions():
         "end": lambda: claimed.end_run(request, CeleryState.SUCCEEDED, ""),
         "revoke": lambda: claimed.revoke(["few3"]),
         "hold": hold,
+        "take": lambda: saved.take([*saved.due(limit=10), "few4"]),
+        "verify": lambda: saved.untouched(["few4"]),
+        "postpone": lambda: saved.postpone(["few4"], OSError(), delay_s=1),
     }
 
 

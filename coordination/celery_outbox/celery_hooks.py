@@ -4,10 +4,11 @@ A worker claims any message that names a row, also without the setting. Otherwis
 that turns the setting on or off could run a task twice.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from celery import signals
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
@@ -25,7 +26,9 @@ def is_enabled() -> bool:
 
 def adopt(app: Any) -> None:
     """Send an app's tasks through the outbox, if CELERY_OUTBOX is set."""
-    if is_enabled():
+    # Parsing the setting would cache it, although a program may change it after `django.setup()`.
+    raw = getattr(settings, "COORDINATION", None)
+    if isinstance(raw, Mapping) and raw.get("CELERY_OUTBOX"):
         from coordination.celery_outbox.sending import interception
 
         interception.install(app)

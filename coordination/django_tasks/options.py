@@ -130,9 +130,9 @@ def options_of(task: Task[..., Any]) -> TaskOptions:
     return options if function is task.func else NO_OPTIONS
 
 
-def has_expiring_tasks() -> bool:
-    """Return whether this process has imported a task with `expires`."""
-    return bool(_expiring)
+def expiring_tasks() -> list[str]:
+    """Return the paths of the tasks with `expires` that this process has imported."""
+    return sorted(_expiring)
 
 
 def require_arguments(

@@ -5,8 +5,11 @@ from collections.abc import Collection
 from datetime import timedelta
 from typing import Final
 
+from django.db.models import BooleanField
+from django.db.models.expressions import RawSQL
 from django.utils import timezone
 
+from coordination.connections.django_db.database import is_postgresql
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.django_tasks import expiry, options, result_changes
 from coordination.django_tasks.backend import QueueBackend
@@ -14,6 +17,7 @@ from coordination.django_tasks.core.free_runs import FREE_RUNS
 from coordination.django_tasks.core.transitions import TaskEvent
 from coordination.django_tasks.errors import TaskExpired
 from coordination.django_tasks.follow_ups import failures
+from coordination.django_tasks.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStage
 from coordination.django_tasks.message_body import EXPIRES, GROUP, UNIQUE
 from coordination.django_tasks.reconciliation.message_search import MessageSearch
 from coordination.django_tasks.reconciliation.task_queries import BATCH
@@ -31,6 +35,10 @@ NEXT_DUE: Final = """
 SELECT min(finished_at) FROM concord_task
 WHERE status = 'FAILED' AND finished_at > now() - interval '2 min' AND call ? 'on_failure'
     AND reported_at IS DISTINCT FROM finished_at"""
+_IS_WAITING: Final = f"""
+{IS_NOT_RUNNING} AND {NAME_KEY} = ANY (ARRAY(
+    SELECT hashtextextended(path, stage) FROM unnest(%s::text[]) path,
+        unnest(ARRAY[{TaskStage.IMMEDIATE:d}, {TaskStage.DEFERRED:d}]) stage))"""  # noqa: S608
 
 
 class OverdueTasks:
@@ -52,12 +60,16 @@ class OverdueTasks:
             self._rescan_at = clock.monotonic() + RESCAN_S
 
     def expire(self) -> None:
-        """End the expired tasks that still wait. That reads the backlog, if any task can expire."""
-        if not options.has_expiring_tasks():
+        """End the expired tasks that still wait. On PostgreSQL, that reads no other task."""
+        if not (paths := options.expiring_tasks()):
             return
-        waiting = TaskRow.objects.using(self._using).filter(
-            IS_OPEN, status="READY", started_at=None, retries=0, call__backend=self._backend.alias
-        )
+        waiting = TaskRow.objects.using(self._using).filter(call__backend=self._backend.alias)
+        if is_postgresql(self._using):
+            is_waiting = RawSQL(_IS_WAITING, [paths], output_field=BooleanField())  # noqa: S611
+            waiting = waiting.filter(is_waiting)
+        else:
+            waiting = waiting.filter(IS_OPEN, status="READY")
+        waiting = waiting.filter(started_at=None, retries=0)
         late = waiting.filter(**{f"call__{EXPIRES}__lt": expiry.now_ms()})
         ids = list(late.exclude(call__has_key=FREE_RUNS).values_list("pk", flat=True))
         for start in range(0, len(ids), BATCH):

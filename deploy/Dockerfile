@@ -16,6 +16,7 @@ COPY manage.py ./
 COPY config config
 COPY coordination coordination
 COPY concord_dashboard concord_dashboard
+COPY concord_pytest concord_pytest
 COPY dashboard dashboard
 COPY templates templates
 COPY static static

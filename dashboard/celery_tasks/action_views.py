@@ -9,10 +9,10 @@ from django.utils.translation import gettext as _
 from coordination.admin_base.operator_actions import ActionAttempt
 from coordination.admin_base.task_actions import TaskSelection, audit_name, posted_task_ids
 from coordination.audit.actions import Action
-from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator import actions
 from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT
 from coordination.celery_outbox.operator.listing import eligible_rows, to_selection
+from coordination.celery_outbox.row_changes import messages
 
 from ..lists.filters import parse_filter
 from ..package import reverse_page

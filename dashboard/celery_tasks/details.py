@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coordination.celery_outbox.core.states import AWAITING_OPERATOR, DISCARDABLE
-from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator.arguments import CallArguments, read_arguments
+from coordination.celery_outbox.row_changes import messages
 
 from ..task_results.live import TaskSections
 from .rows import CeleryMessageRow

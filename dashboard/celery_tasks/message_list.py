@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from django.utils.translation import gettext_lazy as _
 
-from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator.labels import STATE_LABELS
+from coordination.celery_outbox.row_changes import messages
 
 from ..limits import COUNT_MAX
 from ..lists.export import time_value

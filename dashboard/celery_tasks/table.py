@@ -12,9 +12,9 @@ from django.db.models import QuerySet
 from django.db.models.functions import Coalesce
 
 from coordination.admin_base.windows import Coverage, RowWindow
-from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator import listing
 from coordination.celery_outbox.operator.databases import DatabaseResults, in_each
+from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.tables import CeleryMessage
 
 from ..database import query_timeout

@@ -19,9 +19,9 @@ from coordination.admin_base.task_actions import (
 )
 from coordination.audit.actions import Action
 from coordination.celery_outbox.core.states import AWAITING_OPERATOR, DISCARDABLE
-from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.operator.interventions import change_messages
+from coordination.celery_outbox.row_changes import messages
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import StoreUnavailable
 

@@ -70,8 +70,8 @@ MESSAGE = AdminColumns(
 def _in_each(
     call: Callable[[QuerySet[Any]], Any], aliases: list[str] | None = None
 ) -> dict[str, Any]:
-    from coordination.celery_outbox.operations import messages  # not needed at start-up
     from coordination.celery_outbox.operator.databases import in_each
+    from coordination.celery_outbox.row_changes import messages  # not needed at start-up
 
     return in_each(lambda using: call(messages(using)), aliases).found
 
@@ -144,7 +144,7 @@ class CeleryTaskAdmin(BulkTaskAdmin):
         return bool(conf.current().celery_outbox) or any(_in_each(_has_rows, own).values())
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
-        from coordination.celery_outbox.operations import messages  # not needed at start-up
+        from coordination.celery_outbox.row_changes import messages  # not needed at start-up
 
         return messages(_listed_database(request.GET.get("database"))).defer("payload")
 

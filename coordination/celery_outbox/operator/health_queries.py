@@ -11,9 +11,9 @@ from coordination import conf
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.symptoms import FailedRun, QueueWait, RowGroup, SuccessfulRuns
-from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator import databases
 from coordination.celery_outbox.operator.samples import by_due, ended_since
+from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.tables import CeleryWorker
 
 SAMPLE_ROWS: Final = 1_000

@@ -9,7 +9,7 @@ from django.db.models import BooleanField, ExpressionWrapper, Q
 from coordination.admin_base.task_actions import BulkOutcome
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
-from coordination.celery_outbox import operations
+from coordination.celery_outbox import row_changes
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.connections.django_db.connecting import one_line
@@ -20,8 +20,8 @@ AUDIT_OBJECT: Final = "celery_task"
 BATCH: Final = 500
 _LOGGED_BATCHES: Final = 20
 _OPERATIONS: Final = {
-    Action.RESEND_CELERY_TASK: operations.send_again,
-    Action.DISCARD_CELERY_TASK: operations.discard,
+    Action.RESEND_CELERY_TASK: row_changes.send_again,
+    Action.DISCARD_CELERY_TASK: row_changes.discard,
 }
 
 

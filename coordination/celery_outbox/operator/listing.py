@@ -14,9 +14,9 @@ from django.db.models.lookups import In
 from coordination.admin_base.task_actions import TASKS_MAX, TaskSelection
 from coordination.admin_base.windows import Coverage, RowWindow, up_to_cap
 from coordination.celery_outbox.core.states import AWAITING_OPERATOR, CeleryState
-from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator.labels import STATE_LABELS
 from coordination.celery_outbox.operator.samples import by_due
+from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.row_sql import TABLE
 
 

@@ -9,7 +9,7 @@ from django.db.models import QuerySet
 from coordination import conf
 from coordination.celery_outbox.core.loss_rules import NEVER
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.tables import CeleryMessage
 
 

@@ -13,7 +13,7 @@ from django.db.models import Count, Max, Min
 from django.db.models.functions import Now
 
 from coordination import conf
-from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.row_sql import TABLE as CELERY_TABLE
 from coordination.connections import visits
 from coordination.connections.database_errors import DATABASE_ERRORS

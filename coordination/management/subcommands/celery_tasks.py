@@ -17,9 +17,9 @@ from coordination.admin_base.task_actions import BulkOutcome
 from coordination.audit.actions import Action
 from coordination.audit.api import record_refusal, system_user
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.operations import messages
 from coordination.celery_outbox.operator.databases import in_each
 from coordination.celery_outbox.operator.interventions import AUDIT_OBJECT, change_messages
+from coordination.celery_outbox.row_changes import messages
 from coordination.connections.django_db.connecting import one_line
 from coordination.exceptions import InvalidArgument
 from coordination.management.command_origin import command_origin

@@ -11,7 +11,7 @@ from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connectio
 from django.utils.translation import gettext_lazy as _
 
 from coordination.celery_outbox.core.states import ENDED
-from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.row_changes import messages
 from coordination.connections.celery_broker import TIMEOUT_S, broker_of
 from coordination.exceptions import CoordinationError
 from coordination.translatable import Text

@@ -15,5 +15,7 @@ def test_every_column_names_a_field():
         fields = {field.attname for field in page.opts.concrete_fields}
         fields |= set(page.get_queryset(RequestFactory().get("/")).query.annotations)
         if page.opts.model_name == "taskrow":  # these are parts of its JSON fields
-            fields |= {"args", "kwargs", "run_after", "result", "traceback"}
+            fields |= {"args", "kwargs", "run_after", "result", "traceback", "groups"}
+        if page.opts.model_name == "celerymessage":  # and these of its payload
+            fields |= {"args", "kwargs"}
         assert {column.__name__ for column in columns} <= fields

@@ -55,7 +55,7 @@ ONLY_IMPORTED = {
 """Types that Concord instantiates, and operations. A module imports them for its functions."""
 NEEDS_MODELS = {
     *("Delivery", "consumer", "fenced_value", "queue"),
-    *("QueueBackend", "cancel", "enqueue_many", "get_progress", "retry", "stop"),
+    *("QueueBackend", "cancel", "enqueue_many", "get_progress", "retry", "run_now", "stop"),
 }
 """These are built on models, so no release has offered them before `django.setup()`."""
 

@@ -10,8 +10,8 @@ from tests.support.waiting import pass_time
 
 pytestmark = ON_EACH_BROKER
 SELECTION = """
-from coordination.celery_outbox import operations
-operations.{}(operations.messages("default").filter(queue={!r}))"""
+from coordination.celery_outbox import row_changes
+operations.{}(row_changes.messages("default").filter(queue={!r}))"""
 IDLE_QUEUES = "idle,small,discarded"
 
 
@@ -70,8 +70,8 @@ def test_no_part_of_a_large_purge_comes_back_beside_a_worker(site):
     site.open_gate("busy")
 
     site.wait(lambda: site.rows("busy")["held"], "busy")
-    held = 'operations.messages("default").filter(queue="busy", state="held")'
-    site.call(f"from coordination.celery_outbox import operations\noperations.discard({held})")
+    held = 'row_changes.messages("default").filter(queue="busy", state="held")'
+    site.call(f"from coordination.celery_outbox import row_changes\noperations.discard({held})")
 
     rows = site.settled("busy")
     assert (rows["held"] + rows["discarded"], site.starts("busy")) == (105, 0)

@@ -40,6 +40,8 @@ def limited_worker(name, tmp_path, warnings):
         def work(_):
             handler = logging.FileHandler(warnings)
             handler.setLevel(logging.WARNING)
+            # This process has inherited the sockets and threads of earlier tests.
+            handler.addFilter(lambda record: "child_process_started" not in record.getMessage())
             logging.getLogger("coordination").addHandler(handler)
             run_worker(backend, {name: chosen})
 

@@ -13,7 +13,7 @@ from django.urls import include, path
 from config.celery import app
 from coordination import lock
 from coordination.celery_outbox import celery_hooks
-from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.row_changes import messages
 from coordination.celery_outbox.sweeper.job import sweep_all
 from coordination.celery_outbox.tables import CeleryWorker
 from examples.bank.books import Books

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from coordination.django_tasks import report_progress, task_options
 from coordination.django_tasks.framework import task
-from tests.support.waiting import pass_time
+from tests.support.waiting import pass_time, until
 
 
 @task_options(max_attempts=10, backoff=30, retry_on=ConnectionError, unique="index:{pk}")
@@ -35,8 +35,7 @@ def import_catalog(context, folder):
 @task
 def resize_photo(pk, folder):
     """End once the test allows more than `pk` parts to end. Two of the parts fail."""
-    while int(Path(folder, "step").read_text() or 0) <= pk:
-        pass_time(0.02)
+    until(lambda: int(Path(folder, "step").read_text() or 0) > pk)
     if pk in (2, 4):
         raise ValueError(f"photo {pk} is not an image")
 

@@ -4,7 +4,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from tests.support.waiting import pass_time
+from tests.support.waiting import until
 
 
 def is_on(fault):
@@ -24,5 +24,4 @@ def switched_on(fault):
 
 
 def hang_while(fault):
-    while is_on(fault):
-        pass_time(0.5)
+    until(lambda: not is_on(fault), within_s=3600)

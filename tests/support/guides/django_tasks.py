@@ -2,8 +2,8 @@
 
 from datetime import timedelta
 from inspect import unwrap
-from unittest.mock import patch
 
+import pytest
 from django.core import mail
 from django.core.management import call_command
 from django.utils import timezone
@@ -115,7 +115,9 @@ def check_failure_is_reported(print_label):
 
 
 def check_expires(task):
-    with patch.object(timezone, "now", return_value=timezone.now() - timedelta(seconds=601)):
+    earlier = timezone.now() - timedelta(seconds=601)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(timezone, "now", lambda: earlier)
         result = task.enqueue("ann@example.com")
 
     run_worker_until_finished(result)

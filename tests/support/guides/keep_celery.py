@@ -10,7 +10,7 @@ from django.db import models, transaction
 
 from coordination.celery_outbox import celery_hooks
 from coordination.celery_outbox.core.states import UNFINISHED
-from coordination.celery_outbox.operations import messages
+from coordination.celery_outbox.row_changes import messages
 from tests.support.waiting import until
 
 receipts = []

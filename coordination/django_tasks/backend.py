@@ -143,7 +143,7 @@ class QueueBackend(BaseTaskBackend):
         Raises InvalidTask, or TypeError or ValueError for arguments that are not JSON-serializable;
         nothing is enqueued then. Also raises the errors of `Queue.publish`.
         """
-        self.check_enqueuable(task)
+        self._check_enqueuable(task)
         call = serialize_call(task, args, kwargs)
         # Do everything that can fail before publishing, or the caller would enqueue the task twice.
         result = results.new_result(op_ids.new(), call, task)
@@ -152,13 +152,13 @@ class QueueBackend(BaseTaskBackend):
             self._enqueue_new(result.id, call)
         else:
             digest = key_digest(template, call, args, kwargs)
-            found = self.join_or_enqueue(result.id, {**call, UNIQUE: digest})
+            found = self._join_or_enqueue(result.id, {**call, UNIQUE: digest})
             if found.id != result.id:
                 return cast("TaskResult[P, T]", results.joined_result(found.id, found.call))
         task_enqueued.send_robust(sender=type(self), task_result=result)
         return result
 
-    def check_enqueuable(self, task: Task[..., Any]) -> None:
+    def _check_enqueuable(self, task: Task[..., Any]) -> None:
         """Raise InvalidTask unless a worker could run the task, and enqueue its `on_failure`."""
         self.validate_task(task)
         if import_task(task.module_path).func is not task.func:
@@ -167,10 +167,10 @@ class QueueBackend(BaseTaskBackend):
                 "one being enqueued. Give each task a unique module-level name."
             )
         if (handler := options_of(task).on_failure) is not None:
-            self.of_follow_up(handler, "on_failure").check_enqueuable(handler)
+            self._of_follow_up(handler, "on_failure")._check_enqueuable(handler)
 
     @staticmethod
-    def of_follow_up(task: Task[..., Any], role: str) -> QueueBackend:
+    def _of_follow_up(task: Task[..., Any], role: str) -> QueueBackend:
         """Return the backend of a task that follows others. Raises InvalidTask for another kind."""
         backend = task.get_backend()
         if not isinstance(backend, QueueBackend):
@@ -180,23 +180,23 @@ class QueueBackend(BaseTaskBackend):
             )
         return backend
 
-    def joined_database(self, queue_name: str) -> str | None:
+    def _joined_database(self, queue_name: str) -> str | None:
         """Return the database whose commit would publish a task now, or None outside `atomic()`."""
         within = self._within(atomic_blocks.open_aliases())
         return joined_database(within, self.queue(queue_name).store)
 
-    def join_or_enqueue(self, id_: str, call: TaskCall) -> WaitingTask:
+    def _join_or_enqueue(self, id_: str, call: TaskCall) -> WaitingTask:
         """Return a waiting task with the call's unique key, or else enqueue the call."""
         request = UniqueRequest(
             new=WaitingTask(id_, call),
             queue=self.queue(call["queue"]),
             database=self.database,
-            within=self.joined_database(call["queue"]),
+            within=self._joined_database(call["queue"]),
             enqueue=partial(self._enqueue_new, id_, call),
         )
         return join_or_enqueue(request)
 
-    def body_of(self, call: TaskCall) -> str:
+    def _body_of(self, call: TaskCall) -> str:
         """Return the body of a task's message. Raises InvalidArgument if it is too large."""
         return trusted_json(
             call,
@@ -205,7 +205,7 @@ class QueueBackend(BaseTaskBackend):
             setting=BODY_SETTING,
         )
 
-    def enqueue_calls(
+    def _enqueue_calls(
         self, calls: Mapping[str, TaskCall], *, within: str, bodies: Mapping[str, str] | None = None
     ) -> None:
         """Enqueue calls that differ only in their arguments, in the transaction open on `within`.
@@ -216,7 +216,7 @@ class QueueBackend(BaseTaskBackend):
             return
         target = self.queue(first["queue"])
         envelope = self._envelope(first, target.name)
-        bodies = bodies or {id_: self.body_of(call) for id_, call in calls.items()}
+        bodies = bodies or {id_: self._body_of(call) for id_, call in calls.items()}
         for batch in _batches(bodies):
             publish(
                 target.store,
@@ -232,7 +232,7 @@ class QueueBackend(BaseTaskBackend):
             insert = partial(batched_results.insert_many, calls, batch, using=self.database)
             _insert_separately(insert, [within], using=self.database)
 
-    def announce(self, id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
+    def _announce(self, id_: str, call: TaskCall, task: Task[P, T]) -> TaskResult[P, T]:
         """Send Django's signal for a task that was enqueued, and return its result."""
         result = results.new_result(id_, call, task)
         task_enqueued.send_robust(sender=type(self), task_result=result)
@@ -243,7 +243,7 @@ class QueueBackend(BaseTaskBackend):
         _require_tenant(call)
         self._publish(message_id, call, self.database, is_new=False)
 
-    def message_copy(self, message_id: str, call: TaskCall) -> OutgoingMessage:
+    def _message_copy(self, message_id: str, call: TaskCall) -> OutgoingMessage:
         """Build a task's message again, as it is stored."""
         _require_tenant(call)
         queue_name = PREFIX + call["queue"]
@@ -330,7 +330,7 @@ class QueueBackend(BaseTaskBackend):
         return insertion is not None and insertion.result == "ok"  # the outbox does not apply it
 
     def _message(self, id_: str, call: TaskCall, queue_name: str) -> OutgoingMessage:
-        return self._envelope(call, queue_name)._replace(id=id_, body=self.body_of(call))
+        return self._envelope(call, queue_name)._replace(id=id_, body=self._body_of(call))
 
     def _envelope(self, call: TaskCall, queue_name: str) -> OutgoingMessage:
         """Return a task's message without its id and body."""

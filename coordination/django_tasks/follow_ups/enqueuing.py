@@ -26,7 +26,7 @@ def enqueue_follow_up(
     """
     backend: Any = task_backends[route["backend"]]
     path = route["task"].removesuffix(ENCODED)
-    if not hasattr(backend, "enqueue_calls"):
+    if not hasattr(backend, "_enqueue_calls"):
         raise InvalidTask(
             f"Task {path} cannot be enqueued, because TASKS[{route['backend']!r}] is no longer a "
             "QueueBackend. Restore that entry."
@@ -43,6 +43,6 @@ def enqueue_follow_up(
         with suppress(InvalidTask):  # its worker may have newer code
             task = task_of(call)
             call = with_options(call, task)
-    backend.enqueue_calls({id_: call}, within=within)
+    backend._enqueue_calls({id_: call}, within=within)
     if task is not None:
-        backend.announce(id_, call, task)
+        backend._announce(id_, call, task)

@@ -33,11 +33,6 @@ EXEMPT = {
     "Concord calls it within a row of the write-back cache or the flusher.": """
         ModelSource.delete ModelSource.load ModelSource.store WriteBackSource.*
     """,
-    "Concord calls it within a row of enqueue() or enqueue_many().": """
-        QueueBackend.announce QueueBackend.body_of QueueBackend.check_enqueuable
-        QueueBackend.enqueue_calls QueueBackend.join_or_enqueue QueueBackend.joined_database
-        QueueBackend.of_follow_up
-    """,
     "It is for a project's tests.": """
         ConcordTestMixin.* ParticipantContract.* Sandbox.* participant_contract
     """,

@@ -307,7 +307,7 @@ ROWS = [
         "run_now",
         after="READY ready=1",
         returns=True,
-        covers="run_now QueueBackend.message_copy",
+        covers="run_now",
     ),
     *rows(PurgedTask, "reconcile", after="FAILED"),
     *rows(Schedule, "run_now", after="ready=2"),

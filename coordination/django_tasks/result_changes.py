@@ -79,7 +79,8 @@ def fail_lost(ids: Collection[str], *, using: str) -> None:
             if row.status != "FAILED":
                 continue  # its worker has returned
             if row.stop_request is None:
-                _update([row], TaskEvent.FAIL_FINALLY, {}, using)
+                # The receipt tells a worker that still gets the message not to run it.
+                _update([row], TaskEvent.FAIL_FINALLY, {"receipt": row.receipt}, using)
             else:
                 end([row], TaskEvent.STOP, row.stop_request, using=using, kind=TaskCancelled)
 

@@ -56,7 +56,7 @@ from coordination.django_tasks.message_body import (
     is_part,
     task_of,
 )
-from coordination.django_tasks.options import NO_OPTIONS, options_of
+from coordination.django_tasks.options import NO_OPTIONS, TaskOptions, options_of
 from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.policy import merge
@@ -360,14 +360,31 @@ class TaskHandler(Handler):
             _postpone_unsaved(attempt, error)
         return False
 
-    def _has_expired(self, attempt: HandlerAttempt, row: TaskRow, task: Task[..., Any]) -> bool:
-        is_late = partial(expiry.has_expired, expires_ms=options_of(task).expires_ms)
+    def _end_if_expired(self, attempt: HandlerAttempt, row: TaskRow, options: TaskOptions) -> bool:
+        is_late = partial(expiry.has_expired, expires_ms=options.expires_ms)
         if len(row.workers) > 1 or not is_late(row):
             return False
-        if not is_started_by_batch(attempt):
-            return True
         # A batch builds the row from the message, which lacks the runs that were postponed.
-        return is_late(self._recorder(attempt).stored_row() or row)
+        stored = self._recorder(attempt).stored_row() if is_started_by_batch(attempt) else None
+        if stored is not None and not is_late(stored):
+            return False
+        failure = TaskFailure(error=TaskExpired(), stop_request=expiry.REASON, has_run=False)
+        self._unsuccessful(attempt).fail(row, failure)
+        return True
+
+    def _handle_unknown_task(
+        self, attempt: HandlerAttempt, row: TaskRow, error: InvalidTask
+    ) -> None:
+        delivery = attempt.delivery
+        if self._end_if_expired(attempt, row, NO_OPTIONS):
+            return
+        # The enqueuing process may run newer code than this worker.
+        if _leave_to_another_worker(attempt, str(error), self._pace):
+            self._unsuccessful(attempt).undo_start(row)
+            return
+        logger.warning("%r: %s", delivery, error)
+        delay_ms = None if row.is_last else UNKNOWN_TASK_DELAY_S * delivery.attempts * 1000
+        self._fail_without_raising(attempt, row, TaskFailure(error=error, delay_ms=delay_ms))
 
     def _run_task(self, attempt: HandlerAttempt, row: TaskRow) -> None:
         delivery = attempt.delivery
@@ -378,17 +395,9 @@ class TaskHandler(Handler):
         try:
             task = task_of(delivery.body)
         except InvalidTask as error:
-            # The enqueuing process may run newer code than this worker.
-            if _leave_to_another_worker(attempt, str(error), self._pace):
-                self._unsuccessful(attempt).undo_start(row)
-                return
-            logger.warning("%r: %s", delivery, error)
-            delay_ms = None if row.is_last else UNKNOWN_TASK_DELAY_S * delivery.attempts * 1000
-            self._fail_without_raising(attempt, row, TaskFailure(error=error, delay_ms=delay_ms))
+            self._handle_unknown_task(attempt, row, error)
             return
-        if self._has_expired(attempt, row, task):
-            failure = TaskFailure(error=TaskExpired(), stop_request=expiry.REASON, has_run=False)
-            self._unsuccessful(attempt).fail(row, failure)
+        if self._end_if_expired(attempt, row, options_of(task)):
             return
         if not self._apply_own_limit(attempt, row, task):
             self._unsuccessful(attempt).undo_start(row)

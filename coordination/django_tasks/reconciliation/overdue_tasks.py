@@ -1,7 +1,7 @@
 """Ends the tasks that no worker will end, if something waits for their end."""
 
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from datetime import timedelta
 from typing import Final
 
@@ -17,13 +17,17 @@ from coordination.django_tasks.core.free_runs import FREE_RUNS
 from coordination.django_tasks.core.transitions import TaskEvent
 from coordination.django_tasks.errors import TaskExpired
 from coordination.django_tasks.follow_ups import failures
+from coordination.django_tasks.framework import InvalidTask
 from coordination.django_tasks.indexes import IS_NOT_RUNNING, NAME_KEY, TaskStage
-from coordination.django_tasks.message_body import EXPIRES, GROUP, UNIQUE
+from coordination.django_tasks.message_body import EXPIRES, GROUP, UNIQUE, task_of
+from coordination.django_tasks.policy import policy_of
 from coordination.django_tasks.reconciliation.message_search import MessageSearch
 from coordination.django_tasks.reconciliation.task_queries import BATCH
 from coordination.django_tasks.tables import IS_OPEN, TaskRow
 from coordination.django_tasks.unique.cancelling import delete_keys_on_commit
+from coordination.exceptions import InvalidArgument
 from coordination.queues.core.resent_ids import original_of
+from coordination.queues.core.retry_rules import attempts_of
 from coordination.runtime import clock
 
 RECENT: Final = timedelta(minutes=3)
@@ -83,22 +87,34 @@ class OverdueTasks:
     def fail_lost(self, ids: Collection[str]) -> None:
         """Record the failure of the tasks whose worker was lost in the last attempt.
 
-        A task whose message can still be delivered is left to the worker that receives it.
+        A task that its waiting message may yet start is left to the worker that receives that.
         """
         now = clock.monotonic()
         self._lost_since = {id_: self._lost_since.get(id_, now) for id_ in ids}
         confirmed = [id_ for id_, since in self._lost_since.items() if now - since >= REVIVAL_S]
-        messages = defaultdict(set)
+        by_queue: dict[str, dict[str, TaskRow]] = defaultdict(dict)
         for row in TaskRow.objects.using(self._using).filter(pk__in=confirmed):
             if row.call.keys() & {GROUP, UNIQUE} or failures.handler_of(row) is not None:
-                messages[row.call["queue"]].add(row.message_id)
-        for name, of_queue in messages.items():
-            if left := self._undeliverable(name, of_queue):
-                result_changes.fail_lost([original_of(id_) for id_ in left], using=self._using)
+                by_queue[row.call["queue"]][row.message_id] = row
+        for name, rows in by_queue.items():
+            if spent := self._spent_messages(name, rows):
+                result_changes.fail_lost([original_of(id_) for id_ in spent], using=self._using)
 
-    def _undeliverable(self, name: str, messages: set[str]) -> set[str]:
+    def _spent_messages(self, name: str, rows: Mapping[str, TaskRow]) -> set[str]:
+        """Return those of the rows' messages that will start no further attempt."""
         queue = self._backend.queue(name)
         search = self._searches.setdefault(name, MessageSearch(queue, self._using))
-        whereabouts = search.find(messages, cancelled=set(), replaced=set())
+        whereabouts = search.find(rows.keys(), cancelled=set(), replaced=set())
         dead_letters = whereabouts.found.get(queue.declared.dead_letter or "", ())
-        return whereabouts.gone | {message.id for message in dead_letters}
+        # Such a message is a suspect, which can wait for another for as long as that one runs.
+        waiting = (each.id for each in whereabouts.found.get(queue.name, ()) if not each.in_flight)
+        exhausted = {id_ for id_ in waiting if _has_no_attempt_left(rows[id_])}
+        return whereabouts.gone | exhausted | {message.id for message in dead_letters}
+
+
+def _has_no_attempt_left(row: TaskRow) -> bool:
+    try:
+        policy = policy_of(task_of(row.call))  # the row may show the queue's limit
+    except (InvalidTask, InvalidArgument):
+        return False
+    return not row.is_prefetched and policy.is_last(attempts_of(row.receipt))

@@ -126,3 +126,14 @@ def test_caller_does_not_join_a_task_that_is_about_to_expire(database, declare, 
     monkeypatch.setattr(timezone, "now", lambda: later)
 
     assert task.enqueue().id != first.id
+
+
+def test_task_that_was_renamed_expires(database, name, declare, skip, monkeypatch):
+    task = declare(expires=600)
+    result = task.enqueue()
+    skip(601)
+    with monkeypatch.context() as renamed:
+        renamed.delattr(task.module_path)
+        attempt_next(database, name)
+
+    assert summary(result) == EXPIRED

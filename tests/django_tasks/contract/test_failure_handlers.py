@@ -14,6 +14,8 @@ from coordination.django_tasks.reconciliation import overdue_tasks
 from coordination.django_tasks.results import WorkerVanished
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import HandlerCrashed, HandlerTimeout
+from coordination.queues.client.acknowledgements import try_settle
+from coordination.queues.core.types import SettleAction, Settlement
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.django_tasks.follow_up_tasks import lose_worker, sweep
@@ -116,6 +118,28 @@ def test_killed_worker_is_reported_although_the_message_is_gone(
 
     assert summary(result)[-1] == (TaskCancelled if then == "stop" else WorkerVanished)
     assert after.reported() == ([] if then == "stop" else [result.id])
+
+
+@pytest.mark.slow
+def test_killed_last_attempt_is_reported_while_its_message_waits(
+    database, name, watched, after, worker, monkeypatch
+):
+    """Another suspect can keep the message from being delivered for hours."""
+    monkeypatch.setattr(overdue_tasks, "REVIVAL_S", 0)
+    database.queue(name).redeclare(visibility=1)
+    result = watched().enqueue("die")
+    worker(database).wait()
+    q = database.queue(name)
+    (suspect,) = until(q.reserve)
+    try_settle(q.store, q.declared, [Settlement(suspect.receipt, SettleAction.RELEASE)])
+    lose_worker(database)
+    sweep(database)
+
+    assert after.reported() == [result.id]
+    attempt_next(database, name)
+    sweep(database)
+    assert summary(result) == ["FAILED", 1, WorkerVanished]
+    assert after.reported() == [result.id]
 
 
 @pytest.mark.slow

@@ -95,6 +95,7 @@ class OnMySQL(ConcordTestMixin, TransactionTestCase):
         request.user = User(is_superuser=True)
         pages = [page for page in admin.site._registry.values() if "concord" in page.opts.db_table]
 
-        (shown,) = (page for page in pages if page.has_view_permission(request))
-        assert shown.opts.db_table == "concord_schedule"
-        assert list(shown.model.objects.all()) == []
+        shown = [page for page in pages if page.has_view_permission(request)]
+        tables = {page.opts.db_table for page in shown}
+        assert tables == {"concord_schedule", "concord_celery_message"}
+        assert not [row for page in shown for row in page.model.objects.all()]

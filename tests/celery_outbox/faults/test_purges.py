@@ -11,7 +11,7 @@ from tests.support.waiting import pass_time
 pytestmark = ON_EACH_BROKER
 SELECTION = """
 from coordination.celery_outbox import row_changes
-operations.{}(row_changes.messages("default").filter(queue={!r}))"""
+row_changes.{}(row_changes.messages("default").filter(queue={!r}))"""
 IDLE_QUEUES = "idle,small,discarded"
 
 
@@ -71,7 +71,7 @@ def test_no_part_of_a_large_purge_comes_back_beside_a_worker(site):
 
     site.wait(lambda: site.rows("busy")["held"], "busy")
     held = 'row_changes.messages("default").filter(queue="busy", state="held")'
-    site.call(f"from coordination.celery_outbox import row_changes\noperations.discard({held})")
+    site.call(f"from coordination.celery_outbox import row_changes\nrow_changes.discard({held})")
 
     rows = site.settled("busy")
     assert (rows["held"] + rows["discarded"], site.starts("busy")) == (105, 0)

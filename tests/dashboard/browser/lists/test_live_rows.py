@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from dashboard.feed.sources import GRAMMARS
+from tests.support.celery_rows import store_messages
 from tests.support.dashboard import locks, transactions
 from tests.support.dashboard.browser import cache_scenes, counter_scenes, lock_scenes, queue_scenes
 from tests.support.dashboard.browser.pages import MARKS, live
@@ -56,12 +57,18 @@ def add_tasks() -> None:
         store_tasks(state, 1, task=MARKUP)
 
 
+def add_celery_tasks() -> None:
+    for state in ("saved", "sent", "running", "lost", "held", "failed", "succeeded"):
+        store_messages(state, task=MARKUP)
+
+
 SCENES = {
     "transactions": add_transactions,
     "locks": add_locks,
     "counters": counter_scenes.every_state,
     "queues": queue_scenes.every_state,
     "task-results": add_tasks,
+    "celery-tasks": add_celery_tasks,
     "caches": cache_scenes.every_state,
 }
 

@@ -35,8 +35,8 @@ while len(held) < 4:
     held |= {{message.id: message for message in q.reserve(wait=20)}}
 held["retried"].nack(delay=0)
 (again,) = q.reserve(wait=20)
+Inbox.ack = lambda *_: None  # the process dies before the broker gets the acks
 held["delayed"].nack(delay=0.064)
-Inbox.ack = lambda *_: None  # the process dies before the broker gets the ack
 held["acked"].ack()
 q.extend([again, held["committed"]], seconds=1)
 os._exit(0)
@@ -69,11 +69,14 @@ def test_messages_keep_their_attempts_and_commit_once(q, node, settings, tmp_pat
     def handle(message):
         Group.objects.create(name=f"{message.body}: {message.attempts}")
 
+    effects = Group.objects.filter(name__contains=": ")
     with running(q, handle, atomic=True):
-        until(lambda: Group.objects.count() >= 4 and q.stats().dead and not q.stats().held)
+        until(lambda: effects.count() >= 4 and q.stats().dead and not q.stats().held)
 
-    assert set(Group.objects.values_list("name", flat=True)) == {
-        *("retried: 3", "delayed: 2", "after committed: 1", "after acked: 1")
-    }
-    ambiguous = one(queue(q.declared.dead_letter, using="rabbitmq"))
-    assert (ambiguous.body, "Redrive" in ambiguous.error) == ("acked", True)
+    names = sorted(effects.values_list("name", flat=True))
+    assert names.pop(2) in ("delayed: 1", "delayed: 2")  # the original or its copy, never both
+    assert names == ["after acked: 1", "after committed: 1", "retried: 3"]
+    dead = queue(q.declared.dead_letter, using="rabbitmq")
+    ambiguous = {each.body: each.error for each in (one(dead) for _ in range(q.stats().dead))}
+    assert ambiguous.keys() - {"delayed"} == {"acked"}
+    assert "Redrive" in ambiguous["acked"]

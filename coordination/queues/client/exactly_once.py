@@ -198,6 +198,10 @@ def _claim(delivery: Delivery, using: str) -> Claim:
         earlier_key = repository.key_of(delivery.queue.name, original_of(delivery.id))
         if repository.exists(earlier_key, using=using):
             return Claim.AMBIGUOUS
+    if claim is Claim.NEW and (original_key := message_of(delivery).original_key):
+        # The original returns too if its consumer died between the copy and the ack.
+        key = repository.key_of(delivery.queue.name, original_key)
+        return Claim.DONE if repository.exists(key, using=using) else claim
     return claim
 
 

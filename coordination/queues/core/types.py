@@ -168,6 +168,8 @@ class ReservedMessage(NamedTuple):
     """The message's identity, if that is not `id`, which another program may use twice."""
     may_have_committed: bool = False
     """Whether Concord 0.7 may have handled the message, and knew it only by `id`."""
+    original_key: str = ""
+    """The identity of the original, if this may be Concord 0.7's copy of a foreign message."""
 
 
 class ReserveResult(NamedTuple):

@@ -54,12 +54,15 @@ class UnackedMessage(NamedTuple):
 def received(channel: Channel, message: AmqpDelivery) -> UnackedMessage:
     """Identify a delivered message. Another program may give different messages the same id."""
     id_ = id_of(message)
-    if not is_foreign(message):
-        return UnackedMessage(channel, message, id_, key=id_)
+    key = _foreign_key(message, id_) if is_foreign(message) else id_
+    return UnackedMessage(channel, message, id_, key=key)
+
+
+def _foreign_key(message: AmqpDelivery, id_: str) -> str:
     body = message.body.encode() if isinstance(message.body, str) else message.body
     digest = blake2b(ascii((id_, message.headers.get(HEADERS))).encode(), digest_size=16)
     digest.update(body)
-    return UnackedMessage(channel, message, id_, key=f"foreign-{digest.hexdigest()}")
+    return f"foreign-{digest.hexdigest()}"
 
 
 def is_foreign(message: AmqpDelivery) -> bool:
@@ -186,6 +189,7 @@ def to_reserved(unacked: UnackedMessage, start: AttemptStart, *, receipt: str) -
     message = unacked.message
     headers = message.headers
     is_unsure = start.earlier is EarlierStart.POSSIBLE and start.attempts == 1
+    may_be_unmarked_copy = start.attempts > 1 and not is_foreign(message)
     return ReservedMessage(
         unacked.id,
         receipt,
@@ -199,6 +203,7 @@ def to_reserved(unacked: UnackedMessage, start: AttemptStart, *, receipt: str) -
         error=start.error or str(headers.get(ERROR, "")),
         key=unacked.id if start.earlier is EarlierStart.CONTINUED else unacked.key,
         may_have_committed=is_unsure,
+        original_key=_foreign_key(message, unacked.id) if may_be_unmarked_copy else "",
     )
 
 

@@ -204,7 +204,7 @@ def test_transaction_in_another_database_enqueues_a_task_that_others_join(anywhe
 
 @contextmanager
 def savepoint_rolled_back(using="default"):
-    savepoint = transaction.savepoint(using)
+    savepoint = transaction.get_connection(using).savepoint()
     yield
     transaction.savepoint_rollback(savepoint, using)
 

@@ -84,7 +84,7 @@ def send_and_claim():
         plain.delay("undone")
         raise ZeroDivisionError
     with transaction.atomic():
-        savepoint = transaction.savepoint()
+        savepoint = transaction.get_connection().savepoint()
         plain.delay("undone by a savepoint")
         transaction.savepoint_rollback(savepoint)
         plain.apply_async(["committed"], task_id="committed")

@@ -18,7 +18,7 @@ def _rolled_back_atomic():
 
 @contextmanager
 def _rolled_back_savepoint():
-    savepoint = transaction.savepoint()
+    savepoint = transaction.get_connection().savepoint()
     yield
     transaction.savepoint_rollback(savepoint)
 

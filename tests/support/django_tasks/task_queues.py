@@ -131,7 +131,9 @@ def attempt_next(backend, name, *, count=1, **options):
     outcomes = {attempt: AttemptRunner(handler).run(attempt) for attempt in attempts}
     unsettled = {attempt: outcome for attempt, outcome in outcomes.items() if outcome}
     if unsettled:
-        settler = MessageSettler(q, handler, MessageLeaseRenewer(q), None, threading.Event())
+        stopped = threading.Event()
+        stopped.set()  # or a postponement's heartbeats would go on during later tests
+        settler = MessageSettler(q, handler, MessageLeaseRenewer(q), None, stopped)
         settler.settle(list(unsettled), list(unsettled.values()))
 
 

@@ -88,7 +88,7 @@ class QueueVerdict(NamedTuple):
     """The time before which a purge has happened that this look has found, or 0."""
 
 
-def judge(
+def decide_fates(
     messages: Sequence[GoneMessage],
     evidence: QueueEvidence,
     *,

@@ -55,7 +55,7 @@ class QueueLook:
     def run(self) -> None:
         """Settle the messages that are gone for the second time, and mark those that are new."""
         gone = [message for priority in self._priorities for message in self._gone(priority)]
-        verdict = vanishing.judge(
+        verdict = vanishing.decide_fates(
             gone,
             self._evidence,
             now_us=self._now_us,

@@ -12,7 +12,7 @@ from coordination.celery_outbox.core.vanishing import (
     PURGE_WAIT_US,
     GoneMessage,
     QueueEvidence,
-    judge,
+    decide_fates,
 )
 
 NOW = 10 * FORGET_WORKER_US
@@ -42,7 +42,7 @@ def gone(count=1, **changes):
 
 
 def verdict(messages, workers=(LIVE,), loss_us=0, unidentified=0):
-    return judge(
+    return decide_fates(
         [message._replace(id=str(number)) for number, message in enumerate(messages)],
         QueueEvidence(workers=workers, now_us=NOW, loss_us=loss_us),
         now_us=NOW,

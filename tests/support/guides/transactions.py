@@ -1,4 +1,4 @@
-"""The checks of the transactions guide, and a payment provider whose network can fail."""
+"""The checks of the transactions guide."""
 
 import contextlib
 import io
@@ -8,13 +8,8 @@ from uuid import uuid4
 
 import pytest
 from django.apps import apps
-from django.test import override_settings
 
 from coordination import TransactionAborted, distributed_transaction, participant, read_fence
-from examples.warehouse.billing import provider as client
-from tests.support.examples.payments import serving_provider
-
-http_provider = client
 
 
 def _accounts():
@@ -74,45 +69,6 @@ def check_saga(committed):
 
     parcels = apps.get_model("shop", "Parcel").objects.using("warehouse")
     assert list(parcels.values_list("order", "shipped")) == [(7, True)]
-
-
-def _pay(customer, *, qty=0):
-    """Run a saga that charges 100 cents and then reserves stock, and return its transaction."""
-    with contextlib.suppress(TransactionAborted):
-        with distributed_transaction("pay", protocol="saga", deadline=60) as tx:
-            tx.enlist("card.charge", customer=customer, cents=100)
-            tx.enlist("stock.reserve", sku="A", qty=qty)
-    return tx
-
-
-def _abort_without_reply(payments):
-    """Run a saga that gets no reply to its charge, and abort it before the provider responds."""
-    charge = client.charge
-
-    def fail_for_good(*args, **kwargs):
-        with pytest.raises(client.Unavailable):
-            charge(*args, **kwargs)
-        client.charge = charge
-        payments.repair()
-        raise RuntimeError("an error that retry_on does not cover")
-
-    client.charge = fail_for_good
-    assert _pay("ada").result(until="applied") == "aborted"
-
-
-def check_payments():
-    with serving_provider() as payments, override_settings(PAYMENT_PROVIDER_URL=payments.url):
-        assert _pay("ada").result(until="applied") == "committed"
-        assert _pay("unknown").result(until="applied") == "aborted"
-        assert _pay("ada", qty=1000).result(until="applied") == "aborted"
-        payments.loss = 1
-        _abort_without_reply(payments)
-        payments.is_delaying = True
-        _abort_without_reply(payments)
-        payments.deliver()
-
-    assert len(payments.charges(is_refunded=True)) == 3
-    assert payments.provider.balances["ada"] == 50_000 - 100
 
 
 def check_nested():

@@ -1,13 +1,17 @@
-"""A provider that confirms payments later, and the checks of the webhook recipe."""
+"""The checks of the payments guide, with a provider whose network fails and one with webhooks."""
 
+import contextlib
 import json
 from collections import Counter
 
-from django.test import RequestFactory
+import pytest
+from django.test import RequestFactory, override_settings
 
-from coordination import queue
+from coordination import TransactionAborted, distributed_transaction, queue
+from examples.warehouse.billing import provider as client
 from tests.support.docs.commands import run_until
 from tests.support.docs.django_tasks import use_backport_if_needed
+from tests.support.examples.payments import serving_provider
 
 use_backport_if_needed()
 
@@ -53,9 +57,49 @@ class FollowUp:
         self.enqueued[payment_id] += 1
 
 
-provider = Provider()
+http_provider = client
+webhook_provider = Provider()
 ship = FollowUp()
 release_stock = FollowUp()
+
+
+def _pay(customer, *, country="FR"):
+    """Run a saga that charges 100 cents and then books a parcel, and return its transaction."""
+    with contextlib.suppress(TransactionAborted):
+        with distributed_transaction("pay", protocol="saga", deadline=60) as tx:
+            tx.enlist("card.charge", customer=customer, cents=100)
+            tx.enlist("parcel.book", order=1, country=country, pivot=True)
+    return tx
+
+
+def _abort_without_reply(payments):
+    """Run a saga that gets no reply to its charge, and abort it before the provider responds."""
+    charge = client.charge
+
+    def fail_for_good(*args, **kwargs):
+        with pytest.raises(client.Unavailable):
+            charge(*args, **kwargs)
+        client.charge = charge
+        payments.repair()
+        raise RuntimeError("an error that retry_on does not cover")
+
+    client.charge = fail_for_good
+    assert _pay("ada").result(until="applied") == "aborted"
+
+
+def check_payments():
+    with serving_provider() as payments, override_settings(PAYMENT_PROVIDER_URL=payments.url):
+        assert _pay("ada").result(until="applied") == "committed"
+        assert _pay("unknown").result(until="applied") == "aborted"
+        assert _pay("ada", country="AQ").result(until="applied") == "aborted"
+        payments.loss = 1
+        _abort_without_reply(payments)
+        payments.is_delaying = True
+        _abort_without_reply(payments)
+        payments.deliver()
+
+    assert len(payments.charges(is_refunded=True)) == 3
+    assert payments.provider.balances["ada"] == 50_000 - 100
 
 
 def _run_tasks():
@@ -68,7 +112,7 @@ def _run_tasks():
 
 
 def check_webhooks(start_payment, payment_webhook, sync_payment, sync_pending_payments):
-    provider.webhook = payment_webhook
+    webhook_provider.webhook = payment_webhook
     rows = [start_payment(cents) for cents in (TWICE, EARLY, NEVER, DECLINED)]
 
     def statuses():
@@ -76,19 +120,19 @@ def check_webhooks(start_payment, payment_webhook, sync_payment, sync_pending_pa
         return list(type(rows[0]).objects.order_by("cents").values_list("status", flat=True))
 
     assert statuses() == ["pending", "paid", "pending", "pending"]
-    twice, _, never, declined = (provider.payments[f"pay_{row.pk}"] for row in rows)
+    twice, _, never, declined = (webhook_provider.payments[f"pay_{row.pk}"] for row in rows)
     twice["status"] = never["status"] = "paid"
     declined["status"] = "failed"
     # A second run overtakes the first, which has already found the payment pending.
-    provider.concurrent_runs.append(sync_payment.call)
+    webhook_provider.concurrent_runs.append(sync_payment.call)
     for payment in (twice, twice, declined):
-        provider.notify(payment)
+        webhook_provider.notify(payment)
     assert statuses() == ["paid", "paid", "pending", "failed"]
 
     sync_pending_payments.enqueue()
-    provider.notify(twice)
+    webhook_provider.notify(twice)
     assert statuses() == ["paid", "paid", "paid", "failed"]
 
-    assert len(provider.payments) == len(rows)
+    assert len(webhook_provider.payments) == len(rows)
     assert ship.enqueued == {str(row.pk): 1 for row in rows[:3]}
     assert release_stock.enqueued == {str(rows[3].pk): 1}

@@ -3,6 +3,23 @@
 The rule looks at the last minute of work, however long ago that was. A backoff therefore does not
 clear a failure, and the retries of a few bad messages do not outweigh a good run. A commit counts
 as a message with one attempt.
+
+Work begins to fail when:
+
+- over `SHARE` of the attempts have failed, at least `FAILURES_MIN` times, in `NAME_MESSAGES_MIN`
+  messages of one name or `MESSAGES_MIN` of all names together;
+- `FAILURES_MIN` messages have failed since the last success;
+- `SILENCES_MIN` deadlines were missed since the last success, which is `NO_SUCCESS_MS` old; or
+- one message has crashed its worker or lost its lease `SILENCES_MIN` times, until `CRASH_MS` later.
+
+So that a short failover raises no alarm, the first two are confirmed only after `CONFIRM_MS`, or
+once they have left `FAILURES_MIN` dead letters. The failure ends when:
+
+- no more than `SHARE_TO_CLEAR` of the attempts fail;
+- `MESSAGES_MIN` successes and `RECOVERY_MS` follow the last failure, or `GOOD_RUN` successes if one
+  or two messages still fail;
+- no retry has been due for `RETRY_GRACE_MS`, or failed commits expire (see `commit_histories`); or
+- the queue is emptied and gets no more dead letters, which `attempt_problems` checks.
 """
 
 from collections import Counter, defaultdict

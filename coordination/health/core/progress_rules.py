@@ -2,6 +2,16 @@
 
 Only an ending advances it. A message that is put back, as during an outage, is still waiting. A
 running attempt hangs only if its reported progress does not change either.
+
+A queue in which messages wait is:
+
+- hung if every thread hangs, unless a timeout will end them;
+- draining if it has lately shrunk, or does not grow while all threads advance. After
+  `LONG_WAIT_MS`, shrinking means that it is shorter than a minute before;
+- falling behind otherwise, and also if at least as many threads hang as advance.
+
+Runs that `@locked` skips are overdue after `LONG_WAIT_MS` and `USUAL_FACTOR` times the task's usual
+duration, unless a run of the task reports progress.
 """
 
 from collections.abc import Sequence

@@ -2,6 +2,10 @@
 
 The evidence is several messages that no retry has mended. The failures of a brief outage are too
 close together, and those of an unreliable service are followed by retries that succeed.
+
+A message counts while it waits for a retry, once it has failed twice or its first retry is distant
+(see `retry_samples`). `MESSAGES_MIN` of them are a problem if their failures, apart from the first
+message's, span `CONFIRM_MS`. Otherwise `NOTICE_MESSAGES_MIN` are a notice after `WINDOW_MS`.
 """
 
 from collections import Counter, defaultdict

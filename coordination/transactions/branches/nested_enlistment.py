@@ -60,7 +60,7 @@ def _is_fixed(protocol: Protocol) -> bool:
     """Return whether the commit protocol forbids adding branches once a transaction has started.
 
     That is so for sagas, for Paxos commit, and for a transaction with a last resource (a
-    participant that cannot be undone, and so commits last).
+    participant that cannot be undone, and so runs last and commits first).
     """
     return protocol.is_ordered or protocol is Protocol.PAXOS
 

@@ -208,7 +208,7 @@ class Draft:
         reader.require_enlisted()
         if self._order is None and not reader.enlistment.undoable:
             raise InvalidArgument(
-                f"participant {reader.enlistment.participant!r} commits last, so no step can use "
+                f"participant {reader.enlistment.participant!r} runs last, so no step can use "
                 'its result. Use protocol="saga", and enlist it with pivot=True.',
                 name=self.options.name,
             )

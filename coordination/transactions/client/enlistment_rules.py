@@ -31,7 +31,7 @@ class EnlistmentRules:
             check_not_in_worker(participant)
 
     def check_last_resource(self, enlistment: Enlistment, enlisted: list[Enlistment]) -> None:
-        """Check that the participant can be undone, or else can commit last."""
+        """Check that the participant can be undone, or else can be the last resource."""
         branch_plan.check_last_resource(
             enlistment, enlisted, protocol=self.options.protocol, register=self.options.register
         )

@@ -190,7 +190,7 @@ def record_votes(row: ModelTransaction, ballots: tuple[BranchBallot, ...]) -> Mo
 
     A branch that has already voted keeps its first vote.
 
-    Raises IllegalTransition if the branch that must commit last (`Form.LAST`) commits after an
+    Raises IllegalTransition if the branch whose commit decides (`Form.LAST`) commits after an
     abort or while votes are missing.
     """
     branches, voted_no = list(row.branches), False

@@ -65,7 +65,7 @@ class Protocol(StrEnum):
         """Return whether this protocol runs the branches in a defined order.
 
         That is so for a saga, and for two-phase commit with a last resource (a participant that
-        cannot be undone, and so commits last).
+        cannot be undone, and so runs last and commits first).
         """
         return self in (Protocol.SAGA, Protocol.LAST_RESOURCE)
 

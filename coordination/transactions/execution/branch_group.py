@@ -6,7 +6,7 @@ Start reading at `commit_inline`, the caller's path. A Celery worker runs the sa
 2. For each wave, open a transaction in every database, run the participants one after another, and
    send each PREPARE without waiting, so that the disk flushes overlap.
 3. Record all votes in one statement, which also decides the outcome. If a branch in the
-   coordinator's database commits last (a *last agent*), that statement is part of its commit.
+   coordinator's database votes last (a *last agent*), that statement is part of its commit.
 4. Commit or roll back the prepared branches.
 
 If the process dies at any point, a worker can continue from the coordinator's rows and from the
@@ -332,7 +332,7 @@ class BranchGroup:
     def _collect_votes(self) -> None:
         """Append the vote of each XA branch in `attempts` to `ballots`.
 
-        A branch that commits last (`Form.LAST`) is committed here, and that commit also records all
+        A branch that votes last (`Form.LAST`) is committed here, and that commit also records all
         the votes. Raises BranchBusy or InDoubt if a branch could not vote.
         """
         failure: BranchBusy | InDoubt | None = None

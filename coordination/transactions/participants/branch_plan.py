@@ -165,7 +165,7 @@ def unsupported_vendor_hint(vendor: str) -> str:
         )
     return (
         "Only PostgreSQL prepares transactions: subclass coordination.TCC, or pass mode='last' "
-        "to the one participant that should commit last."
+        "to the one participant that should run last and decide the outcome."
     )
 
 
@@ -219,9 +219,10 @@ def check_last_resource(
 ) -> None:
     """Check that a participant that cannot be undone (a last resource) may join the transaction.
 
-    Such a participant must commit last, and its commit decides the outcome. Raises InvalidArgument
-    unless the protocol is "2pc", the outcome is stored in the coordinator's database, and there is
-    no other last resource. Does nothing for a participant that can be undone.
+    Such a participant runs last and commits first: its commit decides the outcome. Raises
+    InvalidArgument unless the protocol is "2pc", the outcome is stored in the coordinator's
+    database, and there is no other last resource. Does nothing for a participant that can be
+    undone.
     """
     if enlistment.undoable:
         return
@@ -230,7 +231,7 @@ def check_last_resource(
     if protocol is not Protocol.TWO_PHASE:
         raise InvalidArgument(
             f"{what} must decide the outcome, which protocol {protocol.value!r} does not allow. "
-            'Use protocol="2pc", where this participant commits last, or use protocol="saga" '
+            'Use protocol="2pc", where this participant runs last, or use protocol="saga" '
             "and enlist it with pivot=True.",
             name=enlistment.participant,
         )
@@ -245,7 +246,7 @@ def check_last_resource(
     if existing is not None:
         raise InvalidArgument(
             f"{what} must decide the outcome, but the same is true of {existing.participant!r}. "
-            "A transaction can have only one last resource (a participant that commits last). "
+            "A transaction can have only one last resource (a participant that runs last). "
             "Rewrite one of the two as a TCC subclass, or as a Saga subclass with compensate().",
             name=enlistment.participant,
         )

@@ -239,7 +239,7 @@ def _last_moves(rules: Rules, state: State, index: int, place: int) -> Iterator[
 def _last_results(
     rules: Rules, state: State, index: int, others: tuple[tuple[int, str], ...]
 ) -> Iterator[tuple[str, State | None, str]]:
-    """Yield the possible results of the branch that commits last, together with the outcome.
+    """Yield the possible results of the branch that votes last, together with the outcome.
 
     Each is the state after its commit, or None and its no vote.
     """

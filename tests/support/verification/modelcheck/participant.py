@@ -94,7 +94,7 @@ def _one_phase(rules: Rules, branch: Branch) -> Iterator[Answer]:
 
 
 def last_answers(rules: Rules, branch: Branch) -> Iterator[tuple[str, Branch, str]]:
-    """Yield the possible results of the branch that commits last, together with the outcome.
+    """Yield the possible results of the branch that votes last, together with the outcome.
 
     Each is a description, the branch's state if it commits, and its vote.
     """

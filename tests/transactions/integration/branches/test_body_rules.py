@@ -1,7 +1,7 @@
 """The rules for an `xa` participant's function (its body), and what happens when it breaks them.
 
 Every rule is tested in three forms: prepared beside another branch, alone in one phase, and as the
-branch that commits last in the coordinator's database (the last agent).
+branch that votes last in the coordinator's database (the last agent).
 """
 
 import re

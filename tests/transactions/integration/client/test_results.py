@@ -227,7 +227,7 @@ def test_three_phase_commit_has_results_but_no_references():
         (lambda tx, step: tx.publish("emails", {"id": step["id"]}), "a step's result"),
         (lambda tx, step: tx.add("sold", step["id"]), "a step's result"),
         (lambda tx, step: handed_over().enlist(echo, value=step), "another transaction"),
-        (lambda tx, step: tx.enlist(echo, value=tx.enlist(last)), "commits last"),
+        (lambda tx, step: tx.enlist(echo, value=tx.enlist(last)), "runs last"),
         (lambda tx, step: tx.enlist(echo, value=[step, object()]), "of type object"),
         (lambda tx, step: tx.enlist(Hold, **{"concord.references": []}), "reserved"),
         (lambda tx, step: f"order-{step['id']}", "not a value"),

@@ -11,10 +11,10 @@ import subprocess
 import sys
 import time
 from argparse import ArgumentParser
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from django.apps import apps
 from django.core.management.base import CommandError
@@ -28,7 +28,9 @@ from coordination.supervisor.container_init import own_launcher
 _WATCHED: Final = "CONCORD_RELOADER_CHILD"
 POLL_S: Final = 0.1
 RESTART_S: Final = 30.0
-"""How long running jobs may delay a restart."""
+"""How long a command may delay a restart, unless its options give running jobs longer."""
+EXIT_S: Final = 5.0
+"""How long a command gets to exit after it has ended its running jobs itself."""
 
 
 def add_reload_argument(parser: ArgumentParser) -> None:
@@ -46,10 +48,16 @@ def is_watched() -> bool:
     return _WATCHED in os.environ
 
 
+def restart_limit_s(options: Mapping[str, Any]) -> float:
+    """Return how long after SIGTERM a restart kills the command that has these options."""
+    own_limit_s: float = options.get("drain_timeout") or options.get("interrupt_after") or 0
+    return max(RESTART_S, own_limit_s + EXIT_S)
+
+
 class CodeWatcher:
     """Runs this process's command line in a child, and replaces the child after each change."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, restart_s: float) -> None:
         launcher = own_launcher()
         if launcher is None:
             raise CommandError(
@@ -57,6 +65,7 @@ class CodeWatcher:
                 "manage.py concord instead."
             )
         self._command = [*launcher, *sys.argv[1:]]
+        self._restart_s = restart_s
         self._reloader = StatReloader()
         self._times = self._read_times()
         self._stops = 0
@@ -95,7 +104,7 @@ class CodeWatcher:
         return False
 
     def _stop(self, child: subprocess.Popen[bytes], *, is_restart: bool) -> None:
-        kill_at = clock.monotonic() + RESTART_S
+        kill_at = clock.monotonic() + self._restart_s
         child.terminate()
         while child.poll() is None:
             if self._stops > 1 or (is_restart and clock.monotonic() > kill_at):

@@ -70,7 +70,8 @@ class Command(BaseCommand):
     def execute(self, *args: Any, **options: Any) -> str | None:
         """Run the command. With `--reload`, watch it instead, so a failed check ends only that."""
         if options.get("reload") and not (reloading.is_watched() or options.get("dry_run")):
-            sys.exit(reloading.CodeWatcher().run())
+            watcher = reloading.CodeWatcher(restart_s=reloading.restart_limit_s(options))
+            sys.exit(watcher.run())
         return super().execute(*args, **options)
 
     def handle(self, *_args: Any, **options: Any) -> None:

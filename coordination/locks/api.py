@@ -108,8 +108,11 @@ class LockFunction:
     ) -> list[int]:
         """Take the lock away from its holders and return their fencing tokens.
 
-        The former holders may keep working, and only fenced data rejects their writes. `actor` and
-        `reason` are recorded in the lock's history and the audit log. `kind` is "lock",
+        The former holders may keep working. A transaction under their `with` statement rolls back:
+        always at READ COMMITTED in the lock's own PostgreSQL database, and elsewhere after their
+        next renewal. Only fencing rejects their other writes.
+
+        `actor` and `reason` are recorded in the lock's history and the audit log. `kind` is "lock",
         "semaphore", "election" or "barrier".
         """
         before = _audited_target(kind, name, using)

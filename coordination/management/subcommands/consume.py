@@ -56,8 +56,9 @@ def add_consumer_arguments(parser: ArgumentParser, running: str) -> None:
     parser.add_argument(
         "--pool",
         choices=[each.value for each in Pool],
-        help="Run them in threads (the default) or in child processes, which are killed at the "
-        "timeout and can crash without affecting other messages.",
+        help="Run them in threads (the default) or in child processes, which can crash without "
+        "affecting other messages. A handler's child is killed at the timeout, and a task's child "
+        "five seconds later, so that the task can clean up.",
     )
     add_reload_argument(parser)
 

@@ -49,7 +49,7 @@ export function summarize(row, state, now) {
     case "unknown": return ["unknown", "unknown", t("The current state is unknown."), t("Events were lost. The state will be correct again after the next resync from the store.")];
     case "free": return ["unlock", "idle", lead(row.kind === "barrier" && row.waiting ? "" : t("The lock is free.")), ""];
     case "ran_out": return ["clock", row.waiting ? "wait" : "idle", lead(t("The lease has expired.")),
-      row.holding ? t("The next caller will acquire the lock. The former holder may not know this yet, and only a fencing token check stops its writes.") : ""];
+      row.holding ? t("The next caller will acquire the lock. The former holder may not know this yet. Its transactions under the lock then roll back, but only a fencing token check stops its other writes.") : ""];
     case "handed": return ["arrow", "busy", lead(t("Handed to {owner}, which has not yet confirmed the grant.", row)), ""];
     case "ending": return ["clock", "wait", lead(describeHolders(row, now), t("The lease is not being renewed.")), details];
   }

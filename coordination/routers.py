@@ -62,8 +62,8 @@ MySQL. Their rows must commit in the same transaction as the project's own rows.
 class CoordinationRouter:
     """Decides which of Concord's tables exist in which database.
 
-    Tables that are written in the project's own transactions (`EVERYWHERE`, such as the outbox)
-    exist in every database. Lock, counter and queue tables also exist in the databases that
+    Tables that are written in the project's own transactions (`EVERYWHERE`, such as the queue
+    outbox) exist in every database. Lock, counter and queue tables also exist in the databases that
     COORDINATION["STORES"] names. All other tables exist only in the coordinator's database,
     COORDINATION["TRANSACTIONS"]["USING"].
 

@@ -67,13 +67,13 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "The sweeper is not recovering interrupted transactions"
-          description: "Start `manage.py concord run`, or check the log of its sweep role."
+          description: "Start `manage.py concord run`, or check the log of its sweeper."
       - alert: ConcordNobodyObserves
         expr: concord_observer_silent_seconds > 60
         labels: {severity: ticket}
         annotations:
           summary: "The dashboard and the verdicts are not being updated"
-          description: "Start `manage.py concord run`, or check the log of its observe role."
+          description: "Start `manage.py concord run`, or check the log of its observer."
       - alert: ConcordSilent
         expr: absent(concord_transactions_unfinished)
         for: 2m
@@ -123,4 +123,4 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Writes to the cache {{ $labels.cache }} are not reaching the database"
-          description: "Start `manage.py concord run`, or check the log of its flush role."
+          description: "Start `manage.py concord run`, or check the log of its flusher."

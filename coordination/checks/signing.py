@@ -44,14 +44,14 @@ def check_signing_on_deploy(settings: Settings) -> Iterator[CheckMessage]:
         return
     if settings.signing is None:
         yield Warning(
-            "Concord's Celery tasks are not signed, so any client of the broker can force a lock "
-            "free, read a queue or run a participant.",
+            "The calls of Concord's Celery API are not signed, so any client of the broker can "
+            "force a lock free, read a queue or run a participant.",
             hint="Set COORDINATION['SIGNING'].",
             id="concord.W200",
         )
     elif settings.signing.accepts_unsigned:
         yield Warning(
-            "COORDINATION['SIGNING']['UNSIGNED'] is 'log', so workers still run unsigned tasks.",
+            "COORDINATION['SIGNING']['UNSIGNED'] is 'log', so workers still run unsigned calls.",
             hint="Set it to 'reject' once the workers no longer log unsigned messages.",
             id="concord.W201",
         )

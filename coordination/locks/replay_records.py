@@ -44,7 +44,7 @@ class LockReplayRecord:
         result = self._store.acquire(self._request, waiter_ttl_ms=0)
         if isinstance(result, Blocked):
             raise StoreUnavailable(
-                f"Signed tasks cannot run while the lock {LOCK_NAME!r} is held exclusively. That "
+                f"Signed calls cannot run while the lock {LOCK_NAME!r} is held exclusively. That "
                 "name is reserved for Concord, so release the lock.",
                 name=LOCK_NAME,
             )

@@ -44,7 +44,7 @@ UNWIND_S: Final = 4.0
 PURPOSES: Final = {
     Role.PREPARE: "runs the participants of transactions",
     Role.FINISH: "commits and rolls back prepared branches",
-    Role.CALL: "runs Concord's other Celery tasks",
+    Role.CALL: "serves the Celery API",
     Role.SWEEP: "recovers interrupted work, relays outboxes and runs schedules",
     Role.OBSERVE: "updates the dashboard and audits the guarantees",
     Role.FLUSH: "writes the changes of write-back caches to the database",
@@ -233,7 +233,7 @@ def _is_unused(role: Role, facts: ProjectFacts, extra_queues: Sequence[str]) -> 
 
 
 def _on_standby(worker: ProcessSpec) -> ProcessSpec:
-    detail = f"{worker.detail}; on standby until its first task"
+    detail = f"{worker.detail}; starts on demand"
     return replace(worker, arguments=(*worker.arguments, "--on-demand"), detail=detail)
 
 

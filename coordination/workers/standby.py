@@ -44,7 +44,7 @@ class WorkerStandby:
                 heartbeat_at = 0.0
                 while not stop.is_set() and not broker.read(self._has_task, timeout_s=TIMEOUT_S):
                     if not heartbeat_at:
-                        print("ready for tasks, on standby", flush=True)
+                        print("ready for tasks, on demand", flush=True)
                     if clock.monotonic() >= heartbeat_at:
                         self.heartbeat.send_if_due()
                         heartbeat_at = clock.monotonic() + INTERVAL_S - POLL_S

@@ -29,7 +29,7 @@ TOP_ERRORS: Final = 3
 _FIGURES: Final = {
     "failure_rate": _("Failure rate"),
     "failed": _("Failed"),
-    "refused": _("Refused"),
+    "refused": _("Declined"),
     "done": _("Committed"),
     "mean_ms": _("Mean duration"),
     "longest_ms": _("Longest duration"),

@@ -90,7 +90,7 @@ def commit_panel(summaries: Sequence[CommitSummary], *, is_capped: bool) -> Work
     figures = (
         _total(_("Committed"), [done]),
         _total(pgettext_lazy("task status", "Failed"), [failed], alarm="bad"),
-        _total(_("Refused"), [refused]),
+        _total(_("Declined"), [refused]),
     )
     failing = [
         _failing_commit(summary, latest)

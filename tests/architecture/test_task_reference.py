@@ -64,7 +64,7 @@ def returned_keys(function):
 def test_every_task_is_listed():
     registered = {name for name in current_app.tasks if name.startswith("coordination.")}
 
-    assert set(SECTIONS) | first_column(PAGE, "task") == registered
+    assert set(SECTIONS) | first_column(PAGE, "call") == registered
 
 
 @pytest.mark.parametrize("name", SECTIONS)

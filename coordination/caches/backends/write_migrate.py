@@ -35,11 +35,11 @@ class WriteMigrateCache(CoherentCache):
         return self.tiers.ownership.node
 
     def owner(self, key: Any, version: int | None = None) -> str | None:
-        """Return the node that owns a key, or None."""
+        """Return the name of the process that owns a key, or None."""
         return self.tiers.values.owner(self._name(key, version))
 
     def migrate(self, key: Any, to: str, version: int | None = None) -> bool:
-        """Make the node `to` the owner of a key, and load the value into its memory.
+        """Make the process `to` the owner of a key, and load the value into its memory.
 
         Return False if the key has no value. Raises InvalidArgument if `to` is not one of
         `nodes()`, and StoreUnavailable if the current owner does not release the key. After either
@@ -48,14 +48,14 @@ class WriteMigrateCache(CoherentCache):
         return self.tiers.values.transfer(self._name(key, version), to)
 
     def nodes(self) -> list[str]:
-        """Return the live nodes that can own keys."""
+        """Return the names of the live processes that can own keys."""
         return self.tiers.values.live_nodes()
 
     def drain(self, node: str | None = None) -> None:
-        """Make a node give up its keys, and own no others for as long as it runs.
+        """Make a process give up its keys, and own no others for as long as it runs.
 
         `node` is a name from `nodes()` and defaults to this process. The process can still read and
-        write the cache. Raises InvalidArgument if the node is not live, and OutcomeUnknown if it
+        write the cache. Raises InvalidArgument if the process is not live, and OutcomeUnknown if it
         does not respond in time. Can raise StoreUnavailable.
         """
         if node in (None, self.node):

@@ -88,7 +88,7 @@ class CacheEntry:
     durability: str | None = None
     """In a write-back cache: "db" once the value is flushed, and until then its DURABILITY."""
     owner: str | None = None
-    """In a write-migrate cache: the owning node, if any."""
+    """In a write-migrate cache: the owning process, if any."""
 
 
 NEVER = float("-inf")

@@ -1,4 +1,4 @@
-"""Apply a ZooKeeper store's ACL to the nodes that already exist."""
+"""Apply a ZooKeeper store's ACL to the znodes that already exist."""
 
 import sys
 from argparse import ArgumentParser

@@ -52,9 +52,9 @@ def add_arguments(parser: ArgumentParser) -> None:
         type=parse_roles,
         action="extend",
         metavar="ROLES",
-        help="Run only these roles, separated by commas (default: every role that the settings "
+        help="Run only these process roles, separated by commas (default: all that the settings "
         f"call for). {purposes}. The first three are Celery workers and need CELERY_BROKER_URL. "
-        "A worker that is named here starts at once, without waiting on standby for a task.",
+        "A worker that is named here starts at once, and not on demand.",
     )
     parser.add_argument(
         "--except",
@@ -62,25 +62,25 @@ def add_arguments(parser: ArgumentParser) -> None:
         action="extend",
         dest="excluded",
         metavar="ROLES",
-        help="Do not run these roles, separated by commas.",
+        help="Do not run these process roles, separated by commas.",
     )
     parser.add_argument(
         "--concurrency",
         type=parse_sizes,
         action="extend",
         metavar="[ROLE=]N",
-        help="Number of tasks that a role runs at once: one number for all, or a list such as "
-        f"`prepare=8,call=1` (default: {sizes}, or CELERY_WORKER_CONCURRENCY for Celery workers; "
-        "consumers keep their declared number unless you pass `consume=N`).",
+        help="Number of tasks that a process role runs at once: one number for all, or a list "
+        f"such as `prepare=8,call=1` (default: {sizes}, or CELERY_WORKER_CONCURRENCY for Celery "
+        "workers; consumers keep their declared number unless you pass `consume=N`).",
     )
     parser.add_argument(
         "--queues",
         type=parse_names,
         action="extend",
         help="More Celery queues for the `call` worker, separated by commas. The project's own "
-        "tasks, such as `then=` callbacks, go to Celery's default queue, `celery`. `call` consumes "
-        "it unasked only if the project has Celery tasks but no Celery app. Otherwise run your own "
-        "worker, or pass `--queues celery`.",
+        "Celery tasks, such as `then=` callbacks, go to the default queue, `celery`. `call` "
+        "consumes it unasked only if the project has Celery tasks but no Celery app. Otherwise run "
+        "your own worker, or pass `--queues celery`.",
     )
     parser.add_argument(
         "--drain-timeout",
@@ -94,19 +94,19 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--no-prefix",
         action="store_true",
-        help="Do not put the role in front of each log line, for example to keep JSON logs valid.",
+        help="Do not put the process role in front of each log line, so that JSON logs stay valid.",
     )
     parser.add_argument(
         "--no-fork",
         action="store_true",
-        help="Load the project again in each role, instead of forking the roles from this process. "
+        help="Load the project again for each process role, instead of forking this process. "
         "This takes more memory, but the roles share nothing that the project creates on import.",
     )
     add_reload_argument(parser)
     parser.add_argument(
         "--dry-run",
         action="store_true",
-        help="Print which roles would run and why the others would not, then exit.",
+        help="Print which process roles would run and why the others would not, then exit.",
     )
 
 

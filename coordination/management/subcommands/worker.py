@@ -29,7 +29,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         "--concurrency",
         type=parse_concurrency,
         default=2,
-        help="Number of tasks to run at once (default: 2).",
+        help="Number of Celery tasks to run at once (default: 2).",
     )
     parser.add_argument(
         "--hostname",
@@ -39,7 +39,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--on-demand",
         action="store_true",
-        help="Wait on standby, and start the worker and its pool when the first task arrives.",
+        help="Start the worker and its pool only when the first Celery task arrives.",
     )
 
 

@@ -108,12 +108,12 @@ def distributed_atomic(
     Args:
         using: the database aliases.
         name: the label on the dashboard. The default is the name of the calling function.
-        deadline: seconds until the block aborts. By default it has no time limit. A nested call
-            has the name and deadline of the outermost one.
+        deadline: seconds until the transaction aborts. By default it has no time limit. A nested
+            call has the name and deadline of the outermost one.
         savepoint: as for `atomic()`.
         durable: as for `atomic()`.
 
-    Leaving the block raises Django's own error if a database refuses the commit, and
+    Leaving the `with` statement raises Django's own error if a database rejects the commit, and
     TransactionAborted after the deadline or a participant's no vote. After OutcomeUnknown, the work
     still commits or rolls back as a whole.
     """

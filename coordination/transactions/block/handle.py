@@ -57,9 +57,9 @@ class Enlistments:
 
 
 class AtomicTransaction(Enlisting):
-    """Lets participants join a `distributed_atomic()` block.
+    """Lets participants join a `distributed_atomic()`.
 
-    They run when the whole block ends. A rollback to a savepoint also undoes the calls of
+    They run when the outermost `atomic()` ends. A rollback to a savepoint also undoes the calls of
     `enlist`, `publish` and `add` since that savepoint.
     """
 
@@ -74,7 +74,7 @@ class AtomicTransaction(Enlisting):
 
     @property
     def pending(self) -> tuple[str, ...]:
-        """The databases that have not applied the block's commit yet. Normally there are none."""
+        """The databases that have not applied the commit yet. Normally there are none."""
         commit = self._enlistments.decided or self._enlistments.created
         return () if commit is None else commit.pending_databases
 

@@ -50,7 +50,8 @@ def read_fence(*using: str, wait: durations.Seconds = 10) -> None:
         wait: the timeout, in seconds.
 
     Raises InvalidArgument for an unknown alias, OutcomeUnknown (naming the transactions) after
-    `wait`, and StoreUnavailable if the coordinator's database, or one that blocks use, is down.
+    `wait`, and StoreUnavailable if the coordinator's database, or one that a cross-database
+    `atomic()` uses, is down.
     """
     pending: list[str] | None = None
     for pause_s, until in _polls(using, wait):

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from coordination.health.causes import Cause
 from coordination.health.core.peer_rules import PeerWait
 from coordination.health.findings import AffectedObject, ObserverProgress, ProblemKey, RawProblem
+from coordination.locks.core.wait_graph import ContendedResource
 from coordination.supervisor.roles import Role
 from coordination.transactions.core.endings import EndingCount
 from coordination.workers.types import LastHeartbeat, ProcessReports
@@ -177,8 +178,8 @@ class CoordinatorFacts:
     """
     has_unsampled_changes: bool = False
     """Whether a write-back cache's last statistics show late writes, but are too old to trust."""
-    deadlocked: ObjectSample = ObjectSample()
-    """The locks in deadlocks that have lasted longer than `thresholds.DEADLOCK_MS`."""
+    contended_locks: Sequence[ContendedResource] = ()
+    """The locks with a waiter that has waited longer than `thresholds.DEADLOCK_MS`."""
     rule_rows: Mapping[Cause, list[dict[str, Any]]] = field(default_factory=dict)
     """The rows of each of the `QUERY_RULES` that returned any."""
 
@@ -205,6 +206,8 @@ class HealthFacts:
     inspected: Sequence[RawProblem] = ()
     """The problems that the inspections have found."""
     commits: Sequence[EndingCount] = ()
+    unrecorded_locks: Sequence[ContendedResource] = ()
+    """Like `CoordinatorFacts.contended_locks`, for the stores that no observer reads."""
     waiting_tasks: Mapping[Role, WaitingTasks] = field(default_factory=dict)
     heartbeats: Sequence[LastHeartbeat] | None = None
     """Each process's last heartbeat. None if heartbeats are not configured or cannot be read."""

@@ -230,6 +230,12 @@ def _to_facts(
         ).union(*(each.causes for each in inspections if not each.has_run)),
         inspected=inspected,
         commits=next((each.endings for each in findings if isinstance(each, RecentCommits)), ()),
+        unrecorded_locks=[
+            lock
+            for each in inspections
+            if isinstance(each, PostgreSQLInspection)
+            for lock in each.contended_locks
+        ],
         waiting_tasks={each.role: each for each in findings if isinstance(each, WaitingTasks)},
         heartbeats=reports.heartbeats if reports and not reports.is_reconnecting else None,
         shutdowns=reports.shutdowns if reports else (),

@@ -7,8 +7,7 @@ coordinator's own tables, so their data is current even while no observer proces
 # ruff: noqa: S608 - only constants are interpolated
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from django.conf import settings as django_settings
@@ -17,6 +16,7 @@ from coordination.connections.django_db.lost_sessions import STATEMENT_MARK
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
+from coordination.health.core.deadlock_rules import parse_contended
 from coordination.health.core.peer_rules import PeerWait
 from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts
 from coordination.health.object_names import name_in
@@ -24,9 +24,6 @@ from coordination.health.rules.catalog import QUERY_RULES
 from coordination.health.sql import sql_ago, sql_ms
 from coordination.health.types import AffectedObject, Cause, ObserverProgress, ProblemKey
 from coordination.kernel.settings.values import Settings
-from coordination.locks.core import wait_graph
-from coordination.locks.core.types import LockMode
-from coordination.locks.core.wait_graph import ContendedResource, Contender
 from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_import.repository import UNIMPORTED_MAX
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
@@ -341,7 +338,7 @@ def read_coordinator(
         has_unsampled_changes=any(
             each["is_stale"] and each["key"] in django_settings.CACHES for each in caches
         ),
-        deadlocked=_find_deadlocks(row["locks"] or (), now_ms),
+        contended_locks=[parse_contended(lock) for lock in row["locks"] or ()],
         rule_rows={cause: row[cause] for cause in QUERY_RULES if row[cause]},
     )
 
@@ -406,37 +403,3 @@ def _parse_unclaimed(
         )
         for node, by_gid in by_node.items()
     }
-
-
-def _find_deadlocks(locks: Sequence[Mapping[str, Any]], now_ms: int) -> ObjectSample:
-    resources = [
-        ContendedResource(
-            key=lock["key"],
-            name=lock["name"],
-            holders=[_contender(each) for each in lock["holders"]],
-            waiters=[_contender(each) for each in lock["waiters"]],
-        )
-        for lock in locks
-    ]
-    started_ms: dict[AffectedObject, int] = {}
-    for cycle in wait_graph.cycles(wait_graph.edges(resources)):
-        starts = [round(edge.since.timestamp() * 1000) for edge in cycle.edges if edge.since]
-        if now_ms - (since_ms := max(starts, default=now_ms)) > thresholds.DEADLOCK_MS:
-            for edge in cycle.edges:
-                started_ms[AffectedObject("lock", edge.key, edge.name)] = since_ms
-    return ObjectSample(
-        count=len(started_ms),
-        since_ms=min(started_ms.values(), default=None),
-        objects=tuple(sorted(started_ms)[: thresholds.AFFECTED_MAX]),
-    )
-
-
-def _contender(claim: Mapping[str, Any]) -> Contender:
-    owner, since = claim.get("owner") or "unknown", claim.get("since")
-    return Contender(
-        context=claim.get("context") or f"owner:{owner}",
-        owner=owner,
-        mode=LockMode(claim.get("mode") or LockMode.EXCLUSIVE),
-        limit=int(claim.get("limit") or 1),
-        since=datetime.fromisoformat(since) if since else None,
-    )

@@ -23,15 +23,18 @@ from coordination.exceptions import StoreUnavailable
 from coordination.health import thresholds
 from coordination.health.causes import GRANT_CHECK_ID, SLOW_CHECK_ID, Cause
 from coordination.health.core.blockers import SessionBlocker, follow_blockers
+from coordination.health.core.deadlock_rules import parse_contended
 from coordination.health.findings import RawProblem
 from coordination.health.probes.inspections import DEADLINE_MS, Inspection
 from coordination.health.probes.lock_waits import IS_WAITING, read_lock_waits
 from coordination.health.probes.round_trips import confirm_round_trip_ms
-from coordination.health.rules import database_problems, server_problems
+from coordination.health.probes.unrecorded_locks import UnrecordedLocks, read_unrecorded_locks
+from coordination.health.rules import database_problems, lock_problems, server_problems
 from coordination.health.rules.database_problems import OutboxRows
 from coordination.health.rules.hanging_problems import RoundTripWatch, blocked_sessions
 from coordination.health.rules.vacuum_problems import DeadRows, VacuumWatch
 from coordination.health.sql import sql_ago, sql_ms
+from coordination.locks.core.wait_graph import ContendedResource
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.routers import CoordinationRouter
 from coordination.runtime import clock
@@ -154,7 +157,7 @@ class PostgreSQLInspection(DatabaseInspection):
     also count with such an inbox, or once blocks need the database (`is_needed`).
     """
 
-    causes = frozenset(
+    causes: frozenset[Cause] = frozenset(
         {
             Cause.OUTBOX_STALLED,
             Cause.GRANT_MISSING,
@@ -191,6 +194,10 @@ class PostgreSQLInspection(DatabaseInspection):
         self._outbox: list[OutboxRows] = []
         self.denied: set[str] = set()
         """The names of the tables and other objects on which a grant is missing."""
+        self._separate_stores = _separate_stores(alias)
+        self._locks = UnrecordedLocks()
+        if self._separate_stores:
+            self.causes |= {Cause.LOCK_STUCK, Cause.DEADLOCK}
         if not is_used:
             self.every_s = OTHER_DATABASES_S
 
@@ -199,6 +206,11 @@ class PostgreSQLInspection(DatabaseInspection):
         """The sessions that have kept others waiting for more than a moment, if they are known."""
         blockers = () if self._are_blockers_stale else self._blockers
         return [blocker for blocker in blockers if blocker.blocked_ms >= thresholds.PILED_WAIT_MS]
+
+    @property
+    def contended_locks(self) -> Sequence[ContendedResource]:
+        """The locks of this database with a long wait, unless the observer records them."""
+        return [parse_contended(lock) for lock in self._locks.contended]
 
     def _find(self) -> Iterator[RawProblem]:
         started_at = clock.monotonic()
@@ -211,6 +223,7 @@ class PostgreSQLInspection(DatabaseInspection):
             self._blockers = self._sample_blockers(now_ms) if may_be_blocked else ()
         except DATABASE_ERRORS:
             self._are_blockers_stale = True
+            self._locks = self._locks._replace(contended=())  # old waits must not close a cycle
             raise
         self._are_blockers_stale = False
         if is_watched:
@@ -237,12 +250,21 @@ class PostgreSQLInspection(DatabaseInspection):
         grants = self._needed(row["grants"] or ())
         self.denied = {name for _, _, name in grants}
         yield from database_problems.missing_grants(self.alias, row["role"], grants)
+        if self._separate_stores and row["has_marks"]:
+            yield from self._inspect_locks()
         if self._is_used:
-            if not (row["has_marks"] or grants) and _is_separate_store(self.alias):
+            if not (row["has_marks"] or grants) and self._separate_stores:
                 yield server_problems.unmigrated_store(self.alias)
             dead = DeadRows(**row["dead_rows"])
             holder = self._read_oldest_holder() if dead.total >= thresholds.DEAD_ROWS else None
             yield from self._vacuum.update(holder, dead, now_ms)
+
+    def _inspect_locks(self) -> Iterator[RawProblem]:
+        try:
+            self._locks = read_unrecorded_locks(self._pool, self._separate_stores)
+        except StoreUnavailable:  # such as a missing grant, which is reported as that
+            self._locks = self._locks._replace(contended=())
+        return map(lock_problems.stuck_unrecorded_lock, self._locks.stuck)
 
     def _find_celery_row(self) -> bool:
         with suppress(StoreUnavailable):
@@ -276,10 +298,12 @@ class PostgreSQLInspection(DatabaseInspection):
         return 0.0 if is_work_waiting else super()._pause_s()
 
 
-def _is_separate_store(alias: str) -> bool:
+def _separate_stores(alias: str) -> list[str]:
+    """Return the aliases of the stores in this database, unless it is the coordinator's."""
     settings = conf.current()
-    is_store = any(each.using == alias for each in settings.stores.values())
-    return is_store and alias != settings.transactions.using
+    if alias == settings.transactions.using:
+        return []
+    return [store.alias for store in settings.stores.values() if store.using == alias]
 
 
 def _unused_tables(alias: str) -> set[str]:

@@ -8,6 +8,7 @@ from itertools import permutations
 import pytest
 
 from coordination.health.assessment import ProblemSighting, assess, remember
+from coordination.health.core.deadlock_rules import parse_contended
 from coordination.health.core.peer_rules import PeerWait
 from coordination.health.facts import (
     CoordinatorFacts,
@@ -32,6 +33,17 @@ NEEDS = ProjectNeeds(
 KINDS = {"sweep": "sweep", "observe": "observe", "flush": "flush", "tasks": "perform"}
 CONSUMERS = replace(NEEDS, consumers=("redis emails", "redis reports"))
 TRANSFER = AffectedObject("transaction", "shop-1", "transfer")
+DEADLOCK = [
+    parse_contended(
+        {
+            "key": f"redis lock {holder}",
+            "name": holder,
+            "holders": [{"owner": holder}],
+            "waiters": [{"owner": waiter, "since": "2020-01-01T00:00:00+00:00"}],
+        }
+    )
+    for holder, waiter in permutations(("ann", "bob"))
+]
 
 
 def heartbeat(name, ago_ms):
@@ -181,12 +193,12 @@ CASES = {
             observer=observer(11_000),
             queues=queue(**OLD, dead=9, new_dead=9),
             unflushed={"rates": some()},
-            deadlocked=some(),
+            contended_locks=DEADLOCK,
         ),
         ["degraded observer_missing"],
     ),
     "observer a little behind": (
-        facts(observer=observer(11_000, lagging=True), deadlocked=some()),
+        facts(observer=observer(11_000, lagging=True), contended_locks=DEADLOCK),
         ["ok observer_lagging"],
     ),
     "observer far behind": (
@@ -230,7 +242,7 @@ CASES = {
     "timeouts only": (facts(outcomes=TIMEOUTS), ["down commits_stopped"]),
     "some aborts": (facts(outcomes=outcomes(45, 55)), []),
     "many aborts": (facts(outcomes=outcomes(30, 70)), ["degraded aborts_spiking"]),
-    "deadlock": (facts(deadlocked=some(2)), ["degraded deadlock"]),
+    "deadlock": (facts(contended_locks=DEADLOCK), ["degraded deadlock"]),
     "no consumer": (
         facts(queues=queue(**OLD, delivered=0, published=5)),
         ["down consumer_missing redis emails"],

@@ -110,7 +110,7 @@ class Cause(StrEnum):
     CELERY_TASKS_LOST = "celery_tasks_lost"
     """Unfinished tasks are not sent again. The subject is the Celery queue."""
     CELERY_TASK_FAILING = "celery_task_failing"
-    """A task of CELERY_OUTBOX mostly fails. The subject is its name."""
+    """A task of CELERY_OUTBOX keeps failing, for some inputs or all. The subject is its name."""
     SCHEDULE_OVERDUE = "schedule_overdue"
     """A periodic task's run was not enqueued. The subject is the schedule's key."""
     SCHEDULE_FAILED = "schedule_failed"

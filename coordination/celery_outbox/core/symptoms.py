@@ -26,6 +26,15 @@ class FailedRun(NamedTuple):
     is_final: bool
 
 
+class LastRetry(NamedTuple):
+    """The retry of a task that has succeeded, or has yet to end."""
+
+    task_id: str
+    has_succeeded: bool
+    age_ms: int
+    """Of its success, or else of the time at which it is due."""
+
+
 class SuccessfulRuns(NamedTuple):
     """The successes of one name within a second."""
 

@@ -9,12 +9,18 @@ from django.db.models import Count, F, Max
 
 from coordination import conf
 from coordination.celery_outbox.core.loss_rules import LEASE_US
-from coordination.celery_outbox.core.states import CeleryState, LossReason
-from coordination.celery_outbox.core.symptoms import FailedRun, QueueWait, RowGroup, SuccessfulRuns
+from coordination.celery_outbox.core.states import UNFINISHED, CeleryState, LossReason
+from coordination.celery_outbox.core.symptoms import (
+    FailedRun,
+    LastRetry,
+    QueueWait,
+    RowGroup,
+    SuccessfulRuns,
+)
 from coordination.celery_outbox.operator import databases
 from coordination.celery_outbox.operator.samples import by_due, ended_since
 from coordination.celery_outbox.row_changes import messages
-from coordination.celery_outbox.tables import CeleryWorker
+from coordination.celery_outbox.tables import CeleryMessage, CeleryWorker
 
 SAMPLE_ROWS: Final = 1_000
 """Counting stops above this number."""
@@ -103,11 +109,14 @@ class OutboxSymptoms:
         parts = (part.values_list("queue", flat=True).distinct() for part in sample.parts)
         return {queue for part in parts for queue in part}
 
-    def failures(self) -> list[FailedRun]:
-        """Return the latest failed runs."""
-        since_us = self.now_us - FAILURE_WINDOW_US
+    def failures(self, *, before_ms: int = 0) -> list[FailedRun]:
+        """Return the latest failed runs, and those that were the latest `before_ms` ago."""
         sample = ended_since(
-            self.using, _FAILURES, since_us=since_us, now_us=self.now_us, limit=SAMPLE_ROWS
+            self.using,
+            _FAILURES,
+            since_us=self.now_us - FAILURE_WINDOW_US,
+            now_us=self.now_us - before_ms * 1000,
+            limit=SAMPLE_ROWS,
         )
         return [
             FailedRun(
@@ -119,6 +128,21 @@ class OutboxSymptoms:
                 is_final=row.state == CeleryState.FAILED,
             )
             for row in sample.rows("task", "task_id", "ended_us", "error", "retries", "state")
+        ]
+
+    def last_retries(self, task_ids: Collection[str]) -> list[LastRetry]:
+        """Return the retries of these tasks that have succeeded, or have yet to end."""
+        # Without the node and the state, no other index than that on `task_id` can be chosen.
+        retries = CeleryMessage.objects.using(self.using).filter(task_id__in=task_ids)
+        columns = ("task_id", "state", "retries", "created_us", "eta_us", "ended_us")
+        return [
+            LastRetry(
+                task_id=row.task_id,
+                has_succeeded=row.state == CeleryState.SUCCEEDED,
+                age_ms=self._age_ms(row.ended_us or row.eta_us or row.created_us),
+            )
+            for row in retries.exclude(state__in=_FAILURES).values_list(*columns, named=True)
+            if row.retries and row.state in (*UNFINISHED, CeleryState.SUCCEEDED)
         ]
 
     def successes(

@@ -54,7 +54,7 @@ def find_failure(
         if isinstance(run, SuccessfulRuns):
             history.add_successes(run.runs, at_ms=-run.age_ms)
         else:
-            history.add_failure(_attempt(run), is_retry=run.is_retry, delay_ms=0)
+            history.add_failure(to_attempt(run), is_retry=run.is_retry, delay_ms=0)
     failure = failure_rules.find_failure([history], now_ms=0, is_ongoing=is_ongoing)
     if failure is None:
         return None
@@ -63,7 +63,8 @@ def find_failure(
     return failure if failure.is_confirmed or began_earlier or is_flood else None
 
 
-def _attempt(run: FailedRun) -> FailedAttempt:
+def to_attempt(run: FailedRun) -> FailedAttempt:
+    """Return the run as a history records it. The present is time 0."""
     return FailedAttempt(
         message=run.task_id,
         at_ms=-run.age_ms,

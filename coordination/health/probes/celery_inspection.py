@@ -8,11 +8,12 @@ from django.db import connections
 
 from coordination import conf
 from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.core.symptoms import FailedRun
 from coordination.celery_outbox.operator import databases, sweeper_presence
 from coordination.celery_outbox.operator.health_queries import SAMPLE_ROWS, OutboxSymptoms
 from coordination.health import thresholds
 from coordination.health.causes import CELERY_TASK_CAUSES, Cause, HealthStatus
-from coordination.health.core import celery_rules
+from coordination.health.core import celery_input_rules, celery_rules
 from coordination.health.findings import RawProblem
 from coordination.health.probes.database_inspection import DatabaseInspection
 from coordination.health.probes.inspections import Inspection
@@ -133,7 +134,32 @@ def _missing_processes(looks: _DatabaseLooks, now_ms: int) -> Iterator[RawProble
 def _failing_tasks(
     looks: _DatabaseLooks, earlier: Sequence[RawProblem], now_ms: int
 ) -> Iterator[RawProblem]:
-    suspects = celery_rules.suspect_tasks(looks.gather(OutboxSymptoms.failures))
+    failures = looks.gather(OutboxSymptoms.failures)
+    # Of two problems with one key, the later one is kept.
+    yield from _failing_for_some_inputs(looks, failures, earlier, now_ms)
+    yield from _mostly_failing(looks, failures, earlier, now_ms)
+
+
+def _failing_for_some_inputs(
+    looks: _DatabaseLooks, latest: Sequence[FailedRun], earlier: Sequence[RawProblem], now_ms: int
+) -> Iterator[RawProblem]:
+    if len(latest) >= SAMPLE_ROWS:  # they may cover only a few seconds
+        older = partial(OutboxSymptoms.failures, before_ms=celery_input_rules.EVIDENCE_MS)
+        latest = [*latest, *looks.gather(older)]
+    ongoing = {problem.subject for problem in earlier if "calls" in problem.params}
+    for task, failures in celery_input_rules.suspect_tasks(latest).items():
+        task_ids = celery_input_rules.retried_ids(failures)
+        retries = looks.gather(partial(OutboxSymptoms.last_retries, task_ids=task_ids))
+        is_ongoing = task in ongoing
+        found = celery_input_rules.find_failing_inputs(failures, retries, is_ongoing=is_ongoing)
+        if found is not None:
+            yield celery_problems.failing_inputs(task, found, now_ms)
+
+
+def _mostly_failing(
+    looks: _DatabaseLooks, latest: Sequence[FailedRun], earlier: Sequence[RawProblem], now_ms: int
+) -> Iterator[RawProblem]:
+    suspects = celery_rules.suspect_tasks(latest)
     if not suspects:
         return
     span_ms = celery_rules.span_ms(suspects)

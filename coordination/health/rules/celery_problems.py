@@ -12,6 +12,7 @@ from django.utils.translation import ngettext_lazy
 from coordination.celery_outbox.core.symptoms import QueueWait, RowGroup
 from coordination.health import thresholds
 from coordination.health.causes import Cause, HealthStatus
+from coordination.health.core.celery_input_rules import FailingInputs
 from coordination.health.core.failure_rules import WorkFailure
 from coordination.health.findings import PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Params, RuleSet
@@ -192,15 +193,34 @@ def failing_task(task: str, failure: WorkFailure, now_ms: int) -> RawProblem:
     )
 
 
-def _describe_failing(task: str, params: Params) -> ProblemDescription:
-    title = format_lazy(_("The Celery task {name} is failing"), name=task)
-    effect = format_lazy(
-        _("{failed:,} of the last {attempts:,} attempts have failed."),
-        failed=params.get("failed", 0),
-        attempts=params.get("attempts", 0),
+def failing_inputs(task: str, inputs: FailingInputs, now_ms: int) -> RawProblem:
+    """Return the problem of a name that fails for some inputs. In `inputs`, the present is 0."""
+    return RawProblem(
+        cause=Cause.CELERY_TASK_FAILING,
+        subject=task,
+        status=HealthStatus.DEGRADED,
+        params={"calls": inputs.calls, "error": inputs.error},
+        since_ms=now_ms + inputs.since_ms,
+        evidence_ms=now_ms + inputs.evidence_ms,
     )
+
+
+def _describe_failing(task: str, params: Params) -> ProblemDescription:
+    if "calls" in params:
+        title = _("The Celery task {name} keeps failing for some inputs")
+        effect = format_lazy(
+            _("At least {count:,} calls have failed, and have not succeeded since."),
+            count=params["calls"],
+        )
+    else:
+        title = _("The Celery task {name} is failing")
+        effect = format_lazy(
+            _("{failed:,} of the last {attempts:,} attempts have failed."),
+            failed=params.get("failed", 0),
+            attempts=params.get("attempts", 0),
+        )
     return ProblemDescription(
-        with_detail(title, params.get("error", "")),
+        with_detail(format_lazy(title, name=task), params.get("error", "")),
         effect,
         _("Read the tracebacks in the log of Celery's workers, and fix the cause."),
         link=_link(_("View failing tasks"), state="failed,retried", task=task),

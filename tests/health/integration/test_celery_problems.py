@@ -7,6 +7,7 @@ from coordination.celery_outbox.operator import health_queries, sweeper_presence
 from coordination.celery_outbox.operator.databases import now_us
 from coordination.doctor import database, health_messages
 from coordination.health.api import read_health, reset_health, uses_celery_outbox
+from coordination.health.probes import celery_inspection
 from coordination.health.types import Cause, HealthStatus
 from coordination.supervisor.roles import ProjectFacts, Role, needed_roles
 from tests.support.celery_rows import SECOND_US, celery_outbox, see_worker, store_messages
@@ -46,7 +47,7 @@ def test_a_task_that_keeps_retrying_is_named_beside_healthy_ones():
 
 def test_successes_in_another_database_and_after_a_resend_outweigh_failures():
     for ago_s in (50, 40, 30, 20, 10, 2):
-        store_messages("failed", ago_s=ago_s, error="OSError")
+        store_messages("retried", ago_s=ago_s, error="OSError")
         store_messages("succeeded", 2, ago_s=ago_s - 1, using="bank_a", sends=2)
 
     assert problems() == {}
@@ -55,7 +56,7 @@ def test_successes_in_another_database_and_after_a_resend_outweigh_failures():
 def test_failures_are_compared_only_with_successes_of_the_same_time(monkeypatch):
     monkeypatch.setattr(health_queries, "ENDED_ROWS", 4)
     for ago_s in (50, 45, 40, 35, 30, 25, 20):
-        store_messages("failed", ago_s=ago_s, error="OSError")
+        store_messages("retried", ago_s=ago_s, error="OSError")
         store_messages("succeeded", 3, ago_s=ago_s - 1)
     store_messages("succeeded", 5, task="shop.busy")
 
@@ -69,6 +70,44 @@ def test_a_burst_of_failures_ends_with_later_successes():
     store_messages("succeeded", 3)
 
     assert problems() == {}
+
+
+def fail_among_successes(task, *ago_s, then=None, error="KeyError"):
+    """Store failed calls. `then` is the state of their retries, which are due in two minutes."""
+    store_messages("succeeded", 50, task=task, ago_s=1)
+    due_us = now_us("default") + 120 * SECOND_US
+    for seconds in ago_s:
+        state = "retried" if then else "failed"
+        (row,) = store_messages(state, ago_s=seconds, task=task, error=error)
+        if then:
+            retry = {"task": task, "task_id": row.task_id, "retries": 1, "eta_us": due_us}
+            store_messages(then, using="bank_a", **retry)
+
+
+def test_a_task_that_keeps_failing_for_some_inputs_is_named():
+    spread = (60, 50, 40, 30, 20, 10)
+    fail_among_successes("no-retries", *spread)
+    fail_among_successes("distant-retries", *spread, then="sent")
+    fail_among_successes("recovered", *spread, then="succeeded")
+    fail_among_successes("revoked", *spread, then="revoked")
+    fail_among_successes("polling", *spread, then="sent", error="Retry")
+    fail_among_successes("stopped", *(seconds + 100 for seconds in spread))
+    fail_among_successes("outage", 90, 55, 50, 48, 45, 40, 2)
+    fail_among_successes("outage-with-retries", 90, 55, 50, 48, 45, 40, then="sent")
+
+    found = {subject: problem for (_cause, subject), problem in problems().items()}
+
+    assert set(found) == {"no-retries", "distant-retries"}
+    assert str(found["no-retries"].title).endswith("keeps failing for some inputs: KeyError")
+    assert str(found["distant-retries"].effect).startswith("At least 6 calls have failed")
+
+
+def test_failures_are_seen_to_last_although_the_latest_fill_the_sample(monkeypatch):
+    for module in (health_queries, celery_inspection):
+        monkeypatch.setattr(module, "SAMPLE_ROWS", 12)
+    fail_among_successes("shop.send", *range(1, 60, 2))
+
+    assert "for some inputs" in str(problems()[FAILING].title)
 
 
 def test_due_tasks_without_a_worker_are_named_behind_other_backlogs_and_countdowns(monkeypatch):

@@ -20,16 +20,25 @@ SOAKED = {
     "tasks": """task.advancing_in_threads task.advancing_in_processes task.all_failing
         task.brief_outage_beside_a_bad_input task.outliving_the_timeout task.skipped
         task.schedule_failing task.schedule_overdue queue.backlog queue.dead_letters
-        queue.full_queue_behind_the_outbox commit.mostly_failing""",
-    "processes": "process.task_worker process.consumer commit.all_failing",
-    "participant": "commit.one_participant_failing commit.compensation_failing lock.deadlock",
+        queue.full_queue_behind_the_outbox commit.mostly_failing task.unknown_to_the_worker
+        task.postponed_for_long task.failure_handler_overdue""",
+    "processes": "process.task_worker process.consumer commit.all_failing commit.orphan_branch",
+    "participant": """commit.one_participant_failing commit.compensation_failing lock.deadlock
+        lock.stuck_in_another_database""",
+    "workers": """process.prepare_worker process.call_worker commit.node_without_worker
+        commit.listed_database_without_tables""",
+    "upkeep": "process.sweeper process.observer",
+    "celery": """celery.some_inputs_failing celery.brief_outage_beside_a_bad_input
+        celery.all_failing celery.without_worker celery.lost_with_its_worker
+        celery.held_after_a_purge""",
     "interference": "commit.heuristic commit.blocked_sessions",
     "peer": "commit.silent_peer",
 }
-TASK_QUEUES = "default hanging threads processes patient mail calm overrun skipped"
+TASK_QUEUES = """default hanging threads processes patient mail calm overrun skipped unknown
+    postponed handlers failing-schedule overdue-schedule"""
 TASKS = {
     "BACKEND": "coordination.django_tasks.QueueBackend",
-    "QUEUES": [*TASK_QUEUES.split(), "failing-schedule", "overdue-schedule"],
+    "QUEUES": TASK_QUEUES.split(),
     "OPTIONS": {"QUEUES": {"processes": {"POOL": "processes"}, "patient": {"BACKOFF_MAX": 3600}}},
 }
 
@@ -37,15 +46,23 @@ TASKS = {
 def site_settings(drills, databases, node):
     stores = {"database": {"BACKEND": "database"}}
     if "deadlock" in drills:
-        redis = {"BACKEND": "redis", "LOCATION": os.environ["REDIS_URL"]}
-        stores |= {alias: redis | {"PREFIX": node + alias} for alias in ("east", "west")}
-    if "blocked_sessions" in drills:  # health checks only the databases that are in use
+        stores["east"] = {"BACKEND": "redis", "LOCATION": os.environ["REDIS_URL"], "PREFIX": node}
+    if "deadlock" in drills or "blocked_sessions" in drills:  # health checks only what is in use
         stores["archive"] = {"BACKEND": "database", "USING": "archive"}
     settings = {
         "INSTALLED_APPS": ["coordination", "tests.support.drills.commits"],
         "DATABASES": databases,
         "COORDINATION": {"NODE": node, "STORES": stores, "DEFAULT": "database"},
     }
+    if "celery." in drills or "call_worker" in drills:
+        settings["INSTALLED_APPS"].append("tests.support.drills.celery_work")
+        settings["CELERY_BROKER_URL"] = os.environ["REDIS_URL"]
+        settings["CELERY_TASK_DEFAULT_QUEUE"] = node
+        settings["COORDINATION"]["CELERY_OUTBOX"] = "celery." in drills
+    if "node_without_worker" in drills:
+        settings["COORDINATION"]["PARTICIPANTS"] = [("depot.*", f"{node}depot"), ("drill.*", node)]
+    if "listed_database" in drills:
+        settings["COORDINATION"]["ATOMIC_DATABASES"] = ["default", "archive"]
     if "task" in drills:
         settings["INSTALLED_APPS"] += [*TASKS_APPS, "tests.support.drills.work"]
         settings["TASKS"] = {"default": TASKS}

@@ -1,17 +1,16 @@
 """Transactions that abort, stay undecided or unfinished, or wait for a silent peer."""
 
 import os
-import shlex
 import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from django.core.management import call_command
 from django.db import connections, transaction
 
-from coordination import distributed_transaction
+from coordination import conf, distributed_transaction
 from coordination.exceptions import CoordinationError
 from coordination.transactions.stores.tables import Transaction
+from tests.support.drills.commands import follow, running
 from tests.support.drills.process_drills import frozen
 from tests.support.drills.switches import is_on, switched_on
 from tests.support.drills.watching import alarm, allow, ends, in_thread, repeated
@@ -86,7 +85,7 @@ def heuristic():
     allow("heuristic")
     problem = alarm("verdict_violated", "atomicity", says=["has a heuristic outcome"])
     (symptom,) = problem.symptoms
-    call_command(*shlex.split(symptom.command)[2:-1], "The entry was booked by hand.")
+    follow(symptom.command)
     ends("heuristic")
     ends("verdict_violated")
 
@@ -130,3 +129,37 @@ def silent_peer():
         stack.callback(peer.stop)
         stack.callback(until, lambda: not Transaction.objects.exclude(next_at=None).exists())
         ends("participant_worker_missing")
+
+
+def orphan_branch():
+    """The branch is of a transaction that a restore of the coordinator's database has lost."""
+    gid = f"{conf.current().node}-key-{'0' * 32}"
+    with connections["bank"].cursor() as cursor:
+        cursor.execute(f"BEGIN; CREATE TABLE orphan (); PREPARE TRANSACTION 'cc:{gid}:1'")
+    problem = alarm("orphan_branch", "bank", says=["has no transaction", gid])
+    follow(problem.command)
+    ends("orphan_branch", "bank")
+
+
+def listed_database_without_tables():
+    with connections["archive"].cursor() as cursor:
+        cursor.execute("DROP TABLE concord_witness")
+    says = ["archive cannot share a commit", "Migrate it"]
+    follow(alarm("commit_unsupported", "archive", status="down", says=says).command)
+    ends("commit_unsupported", "archive")
+    with transaction.atomic():
+        for alias in ("default", "archive"):
+            with connections[alias].cursor() as cursor:
+                cursor.execute("CREATE TABLE shared ()")
+
+
+def node_without_worker():
+    """A participant runs in this project, but on a node for which no worker was started."""
+    with ExitStack() as stack, repeated(lambda _: _commit("pick", ("depot.pick", {}), wait=False)):
+        says = ["No worker consumes the queue", "depot.prepare"]
+        problem = alarm("participant_worker_missing", "depot.prepare", status="down", says=says)
+        stack.enter_context(running(problem.command))
+        stack.callback(until, lambda: not Transaction.objects.exclude(next_at=None).exists())
+        ends("participant_worker_missing", "depot.prepare")
+        committed = Transaction.objects.filter(name="pick", outcome="committed")
+        until(committed.exists)

@@ -8,7 +8,7 @@ from coordination import lock
 from coordination.exceptions import LockTimeout
 from tests.support.drills.watching import alarm, ends, repeated
 
-STORES = ("database", "east", "west")
+STORES = ("database", "east", "archive")
 NEST = """
 import sys, django
 from django.conf import settings
@@ -24,14 +24,19 @@ with lock("ring", using=sys.argv[1]):
 """
 
 
-def stuck():
+def stuck(using="database"):
     def time_out(_number):
-        with suppress(LockTimeout), lock("ledger", wait=1):
+        with suppress(LockTimeout), lock("ledger", using=using, wait=1):
             pass
 
-    with lock("ledger"), repeated(time_out, 2):
-        alarm("lock_stuck", "ledger", says=["The lock ledger is stuck", "have timed out"])
-    ends("lock_stuck", "ledger")
+    key = f"{using} lock ledger"
+    with lock("ledger", using=using), repeated(time_out, 2):
+        alarm("lock_stuck", key, says=["The lock ledger is stuck", "have timed out"])
+    ends("lock_stuck", key)
+
+
+def stuck_in_another_database():
+    stuck("archive")
 
 
 def deadlock():
@@ -48,6 +53,6 @@ def deadlock():
         for holder in holders:
             holder.stdin.write(b"\n")
             holder.stdin.flush()
-        alarm("deadlock", says=["3 locks are deadlocked", "stop one of the holders"])
+        alarm("deadlock", says=["3 locks are deadlocked", "Stop one of the holders"])
         holders[0].kill()
         ends("deadlock")

@@ -22,3 +22,30 @@ def consumer():
     with frozen(lambda process: process.consumes):
         alarm("consumer_stopped", "declared", status="down", says=["declared is not running"])
     ends("consumer_stopped", "declared")
+
+
+def _celery_worker(role, *, status):
+    with frozen(lambda process: any(name.endswith(f".{role}") for name in process.queues)):
+        says = [f"The {role} worker is not running"]
+        alarm(f"{role}_worker_missing", status=status, says=says)
+    ends(f"{role}_worker_missing")
+
+
+def prepare_worker():
+    _celery_worker("prepare", status="down")
+
+
+def call_worker():
+    _celery_worker("call", status="degraded")
+
+
+def sweeper():
+    with frozen(lambda process: process.kind == "sweep"):
+        alarm("sweeper_missing", says=["The sweeper is not running"])
+    ends("sweeper_missing")
+
+
+def observer():
+    with frozen(lambda process: process.kind == "observe"):
+        alarm("observer_missing", says=["The observer is not running", "seconds old"])
+    ends("observer_missing")

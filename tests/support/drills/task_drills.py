@@ -1,13 +1,18 @@
 """Tasks that hang, fail, are skipped or are not enqueued."""
 
+from django.db import connection, transaction
+
 from coordination import lock, queue
 from coordination.django_tasks import run_now
 from tests.support.drills.switches import switched_on
 from tests.support.drills.watching import alarm, allow, ends, repeated
-from tests.support.drills.work import tasks
+from tests.support.drills.work import added_tasks, tasks
 from tests.support.waiting import pass_time
 
 THREADS = 4
+_AGE_MESSAGES = """
+UPDATE concord_queue_message SET published_us = published_us - 3600e6
+WHERE queue_id = (SELECT id FROM concord_queue WHERE name = %s)"""
 
 
 def _fill(name):
@@ -94,3 +99,30 @@ def schedule_overdue():
     alarm("schedule_overdue", "clean_up", says=["clean_up is overdue", "paused"])
     runs.resume()
     ends("schedule_overdue", "clean_up")
+
+
+def unknown_to_the_worker():
+    with switched_on("old-release"):
+        added_tasks.reindex.enqueue()
+        alarm("queue_stalled", "unknown", says=["cannot start tasks", "reindex", "no attempt"])
+    ends("queue_stalled", "unknown")
+
+
+def postponed_for_long():
+    """The task is made an hour old. Its worker must still see it postponed for five minutes."""
+    with switched_on("stock"):
+        with transaction.atomic(), connection.cursor() as cursor:
+            tasks.await_stock.enqueue()
+            cursor.execute(_AGE_MESSAGES, ["tasks.postponed"])
+        says = ["postponed for very long", "await_stock"]
+        alarm("long_postponed", "postponed", says=says, within_s=420)
+    ends("long_postponed", "postponed")
+
+
+def failure_handler_overdue():
+    handlers = queue("tasks.handlers")
+    handlers.pause(publishing=True, consuming=False)
+    tasks.print_label.enqueue()
+    alarm("outbox_stalled", "apologize", says=["failure handler", "is overdue", "paused"])
+    handlers.resume()
+    ends("outbox_stalled", "apologize")

@@ -21,6 +21,11 @@ def ship(ctx):
     pass
 
 
+@participant("depot.pick", using="default")
+def pick(ctx):
+    pass
+
+
 class Reservation(Saga):
     name = "drill.reserve"
     using = "default"

@@ -1,6 +1,6 @@
 from itertools import count
 
-from coordination import locked
+from coordination import Postpone, locked
 from coordination.django_tasks import periodic, report_progress, task_options
 from coordination.django_tasks.framework import task
 from tests.support.drills.switches import hang_while, is_on
@@ -61,3 +61,20 @@ def report():
 @task(queue_name="overdue-schedule")
 def clean_up():
     pass
+
+
+@task(queue_name="postponed")
+def await_stock():
+    if is_on("stock"):
+        raise Postpone(5)
+
+
+@task(queue_name="handlers")
+def apologize(result_id):
+    pass
+
+
+@task_options(max_attempts=1, on_failure=apologize)
+@task
+def print_label():
+    raise KeyError("printer")

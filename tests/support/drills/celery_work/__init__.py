@@ -1,0 +1,1 @@
+"""The app with the Celery tasks of the drills."""

@@ -18,7 +18,7 @@ from coordination.security.encryption import for_logging
 
 logger = logging.getLogger(__name__)
 
-GATHER_S: Final = 0.2
+GATHER_S: Final = 0.05
 """The pause after each step, in which the endings of many parts gather."""
 IDLE_S: Final = 1.0
 

@@ -156,4 +156,4 @@ def _make_messages_due(rows: Sequence[TaskRow], using: str) -> set[str]:
 def _message_copy(backend: QueueBackend, row: TaskRow) -> OutgoingMessage:
     stored = converted(row, "call", decrypt_json)
     call = {key: value for key, value in stored.items() if key not in (FREE_RUNS, RUN_NOW)}
-    return backend._message_copy(row.message_id, call)
+    return backend.publisher.message_copy(row.message_id, call)

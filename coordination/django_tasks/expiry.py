@@ -1,6 +1,5 @@
 """Decides whether a task has waited for too long to start its first attempt."""
 
-from datetime import datetime
 from typing import Final
 
 from django.utils import timezone
@@ -30,8 +29,8 @@ def has_expired(row: TaskRow, *, expires_ms: int | None = None) -> bool:
     return not has_started and now_ms() > deadline_ms
 
 
-def is_fresh(call: TaskCall, *, at: datetime) -> bool:
+def is_fresh(call: TaskCall) -> bool:
     """Return whether a waiting task has at least half its time left, so that callers may join."""
     if (deadline_ms := call.get(EXPIRES)) is None:
         return True
-    return bool(at.timestamp() * 1000 <= (due_ms(call) + deadline_ms) / 2)
+    return bool(now_ms() <= (due_ms(call) + deadline_ms) / 2)

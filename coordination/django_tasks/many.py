@@ -23,6 +23,7 @@ from coordination.django_tasks.message_body import (
     serialize_call,
 )
 from coordination.django_tasks.options import options_of, require_arguments
+from coordination.django_tasks.publishing import body_of, check_follow_up
 from coordination.django_tasks.unique.enqueuing import WaitingTask
 from coordination.django_tasks.unique.keys import key_digest
 from coordination.exceptions import CoordinationError, InvalidArgument
@@ -69,7 +70,7 @@ def enqueue_many(
     backend = task.get_backend()
     if not isinstance(backend, QueueBackend):
         return _enqueue_in_loop(task, calls, then, final_kwargs)
-    backend._check_enqueuable(task)
+    backend.publisher.check_enqueuable(task)
     final_step = None if then is None else _final_step(then, final_kwargs)
     return cast("list[TaskResult[P, T]]", _BulkEnqueue(backend, task, final_step).run(calls))
 
@@ -87,14 +88,14 @@ class _BulkEnqueue:
 
     def run(self, given: Iterable[Any]) -> list[TaskResult[..., Any]]:
         backend = self._backend
-        within = backend._joined_database(self._task.queue_name) or backend.database
+        within = backend.publisher.joined_database(self._task.queue_name) or backend.database
         calls, bodies = self._serialize(given, within)
         # The caller's own transaction keeps Django's errors, which its retry loop knows.
         errors = nullcontext() if in_transaction(within) else translate_connection_errors(within)
         with errors, read_committed(within):
             if options_of(self._task).unique is None:
                 parts = [WaitingTask(id_, call) for id_, call in calls.items()]
-                backend._enqueue_calls(calls, within=within, bodies=bodies)
+                backend.publisher.enqueue_all(calls, within=within, bodies=bodies)
             else:
                 parts = self._join_or_enqueue(calls)
             if self._final_step is not None:
@@ -132,7 +133,7 @@ class _BulkEnqueue:
         bodies = {}
         for position, (id_, call) in enumerate(calls.items()):
             try:
-                bodies[id_] = self._backend._body_of(call)
+                bodies[id_] = body_of(call)
             except ValueError as error:
                 raise _at_position(error, position) from error
         return dict(calls), bodies
@@ -141,13 +142,13 @@ class _BulkEnqueue:
         by_key: dict[str, WaitingTask] = {}
         for id_, call in calls.items():
             if call[UNIQUE] not in by_key:
-                by_key[call[UNIQUE]] = self._backend._join_or_enqueue(id_, call)
+                by_key[call[UNIQUE]] = self._backend.publisher.join_or_enqueue(id_, call)
         return [by_key[call[UNIQUE]] for call in calls.values()]
 
     def _result(self, new_id: str, part: WaitingTask) -> TaskResult[..., Any]:
         if part.id != new_id:
             return results.joined_result(part.id, part.call)
-        return self._backend._announce(part.id, part.call, self._task)
+        return self._backend.publisher.announce(part.id, part.call, self._task)
 
 
 def _enqueue_in_loop(
@@ -235,7 +236,6 @@ def _final_kwargs(then: Task[..., Any] | None, given: Mapping[str, Any] | None) 
 
 def _final_step(then: Task[..., Any], kwargs: Mapping[str, Any]) -> TaskCall:
     """Return the call of a final step, after every check that could fail it later."""
-    backend = QueueBackend._of_follow_up(then, "then")
-    backend._check_enqueuable(then)
-    backend._body_of(serialize_call(then, (), {**kwargs, **dict.fromkeys(COUNT_NAMES, 2**31)}))
+    check_follow_up(then, "then")
+    body_of(serialize_call(then, (), {**kwargs, **dict.fromkeys(COUNT_NAMES, 2**31)}))
     return plain_call(then, (), kwargs)

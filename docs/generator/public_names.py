@@ -9,7 +9,7 @@ INTERNAL_MEMBERS = """
     database_forwards describe enlisted extend_for_reentry extended fast_path_copies from_db
     get_fieldsets get_or_set_steps given given_back gone hear heartbeat ignores_outages in_thread
     joined lose made_of mark_lost mark_removed may_be_renewed merge_inplace migration_name_fragment
-    name_of notify_watchers outage_errors outlast read_confirmation readable
+    name_of notify_watchers outage_errors outlast publisher read_confirmation readable
     references_model reset_after_fork stand_on start_afresh state_forwards steps_to tell tick
     schedule_changed tiers_class trusted_until update_lease
 """.split()  # noqa: SIM905

@@ -24,9 +24,9 @@ def enqueue_follow_up(
 
     It never joins a unique task. Raises InvalidTask, and the errors of `Queue.publish`.
     """
-    backend: Any = task_backends[route["backend"]]
+    publisher = getattr(task_backends[route["backend"]], "publisher", None)
     path = route["task"].removesuffix(ENCODED)
-    if not hasattr(backend, "_enqueue_calls"):
+    if publisher is None:
         raise InvalidTask(
             f"Task {path} cannot be enqueued, because TASKS[{route['backend']!r}] is no longer a "
             "QueueBackend. Restore that entry."
@@ -43,6 +43,6 @@ def enqueue_follow_up(
         with suppress(InvalidTask):  # its worker may have newer code
             task = task_of(call)
             call = with_options(call, task)
-    backend._enqueue_calls({id_: call}, within=within)
+    publisher.enqueue_all({id_: call}, within=within)
     if task is not None:
-        backend._announce(id_, call, task)
+        publisher.announce(id_, call, task)

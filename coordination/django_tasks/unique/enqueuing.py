@@ -10,7 +10,6 @@ from functools import partial
 from typing import Final
 
 from django.db import connections, transaction
-from django.utils import timezone
 
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import testcase, transaction_events
@@ -150,7 +149,7 @@ class _UniqueCaller:
                 call = converted_call(candidate.id, candidate.call, decrypt_json)
             except DecryptionFailed:
                 continue
-            if not expiry.is_fresh(call, at=timezone.now()):
+            if not expiry.is_fresh(call):
                 continue
             place = candidate.place or _ask_store(self._request.queue, candidate.id)
             is_earlier = digest_of(call) is None

@@ -9,8 +9,7 @@ from django.db import connections, transaction
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from coordination.django_tasks import backend as backend_module
-from coordination.django_tasks import enqueue_many, reencryption
+from coordination.django_tasks import enqueue_many, publishing, reencryption
 from coordination.django_tasks.follow_ups.tables import TaskGroup, TaskPart
 from coordination.django_tasks.framework import InvalidTask, task_enqueued
 from coordination.django_tasks.tables import TaskRow
@@ -155,7 +154,7 @@ def test_error_of_the_generator_enqueues_nothing(database, name, declare):
 def test_full_queue_takes_no_call_and_leaves_the_transaction_usable(
     database, name, declare, after, monkeypatch
 ):
-    monkeypatch.setattr(backend_module, "BATCH_MAX", 2)
+    monkeypatch.setattr(publishing, "BATCH_MAX", 2)
     database.queue(name).redeclare(max_length=3)
     with transaction.atomic():
         with signals() as received, pytest.raises(QueueFull):

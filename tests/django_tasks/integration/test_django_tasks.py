@@ -15,7 +15,7 @@ from django.utils import timezone
 from pytest_django import Settings
 
 from coordination import distributed_transaction, participant, queue
-from coordination.django_tasks.backend import QueueBackend, message_priority
+from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.core import attempt_rules
 from coordination.django_tasks.framework import (
     InvalidTask,
@@ -28,6 +28,7 @@ from coordination.django_tasks.framework import (
     task_finished,
     task_started,
 )
+from coordination.django_tasks.publishing import message_priority
 from coordination.django_tasks.tables import TaskRow
 from coordination.transactions.participants.context import Context
 from tests.support.databases import ALIASES

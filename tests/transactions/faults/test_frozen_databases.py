@@ -16,9 +16,9 @@ from coordination.caches.client import pending_deletions
 from coordination.connections.django_db import deadlines
 from coordination.connections.postgresql import pool
 from coordination.django_tasks import batched_results, heartbeats_and_pruning, results
-from coordination.django_tasks.backend import _insert_or_log
 from coordination.django_tasks.database_retry import retry_during_outage
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
+from coordination.django_tasks.publishing import _insert_or_log
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import TransactionAborted
 from coordination.locks.continuations.scheduler import ContinuationScheduler

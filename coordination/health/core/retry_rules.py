@@ -1,7 +1,7 @@
 """Finds the tasks that keep failing for some of their messages, whatever the share of those.
 
-The evidence is several messages that no retry has mended. The failures of a brief outage are too
-close together, and those of an unreliable service are followed by retries that succeed.
+The evidence is several messages without a successful retry. The failures of a brief outage are
+too close together, and those of an unreliable service are followed by retries that succeed.
 
 A message counts while it waits for a retry, once it has failed twice or its first retry is distant
 (see `retry_samples`). `MESSAGES_MIN` of them are a problem if their failures, apart from the first
@@ -15,7 +15,7 @@ from typing import Final
 
 from coordination.health.core import failure_rules
 from coordination.health.core.failure_rules import MESSAGES_MIN, WINDOW_MS
-from coordination.queues.core.attempt_history import MENDED_MAX, AttemptHistory
+from coordination.queues.core.attempt_history import RECOVERED_MAX, AttemptHistory
 from coordination.queues.core.retry_samples import OVERDUE_MS_MAX, AwaitedRetry
 
 NOTICE_MESSAGES_MIN: Final = 2
@@ -26,7 +26,7 @@ OVERDUE_MS: Final = 30_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UnmendedWork:
+class FailingWork:
     """The evidence that messages of one task or handler have failed, and still wait for a retry."""
 
     task: str
@@ -39,9 +39,9 @@ class UnmendedWork:
     """False if two bad messages, or one brief outage, can explain them."""
 
 
-def find_unmended(
+def find_failing_work(
     histories: Sequence[AttemptHistory], *, now_ms: int, is_ongoing: bool
-) -> Iterator[UnmendedWork]:
+) -> Iterator[FailingWork]:
     """Yield the evidence for each name in the histories of one queue."""
     by_task = defaultdict(list)
     for history in histories:
@@ -60,7 +60,7 @@ def find_unmended(
         failed_ms = [retry.last_ms for retry in waiting]
         is_lasting = _is_lasting(waiting)
         if is_lasting or now_ms - since_ms >= WINDOW_MS:
-            yield UnmendedWork(
+            yield FailingWork(
                 task=task,
                 messages=tuple(retry.message for retry in waiting),
                 error=Counter(retry.exception for retry in waiting).most_common(1)[0][0],
@@ -92,18 +92,18 @@ def _latest_retries(histories: Sequence[AttemptHistory]) -> list[AwaitedRetry]:
 
 
 def _has_ended(retry: AwaitedRetry, histories: Sequence[AttemptHistory], now_ms: int) -> bool:
-    """Return whether the message is a dead letter, or has been or will probably be mended."""
+    """Return whether the message is a dead letter, or a retry has succeeded or probably will."""
     if any(
         failure.is_final and failure.message == retry.message and failure.at_ms >= retry.last_ms
         for history in histories
         for failure in history.failures
     ):
         return True
-    mended = [item for history in histories for item in history.mended_ms.items()]
-    later = [message for message, at_ms in mended if at_ms >= retry.last_ms]
-    if retry.message in later or len(later) >= MENDED_MAX:  # a process remembers no more
+    recovered = [item for history in histories for item in history.recovered_ms.items()]
+    later = [message for message, at_ms in recovered if at_ms >= retry.last_ms]
+    if retry.message in later or len(later) >= RECOVERED_MAX:  # a process remembers no more
         return True
-    lately = sum(at_ms >= retry.first_ms - WINDOW_MS for _message, at_ms in mended)
+    lately = sum(at_ms >= retry.first_ms - WINDOW_MS for _message, at_ms in recovered)
     return lately >= MESSAGES_MIN and not _do_retries_mostly_fail(histories, now_ms)
 
 
@@ -115,5 +115,5 @@ def _do_retries_mostly_fail(histories: Sequence[AttemptHistory], now_ms: int) ->
         if now_ms - period.last_ms < WINDOW_MS
     ]
     failed = sum(period.failed - period.failed_first for period in periods)
-    mended = sum(period.mended for period in periods)
-    return failed >= FAILED_RETRIES_MIN and failed > 2 * mended
+    recovered = sum(period.recovered for period in periods)
+    return failed >= FAILED_RETRIES_MIN and failed > 2 * recovered

@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from coordination.health.causes import Cause, HealthStatus
 from coordination.health.core.failure_rules import WorkFailure, find_failure
 from coordination.health.core.progress_rules import find_skipped_runs
-from coordination.health.core.retry_rules import NOTICE_MESSAGES_MIN, UnmendedWork, find_unmended
+from coordination.health.core.retry_rules import NOTICE_MESSAGES_MIN, FailingWork, find_failing_work
 from coordination.health.findings import AffectedObject, PageLink, ProblemDescription, RawProblem
 from coordination.health.rules.definitions import CauseDefinition, Ongoing, Params, RuleSet
 from coordination.health.rules.stall_problems import stalled_queue
@@ -46,9 +46,9 @@ def problems_of(
         if skipped := list(_skipped_tasks(key, of_queue, now_ms)):
             yield max(skipped, key=lambda problem: problem.status.severity)
         is_ongoing = (Cause.QUEUE_FAILING, key) in ongoing
-        unmended = [
+        failing = [
             work
-            for work in find_unmended(of_queue, now_ms=now_ms, is_ongoing=is_ongoing)
+            for work in find_failing_work(of_queue, now_ms=now_ms, is_ongoing=is_ongoing)
             if count_waiting(key, work.messages) >= NOTICE_MESSAGES_MIN
         ]
         failure = find_failure(of_queue, now_ms=now_ms, is_ongoing=is_ongoing)
@@ -57,20 +57,20 @@ def problems_of(
             and failure.is_confirmed
             and (failure.is_dead_lettering or not are_messages_gone(key, failure))
         )
-        yield from _failure_problems(key, failure if is_failing else None, unmended)
+        yield from _failure_problems(key, failure if is_failing else None, failing)
 
 
 def _failure_problems(
-    key: str, failure: WorkFailure | None, unmended: Sequence[UnmendedWork]
+    key: str, failure: WorkFailure | None, failing: Sequence[FailingWork]
 ) -> Iterator[RawProblem]:
     if failure and not failure.is_burst:
-        names = dict.fromkeys([*failure.names, *(work.task for work in unmended if work.task)])
+        names = dict.fromkeys([*failure.names, *(work.task for work in failing if work.task)])
         yield _failing_queue(key, replace(failure, names=tuple(names)))
         return
     if failure:
         yield _burst(key, failure)
-    if unmended:
-        yield _unmended_queue(key, unmended)
+    if failing:
+        yield _partly_failing_queue(key, failing)
 
 
 def _skipped_tasks(key: str, histories: list[AttemptHistory], now_ms: int) -> Iterator[RawProblem]:
@@ -105,15 +105,15 @@ def _failing_queue(key: str, failure: WorkFailure) -> RawProblem:
     )
 
 
-def _unmended_queue(key: str, unmended: Sequence[UnmendedWork]) -> RawProblem:
-    worst = max(unmended, key=lambda work: (work.is_lasting, len(work.messages)))
-    names = dict.fromkeys(work.task for work in (worst, *unmended) if work.task)
+def _partly_failing_queue(key: str, failing: Sequence[FailingWork]) -> RawProblem:
+    worst = max(failing, key=lambda work: (work.is_lasting, len(work.messages)))
+    names = dict.fromkeys(work.task for work in (worst, *failing) if work.task)
     return RawProblem(
         cause=Cause.QUEUE_FAILING,
         subject=key,
         status=HealthStatus.DEGRADED if worst.is_lasting else HealthStatus.OK,
         params={
-            "unmended": sum(len(work.messages) for work in unmended),
+            "awaiting_retry": sum(len(work.messages) for work in failing),
             "is_lasting": worst.is_lasting,
             "failed": len(worst.messages),  # this and the next are for earlier releases
             "attempts": len(worst.messages),
@@ -126,18 +126,18 @@ def _unmended_queue(key: str, unmended: Sequence[UnmendedWork]) -> RawProblem:
     )
 
 
-def _describe_unmended(key: str, params: Params) -> ProblemDescription:
-    count = params["unmended"]
+def _describe_partly_failing(key: str, params: Params) -> ProblemDescription:
+    count = params["awaiting_retry"]
     if is_task_queue(key):
         lasting = _("Some tasks of the queue {name} keep failing")
         brief = _("Failed tasks of the queue {name} wait for a retry")
-        effect = _("At least {count:,} tasks have failed, and no retry has mended them.")
+        effect = _("At least {count:,} tasks have failed, and no retry has succeeded.")
         fix = _("Read their errors and fix the cause. Then run them now, or cancel them.")
         link = link_to_tasks_of(key, _("View failing tasks"), status="retrying,failed")
     else:
         lasting = _("Some messages of the queue {name} keep failing")
         brief = _("Failed messages of the queue {name} wait for a retry")
-        effect = _("At least {count:,} messages have failed, and no retry has mended them.")
+        effect = _("At least {count:,} messages have failed, and no retry has succeeded.")
         fix = _("Read their errors and fix the cause.")
         link = PageLink(_("View queue"), "queue", key=key)
     title = format_lazy(lasting if params["is_lasting"] else brief, name=queue_label(key))
@@ -150,8 +150,8 @@ def _describe_unmended(key: str, params: Params) -> ProblemDescription:
 
 
 def _describe(key: str, params: Params) -> ProblemDescription:
-    if "unmended" in params:
-        return _describe_unmended(key, params)
+    if "awaiting_retry" in params:
+        return _describe_partly_failing(key, params)
     error = params.get("error", "")
     effect = format_lazy(
         _("{failed:,} of the last {attempts:,} attempts have failed."),

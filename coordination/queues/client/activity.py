@@ -180,7 +180,7 @@ class ConsumerActivity:
         is_retry = attempts_of(outcome.receipt) > 1
         match ending:
             case AttemptEnding.DONE if is_retry:
-                history.add_mended(_message_of(item), at_ms=_now_ms())
+                history.add_recovery(_message_of(item), at_ms=_now_ms())
             case AttemptEnding.DONE:
                 history.add_successes(1, at_ms=_now_ms())
             case AttemptEnding.REFUSED:

@@ -18,7 +18,7 @@ from coordination.queues.core.retry_samples import DISTANT_MS, AwaitedRetry, wit
 PERIOD_MS: Final = 10_000
 PERIODS_MAX: Final = 8
 FAILURES_MAX: Final = 5
-MENDED_MAX: Final = 10
+RECOVERED_MAX: Final = 10
 SKIPS_MAX: Final = 7
 SKIP_SPACING_MS: Final = 50_000
 USUAL_DECAY: Final = 0.8
@@ -53,7 +53,7 @@ class AttemptPeriod:
     """The successes after the period's last failure."""
     failure_streak: int = 0
     """The failed first attempts after the period's last success."""
-    mended: int = 0
+    recovered: int = 0
     """How many of the successes were retries."""
 
     @property
@@ -104,7 +104,7 @@ class AttemptHistory:
     """When a running attempt was last seen to make progress."""
     retries: list[AwaitedRetry] = field(default_factory=list)
     """A sample of the retries that this process has scheduled. Another may have run them."""
-    mended_ms: dict[str, int] = field(default_factory=dict)
+    recovered_ms: dict[str, int] = field(default_factory=dict)
     """When the latest retries succeeded, by message."""
 
     def add_successes(self, count: int, *, at_ms: int) -> None:
@@ -115,11 +115,11 @@ class AttemptHistory:
         period.failure_streak = 0
         self.skipped_ms.clear()
 
-    def add_mended(self, message: str, *, at_ms: int) -> None:
+    def add_recovery(self, message: str, *, at_ms: int) -> None:
         """Count an acked message that had failed before."""
         self.add_successes(1, at_ms=at_ms)
-        self.periods[-1].mended += 1
-        self.mended_ms = dict([*self.mended_ms.items(), (message, at_ms)][-MENDED_MAX:])
+        self.periods[-1].recovered += 1
+        self.recovered_ms = dict([*self.recovered_ms.items(), (message, at_ms)][-RECOVERED_MAX:])
         self.retries = [retry for retry in self.retries if retry.message != message]
 
     def add_duration(self, *, run_s: float, pause_s: float) -> None:
@@ -169,7 +169,7 @@ class AttemptHistory:
             ],
             failures=[replace(failure, at_ms=failure.at_ms + ms) for failure in self.failures],
             retries=[retry.shifted(ms) for retry in self.retries],
-            mended_ms={message: at_ms + ms for message, at_ms in self.mended_ms.items()},
+            recovered_ms={message: at_ms + ms for message, at_ms in self.recovered_ms.items()},
         )
 
     def compacted(self) -> AttemptHistory:
@@ -187,7 +187,7 @@ class AttemptHistory:
             last_ms=earlier[-1].last_ms,
             succeeded=count,
             success_streak=count,
-            mended=sum(period.mended for period in earlier),
+            recovered=sum(period.recovered for period in earlier),
         )
         return replace(self, periods=[merged, latest])
 

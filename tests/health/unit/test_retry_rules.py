@@ -37,7 +37,7 @@ def simulate(fails, *, backoff_s, workers, arrivals_ms=None, cap_s=3600, until_s
                 history.add_failure(failure, is_retry=attempt > 1, delay_ms=delay_ms)
                 heapq.heappush(due, (at_ms + delay_ms, order, attempt + 1))
             elif attempt > 1:
-                history.add_mended(str(order), at_ms=at_ms)
+                history.add_recovery(str(order), at_ms=at_ms)
             else:
                 history.add_successes(1, at_ms=at_ms)
         sent = [history.compacted().shifted(-now_ms) for history in histories]
@@ -113,7 +113,7 @@ def test_an_unreliable_service_raises_no_alarm(backoff_s, workers):
 
 
 @WORKERS
-def test_the_problem_ends_once_retries_have_mended_the_orders(workers):
+def test_the_problem_ends_once_the_retries_have_succeeded(workers):
     def fails(order, second):
         return order % 3 == 0 and second < 80
 
@@ -125,8 +125,8 @@ def test_the_problem_ends_once_retries_have_mended_the_orders(workers):
 def test_a_history_keeps_its_retries_in_json():
     history = AttemptHistory(queue="db mail", due_ms=0)
     history.add_failure(FailedAttempt(message="1", at_ms=0), is_retry=True, delay_ms=5)
-    history.add_mended("2", at_ms=1)
+    history.add_recovery("2", at_ms=1)
 
     read = AttemptHistory.from_json(json.loads(json.dumps(asdict(history))))
 
-    assert (read.retries, read.mended_ms) == (history.retries, {"2": 1})
+    assert (read.retries, read.recovered_ms) == (history.retries, {"2": 1})

@@ -87,6 +87,7 @@ def test_threads_that_start_on_demand_use_the_shared_class():
     assert found <= {
         "alerts/delivery.py",
         "alerts/mail.py",
+        "celery_outbox/worker/leases.py",
         "connections/http.py",
         "connections/sqlite/revocable_transaction.py",
         "connections/thread_pools.py",
@@ -98,6 +99,7 @@ def test_threads_that_start_on_demand_use_the_shared_class():
         "migrations/_open_commits.py",
         "observing/pipeline.py",
         "overview/background_reads.py",
+        "queues/client/execution/process_pool.py",
         "queues/client/execution/workers.py",
         "transactions/client/hook_runner.py",
         "transactions/deciding/healing.py",

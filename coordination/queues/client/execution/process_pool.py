@@ -169,8 +169,7 @@ class ChildRunner(AttemptRunner):
         assert old is not None
         logger.info("Replacing child process %s, because %s.", old.pid, old.reason_to_replace)
         self._join_stopper()  # or children that exit slowly would pile up
-        self._stopper = threading.Thread(target=old.stop, name="concord-child-exit")
-        self._stopper.start()
+        self._stopper = runtime.start_thread(old.stop, "concord-child-exit", daemon=False)
         with suppress(PoolBroken, EOFError, OSError):  # the next attempt starts another child
             self._live_child().wait_while_idle(READY_S)
 

@@ -225,17 +225,18 @@ def test_examples_of_the_readme_work_in_a_new_project(installed, tmp_path):
         cleanup.callback(reader.stop, CONCORD_RUN)
         cleanup.callback(lambda: print(reader.terminals()))
 
-        check_atomic_example(reader)
-        check_lock_example(reader)
+        reader.follow(*readme_blocks("Install"))
+        check_celery_example(reader)
         check_task_example(reader)
-        check_participant_example(reader)
+        check_lock_example(reader)
+        check_atomic_example(reader)
 
+    assert "Traceback" not in reader.terminals()
     assert reader.warnings() == []
 
 
-def databases_with_user(username):
-    statement = "SELECT id FROM auth_user WHERE username = %s"
-    return [name for name in README_DATABASES if query(name, statement, username)]
+def has_user(database, username):
+    return bool(query(database, "SELECT id FROM auth_user WHERE username = %s", username))
 
 
 def run_until_error(reader, source, error):
@@ -247,39 +248,23 @@ def roll_back(reader, example):
     run_until_error(reader, example.text + "    raise ValueError('undo')", "ValueError: undo")
 
 
-def check_atomic_example(reader):
-    # The test server already has the server setting.
-    settings, _server_setting, example = readme_blocks("Commit to several databases")
-    installation, start = readme_blocks("Install it")
-    reader.follow(installation, settings, start)
+def check_celery_example(reader):
+    settings, task, example = readme_blocks("Commit a Celery task with your rows")
+    with_test_broker = re.sub(r'redis://[^"]+', os.environ["REDIS_URL"], settings.text)
+    reader.follow(CodeBlock("python", with_test_broker), task)
+    reader.start(CONCORD_RUN)
 
     roll_back(reader, example)
-    assert databases_with_user("ada") == []
-
     reader.follow(example)
-    assert databases_with_user("ada") == ["shop", "billing"]
 
-
-LOCK_PROBE = """
-from concurrent.futures import ThreadPoolExecutor
-
-def probe():
-    with ThreadPoolExecutor() as pool:
-        grant = pool.submit(lock("invoices").acquire, wait=0).result()
-    print("busy" if grant is None else "free")
-"""
-
-
-def check_lock_example(reader):
-    (example,) = readme_blocks("Take a lock")
-
-    output = reader.run(SHELL, stdin=LOCK_PROBE + example.text + "    probe()\nprobe()")
-
-    assert output.endswith("busy\nfree\n")
+    states = "SELECT state FROM concord_celery_message"
+    until(lambda: query("shop", states) == ["succeeded"], "one Celery task ran", within_s=WAIT_S)
+    assert query("shop", "SELECT name FROM auth_group WHERE name ~ '^Team'") == ["Team ada"]
+    assert query("shop", "SELECT count(*) FROM concord_inbox") == [1]  # the record of @once
 
 
 def check_task_example(reader):
-    settings, task, example = readme_blocks("Run a background task")
+    settings, task, example = readme_blocks("Run tasks without a broker")
     reader.follow(settings, task)
     reader.start(CONCORD_RUN)
 
@@ -289,34 +274,46 @@ def check_task_example(reader):
     statuses = "SELECT status FROM concord_task"
     until(lambda: query("shop", statuses) == ["SUCCESSFUL"], "one task ran", within_s=WAIT_S)
     until(lambda: "Welcome, bob!" in reader.terminals(), "its output is shown")
-    assert databases_with_user("bob") == ["shop"]
+    assert has_user("shop", "bob")
 
 
-SAVE_PROBE = """
-from django.db.models.signals import post_save
+OTHER_THREAD = """
+from concurrent.futures import ThreadPoolExecutor
 
-post_save.connect(lambda using, **_: print("the caller saved in", using), weak=False)
+def in_other_thread(function, *args, **kwargs):
+    with ThreadPoolExecutor() as pool:
+        return pool.submit(function, *args, **kwargs).result()
+
+def probe():
+    print("busy" if in_other_thread(lock("signups").acquire, wait=0) is None else "free")
+
+def take_away():
+    in_other_thread(lock.force_release, "signups", actor="operator", reason="a stuck holder")
 """
 
 
-def check_participant_example(reader):
-    settings, participant, example = readme_blocks("Commit together with a Celery worker")
-    with_test_broker = re.sub(r'redis://[^"]+', os.environ["REDIS_URL"], settings.text)
-    reader.follow(CodeBlock("python", with_test_broker), participant)
+def check_lock_example(reader):
+    (example,) = readme_blocks("Take a lock")
+    source = OTHER_THREAD + example.text
+
+    run_until_error(reader, source + "    take_away()", "CommitRefused")
+    assert not has_user("shop", "cleo")
+
+    assert reader.run(SHELL, stdin=source + "    probe()\nprobe()").endswith("busy\nfree\n")
+    assert has_user("shop", "cleo")
+
+
+def check_atomic_example(reader):
+    # The test server already has the server setting.
+    _server_setting, settings, migration, example = readme_blocks("Commit to several databases")
+    reader.follow(settings, migration)
     reader.start(CONCORD_RUN)
-    until(lambda: reader.terminals().count("ready for tasks") == 3, "ready", within_s=WAIT_S)
 
-    output = reader.run(SHELL, stdin=SAVE_PROBE + example.text)
+    roll_back(reader, example)
+    assert not any(has_user(database, "dan") for database in README_DATABASES)
 
-    assert databases_with_user("eve") == ["shop", "billing"]
-    assert "the caller saved in default" in output
-    assert "the caller saved in billing" not in output
-    assert "Traceback" not in reader.terminals()
-
-    # The name is now taken only in the participant's database.
-    query("shop", "DELETE FROM auth_user WHERE username = 'eve' RETURNING id")
-    run_until_error(reader, example.text, "TransactionAborted")
-    assert databases_with_user("eve") == ["billing"]
+    reader.follow(example)
+    assert all(has_user(database, "dan") for database in README_DATABASES)
 
 
 OWN_DASHBOARD = {

@@ -1,4 +1,4 @@
-"""Each guarantee in the README has a name, and tests with that name in `make test`."""
+"""Each guarantee in the manual has a name, and tests with that name in `make test`."""
 
 import re
 
@@ -7,18 +7,19 @@ import pytest
 from tests.support import guarantee_markers
 
 BOLD_NAME = re.compile(r"\*\*(\w[\w -]*)\.\*\* ")
+MANUAL_PAGE = "docs/reference/guarantees.md"
 
 
-def bullets():
-    """Return the first line of each guarantee."""
-    readme = (guarantee_markers.ROOT / "README.md").read_text()
-    (section,) = re.findall(r"(?ms)^## Guarantees\n.*?(?=^## |\Z)", readme)
+def bullets(page=MANUAL_PAGE):
+    """Return the first line of each list item in the page's section on guarantees."""
+    text = (guarantee_markers.ROOT / page).read_text()
+    (section,) = re.findall(r"(?ms)^## Guarantees\b.*?(?=^## |\Z)", text)
     return re.findall(r"(?m)^[-*+] (.*)", section)
 
 
-def names():
+def names(page=MANUAL_PAGE):
     """Return the guarantees' names, as the markers spell them."""
-    matches = filter(None, map(BOLD_NAME.match, bullets()))
+    matches = filter(None, map(BOLD_NAME.match, bullets(page)))
     return [match[1].lower().replace(" ", "-") for match in matches]
 
 
@@ -33,6 +34,13 @@ def test_each_guarantee_has_a_name_of_its_own():
     assert bullets()
     assert not unnamed, f"begin these guarantees with a name, such as **Fencing.**: {unnamed}"
     assert len(set(names())) == len(names()), f"two guarantees have the same name: {names()}"
+
+
+def test_readme_names_only_guarantees_of_the_manual():
+    in_readme = set(names("README.md"))
+
+    assert in_readme
+    assert in_readme <= set(names()), f"list each guarantee of the README in {MANUAL_PAGE}"
 
 
 def test_each_guarantee_has_a_test(marked):

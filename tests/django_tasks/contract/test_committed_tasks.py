@@ -58,6 +58,7 @@ def lose_worker(worker, backend, result):
     until(lambda: summary(result)[0] != "RUNNING")
 
 
+@pytest.mark.guarantee(name="task-records")
 @pytest.mark.parametrize("pool", [pytest.param("threads", marks=pytest.mark.core), "processes"])
 def test_timeout_in_a_hook(database, name, worker, enqueue, log, pool):
     result = enqueue(cut_off_tasks.timed_hook, log)

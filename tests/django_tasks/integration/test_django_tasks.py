@@ -73,6 +73,7 @@ def test_task_runs_and_its_result_is_stored(anywhere: QueueBackend, name: str) -
     assert (again.args, again.kwargs, again.task.queue_name) == ([1, 2], {"three": 3}, name)
 
 
+@pytest.mark.guarantee(name="transactional-enqueue")
 @pytest.mark.parametrize("using", ["default", "bank_a"])
 def test_task_is_enqueued_with_the_surrounding_commit(
     anywhere: QueueBackend, name: str, using: str

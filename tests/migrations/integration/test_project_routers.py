@@ -9,7 +9,7 @@ from uuid import uuid4
 import psycopg
 import pytest
 
-from tests.support.docs.blocks import parse_page
+from tests.support.adoption.tutorial_reader import readme_blocks
 from tests.support.scratch_databases import migrated_template, scratch_database
 from tests.support.supervisor.projects import ROOT, UserProject
 
@@ -63,7 +63,10 @@ class Site:
     def __init__(self, folder, databases):
         self.folder = folder
         self.databases = databases
-        self.settings, self.example = (block.source for block in parse_page(README).blocks[:2])
+        _, installation, _ = readme_blocks("Install")
+        _, two_databases, _, example = readme_blocks("Commit to several databases")
+        self.settings = installation.text + two_databases.text
+        self.example = example.text
 
     def configure(self, *routers, is_listed=True, more=""):
         paths = [name if "." in name else f"routers.{name}" for name in routers]
@@ -75,7 +78,8 @@ class Site:
             "" if is_listed else "del COORDINATION['ATOMIC_DATABASES']",
             more,
         ]
-        self.project = UserProject(self.folder, "\n".join(lines), {"routers.py": ROUTERS})
+        files = {"routers.py": ROUTERS, "accounts/__init__.py": ""}
+        self.project = UserProject(self.folder, "\n".join(lines), files)
 
     def manage(self, *arguments):
         result = self.project.manage(*arguments)
@@ -95,7 +99,7 @@ class Site:
         self.manage("shell", "--no-imports", "-c", self.example)
         for alias in self.databases:
             with self.connect(alias) as connection:
-                assert connection.execute("SELECT username FROM auth_user").fetchall() == [("ada",)]
+                assert connection.execute("SELECT username FROM auth_user").fetchall() == [("dan",)]
                 outcomes = connection.execute("SELECT outcome FROM concord_commit").fetchall()
             assert outcomes == [("committed",)]
 

@@ -113,9 +113,6 @@ def test_health_names_each_fault_and_returns_to_ok(drills, tmp_path):
         stack.callback(run.stop)
 
         command = [sys.executable, "-u", "-m", "tests.support.drills", *drills.split()]
-        driver = subprocess.run(
-            command, cwd=tmp_path, env=project.environment, stderr=subprocess.PIPE, text=True,
-            check=False,
-        )  # fmt: skip
+        driver = subprocess.run(command, cwd=tmp_path, env=project.environment, check=False)
 
-        assert driver.returncode == 0, driver.stderr
+        assert driver.returncode == 0

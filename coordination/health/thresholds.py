@@ -33,6 +33,8 @@ PAST_DEADLINE_MS: Final = 10_000
 """A transaction counts as stuck if it is still undecided this long after its deadline."""
 DEADLOCK_MS: Final = 10_000
 BACKLOG_MS: Final = 30_000
+ARRIVAL_WINDOW_MS: Final = 300_000
+"""For how long after a message's arrival a queue without a consumer is down."""
 BACKLOG_SHARE_TO_CLEAR: Final = 0.5
 """A queue's backlog clears when its length falls to this share of the last minute's peak.
 

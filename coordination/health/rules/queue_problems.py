@@ -107,7 +107,7 @@ def _backlog(
             Cause.BACKLOG, sample, subject=key, status=HealthStatus.OK, paused=True
         )
     elif queue.delivered == 0 and not queue.in_flight:
-        status = HealthStatus.DOWN if queue.published else HealthStatus.DEGRADED
+        status = HealthStatus.DOWN if _has_arrivals(queue) else HealthStatus.DEGRADED
         if queue.has_only_moved_messages:
             status = HealthStatus.OK
         yield from problem_if_any(Cause.CONSUMER_MISSING, sample, subject=key, status=status)
@@ -117,6 +117,12 @@ def _backlog(
         yield from problem_if_any(
             Cause.BACKLOG, sample, subject=key, status=status, task=task, threads=threads
         )
+
+
+def _has_arrivals(queue: QueueFacts) -> bool:
+    # `published` lacks the messages that arrived before the queue's first sample.
+    is_recent = queue.oldest_ms is not None and queue.oldest_ms < thresholds.ARRIVAL_WINDOW_MS
+    return queue.published > 0 or is_recent
 
 
 def _count_threads(busy: Sequence[BusyConsumer]) -> dict[str, int]:

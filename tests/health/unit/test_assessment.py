@@ -247,8 +247,12 @@ CASES = {
         facts(queues=queue(**OLD, delivered=0, published=5)),
         ["down consumer_missing redis emails"],
     ),
+    "no consumer of a burst before the queue's first sample": (
+        facts(queues=queue(ready=5, oldest_ms=31_000, depths=[5, 5, 5], delivered=0)),
+        ["down consumer_missing redis emails"],
+    ),
     "abandoned queue": (
-        facts(queues=queue(**OLD, delivered=0)),
+        facts(queues=queue(**OLD | {"oldest_ms": 301_000}, delivered=0)),
         ["degraded consumer_missing redis emails"],
     ),
     "slow consumer": (

@@ -40,7 +40,8 @@ def _last_runs(ids: list[str]) -> dict[str, tuple[str, str]]:
     """Return the state of each task that is not pruned yet, and the error of a failing one."""
     runs = {}
     for tasks in tasks_with_ids(ids):
-        states = dict(tasks.values_list("pk", "state"))
+        found = tasks.values_list("pk", "state", "has_expired")
+        states = {pk: "expired" if has_expired else state for pk, state, has_expired in found}
         failing = [task_id for task_id, state in states.items() if state in ("retrying", "failed")]
         errors = read_last_errors(failing, using=tasks.db)
         runs.update(

@@ -169,13 +169,14 @@ def schedule(request: HttpRequest) -> HttpResponse:
         "run": disabled_reason(request, Action.RUN_SCHEDULE),
         "pause": disabled_reason(request, Action.PAUSE_SCHEDULE),
     }
-    rows = [(row, row["last_state"] and badge(row["last_state"])) for row in document["schedules"]]
+    data = _script_data() | document | {"denied": denied}
+    rows = [(row, data["badges"].get(row["last_state"])) for row in document["schedules"]]
     return render_page(
         request,
         "schedule.html",
         title=_("Schedule"),
         current="schedule",
-        data=_script_data() | document | {"denied": denied},
+        data=data,
         rows=rows,
     )
 

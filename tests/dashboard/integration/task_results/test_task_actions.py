@@ -6,6 +6,7 @@ import pytest
 from django.contrib.admin.models import LogEntry
 
 from coordination.django_tasks import cancel, periodic
+from coordination.django_tasks.errors import TaskExpired, path_of
 from coordination.django_tasks.operator import operations, selection
 from coordination.django_tasks.operator.states import listed_tasks
 from coordination.django_tasks.schedule import declarations
@@ -180,6 +181,10 @@ def test_schedule_shows_runs_and_runs_a_task_now(client, database, name, monkeyp
     assert entry.after == {"result_id": TaskRow.objects.get().pk}
     assert f"/task-results/{entry.after['result_id']}/" in page.text
     assert "Overdue" not in page.text
+    assert cancel(entry.after["result_id"])
+    assert ">Cancelled</span>" in client.get("/schedule/").text
+    TaskRow.objects.update(errors=[{"exception_class_path": path_of(TaskExpired), "traceback": ""}])
+    assert ">Expired</span>" in client.get("/schedule/").text
     ScheduleRow.objects.update(next_run_us=1)
     assert "Overdue" in client.get("/schedule/").text
     assert "Nothing was done" in message(client, "/schedule/run", form | {"name": "unknown"})

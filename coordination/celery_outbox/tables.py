@@ -1,6 +1,7 @@
 """The tables of CELERY_OUTBOX. A column that ends in `_us` has the database's time, or 0."""
 
 from django.db import models
+from django.utils.translation import gettext_lazy as _
 
 from coordination.columns import ExactTextField
 
@@ -51,6 +52,8 @@ class CeleryMessage(models.Model):
 
     class Meta:
         db_table = "concord_celery_message"
+        verbose_name = _("Celery task")
+        verbose_name_plural = _("Celery tasks")
         default_permissions = ()
         indexes = (
             models.Index(fields=("node", "state", "due_us"), name="concord_celery_due"),

@@ -75,6 +75,8 @@ class Migration(OnlineMigration):
                 ("due_us", models.BigIntegerField()),
             ],
             options={
+                "verbose_name": "Celery task",
+                "verbose_name_plural": "Celery tasks",
                 "db_table": "concord_celery_message",
                 "default_permissions": (),
                 "indexes": [

@@ -19,9 +19,6 @@ from coordination.connections.django_db.introspection import writable_aliases
 from coordination.kernel.timestamps import from_us
 from coordination.translatable import Text
 
-CeleryMessage._meta.verbose_name = _("Celery task")
-CeleryMessage._meta.verbose_name_plural = _("Celery tasks")
-
 
 def _time(column: str) -> Callable[[Any], object]:
     return lambda row: from_us(at_us) if (at_us := getattr(row, column)) else None

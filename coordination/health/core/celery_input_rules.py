@@ -50,26 +50,26 @@ def retried_ids(failures: Collection[FailedRun]) -> set[str]:
 
 
 def find_failing_inputs(
-    oldest_first: Sequence[FailedRun], retries: Iterable[LastRetry], *, is_ongoing: bool
+    oldest_first: Sequence[FailedRun], retries: Sequence[LastRetry], *, is_ongoing: bool
 ) -> FailingInputs | None:
     """Return the evidence for one name, given its failures and what has followed them."""
     found = [
         *_awaiting_retries(oldest_first, retries, is_ongoing=is_ongoing),
-        *_final_failures(oldest_first, is_ongoing=is_ongoing),
+        *_final_failures(oldest_first, retries, is_ongoing=is_ongoing),
     ]
     return max(found, key=lambda inputs: inputs.calls, default=None)
 
 
 def _awaiting_retries(
-    oldest_first: Sequence[FailedRun], retries: Iterable[LastRetry], *, is_ongoing: bool
+    oldest_first: Sequence[FailedRun], retries: Sequence[LastRetry], *, is_ongoing: bool
 ) -> Iterator[FailingInputs]:
     history = _replay(oldest_first, retries)
-    for work in retry_rules.find_unmended([history], now_ms=0, is_ongoing=is_ongoing):
+    for work in retry_rules.find_failing_work([history], now_ms=0, is_ongoing=is_ongoing):
         if work.is_lasting:
             yield FailingInputs(len(work.messages), work.error, work.since_ms, work.evidence_ms)
 
 
-def _replay(oldest_first: Sequence[FailedRun], retries: Iterable[LastRetry]) -> AttemptHistory:
+def _replay(oldest_first: Sequence[FailedRun], retries: Sequence[LastRetry]) -> AttemptHistory:
     """Return the history that a consumer would have, without the calls that were withdrawn."""
     last_retries = {retry.task_id: retry for retry in retries}
     last_failures = {run.task_id: run for run in oldest_first}
@@ -86,7 +86,7 @@ def _replay(oldest_first: Sequence[FailedRun], retries: Iterable[LastRetry]) -> 
     history = AttemptHistory(queue="", due_ms=0)
     for run in sorted(runs, key=lambda run: -run.age_ms):
         if isinstance(run, LastRetry):
-            history.add_mended(run.task_id, at_ms=-run.age_ms)
+            history.add_recovery(run.task_id, at_ms=-run.age_ms)
             continue
         retry = last_retries.get(run.task_id)
         delay_ms = max(0, run.age_ms - retry.age_ms) if retry else 0
@@ -95,22 +95,37 @@ def _replay(oldest_first: Sequence[FailedRun], retries: Iterable[LastRetry]) -> 
 
 
 def _final_failures(
-    oldest_first: Sequence[FailedRun], *, is_ongoing: bool
+    oldest_first: Sequence[FailedRun], retries: Sequence[LastRetry], *, is_ongoing: bool
 ) -> Iterator[FailingInputs]:
     window_ms = thresholds.DEAD_LETTER_WINDOW_MS
-    runs = [run for run in oldest_first if run.is_final and run.age_ms < window_ms]
-    least = thresholds.NEW_DEAD_LETTERS_TO_CLEAR if is_ongoing else thresholds.NEW_DEAD_LETTERS
-    if len(runs) < least:
+    final = [run for run in oldest_first if run.is_final and run.age_ms < window_ms]
+    least = thresholds.NEW_DEAD_LETTERS_TO_CLEAR if is_ongoing else failure_rules.MESSAGES_MIN
+    if len(final) < least or _have_stopped(final):
         return
-    failed_ms = [-run.age_ms for run in runs]
-    # One bad input before or after an outage must not make it look long.
-    is_lasting = is_ongoing or failed_ms[-2] - failed_ms[1] >= failure_rules.CONFIRM_MS
-    gap_ms = (failed_ms[-1] - failed_ms[0]) / len(runs)
-    quiet_ms = thresholds.DEAD_LETTER_QUIET_MS + thresholds.DEAD_LETTER_QUIET_GAPS * gap_ms
-    if is_lasting and runs[-1].age_ms < quiet_ms:
+    # Where calls fail for good, those whose retry has failed are likely to follow.
+    waiting = {retry.task_id for retry in retries if not retry.has_succeeded}
+    calls = {run.task_id for run in oldest_first if run.is_retry and run.task_id in waiting}
+    calls |= {run.task_id for run in final}
+    first_runs = {run.task_id: run for run in reversed(oldest_first) if run.task_id in calls}
+    began_ms = sorted(-run.age_ms for run in first_runs.values())
+    if is_ongoing or _are_spread(began_ms):
+        failed_ms = [-run.age_ms for run in final]
         yield FailingInputs(
-            calls=len(runs),
-            error=Counter(run.error for run in runs).most_common(1)[0][0],
-            since_ms=failed_ms[0],
-            evidence_ms=max(failed_ms[0], failure_rules.lasting_until_ms(failed_ms)),
+            calls=len(calls),
+            error=Counter(run.error for run in final).most_common(1)[0][0],
+            since_ms=began_ms[0],
+            evidence_ms=max(began_ms[0], failure_rules.lasting_until_ms(failed_ms)),
         )
+
+
+def _have_stopped(oldest_first: Sequence[FailedRun]) -> bool:
+    gap_ms = (oldest_first[0].age_ms - oldest_first[-1].age_ms) / len(oldest_first)
+    quiet_ms = thresholds.DEAD_LETTER_QUIET_MS + thresholds.DEAD_LETTER_QUIET_GAPS * gap_ms
+    return oldest_first[-1].age_ms >= quiet_ms
+
+
+def _are_spread(sorted_ms: Sequence[int]) -> bool:
+    if len(sorted_ms) < thresholds.NEW_DEAD_LETTERS:
+        return False
+    # One bad input before or after an outage must not make it look long.
+    return sorted_ms[-2] - sorted_ms[1] >= failure_rules.CONFIRM_MS

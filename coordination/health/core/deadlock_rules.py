@@ -22,7 +22,7 @@ def parse_contended(row: Mapping[str, Any]) -> ContendedResource:
 
 def find_deadlocked(resources: Iterable[ContendedResource], now_ms: int) -> dict[str, int]:
     """Return when the deadlock of each deadlocked resource began, by key."""
-    started_ms = {}
+    started_ms: dict[str, int] = {}
     for cycle in wait_graph.cycles(wait_graph.edges(resources)):
         starts = [round(edge.since.timestamp() * 1000) for edge in cycle.edges if edge.since]
         since_ms = max(starts, default=now_ms)

@@ -72,15 +72,15 @@ def test_a_burst_of_failures_ends_with_later_successes():
     assert problems() == {}
 
 
-def fail_among_successes(task, *ago_s, then=None, error="KeyError"):
+def fail_among_successes(task, *ago_s, then=None, error="KeyError", retries=0):
     """Store failed calls. `then` is the state of their retries, which are due in two minutes."""
     store_messages("succeeded", 50, task=task, ago_s=1)
     due_us = now_us("default") + 120 * SECOND_US
     for seconds in ago_s:
         state = "retried" if then else "failed"
-        (row,) = store_messages(state, ago_s=seconds, task=task, error=error)
+        (row,) = store_messages(state, ago_s=seconds, task=task, error=error, retries=retries)
         if then:
-            retry = {"task": task, "task_id": row.task_id, "retries": 1, "eta_us": due_us}
+            retry = {"task": task, "task_id": row.task_id, "retries": retries + 1, "eta_us": due_us}
             store_messages(then, using="bank_a", **retry)
 
 
@@ -88,6 +88,9 @@ def test_a_task_that_keeps_failing_for_some_inputs_is_named():
     spread = (60, 50, 40, 30, 20, 10)
     fail_among_successes("no-retries", *spread)
     fail_among_successes("distant-retries", *spread, then="sent")
+    fail_among_successes("few-retries", 60, 50, 40)
+    fail_among_successes("few-retries", 30, 20, 10, then="sent", retries=1)
+    fail_among_successes("rare", 60, 50, 20, 10)
     fail_among_successes("recovered", *spread, then="succeeded")
     fail_among_successes("revoked", *spread, then="revoked")
     fail_among_successes("polling", *spread, then="sent", error="Retry")
@@ -97,7 +100,7 @@ def test_a_task_that_keeps_failing_for_some_inputs_is_named():
 
     found = {subject: problem for (_cause, subject), problem in problems().items()}
 
-    assert set(found) == {"no-retries", "distant-retries"}
+    assert set(found) == {"no-retries", "distant-retries", "few-retries"}
     assert str(found["no-retries"].title).endswith("keeps failing for some inputs: KeyError")
     assert str(found["distant-retries"].effect).startswith("At least 6 calls have failed")
 

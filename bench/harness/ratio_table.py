@@ -1,6 +1,6 @@
-"""The table that sets each of Concord's cases beside its own peer and floor.
+"""The table that sets each of Concord's cases beside its own alternative and floor.
 
-A peer is what a project would use instead of Concord. A floor is the least hand-written code that
+The alternative, or `peer`, is what a project would use instead. A floor is the least code that
 stores what Concord's guarantee needs. It has no deadlines, retries or recovery.
 """
 
@@ -61,7 +61,7 @@ class RatioTable:
         return [row for _, row in self._rows]
 
     def as_text(self) -> str:
-        heading = ["case", "Concord", "peer", "ratio", "floor", "ratio"]
+        heading = ["case", "Concord", "alternative", "ratio", "floor", "ratio"]
         lines = [heading, ["---"] * len(heading), *(_cells(*row) for row in self._rows)]
         if not any(pairing.floor for pairing, _ in self._rows):
             lines = [cells[:-2] for cells in lines]

@@ -25,7 +25,7 @@ def lines(durations, *pairings):
 def test_ratio_is_the_median_over_the_cycles_to_the_rows_own_peer_and_floor():
     assert lines(DURATIONS, ON_SQL, ON_REDIS) == [
         "counters",
-        "| case | Concord | peer | ratio | floor | ratio |",
+        "| case | Concord | alternative | ratio | floor | ratio |",
         "| --- | --- | --- | --- | --- | --- |",
         "| SQL | 2.0 ms | F() | 2.00 | upsert | 0.50 |",
         "| Redis | 5,000 a second | INCR | 0.50 | - | - |",

@@ -25,7 +25,7 @@ FROM concord_celery_worker WHERE node = %(node)s"""
 _SILENCE: Final = """
 SELECT {now} - max(seen_us) FROM concord_celery_worker
 WHERE node = %(node)s AND worker = %(worker)s"""
-_FORGET: Final = "DELETE FROM concord_celery_worker WHERE id {among}"
+_PRUNE: Final = "DELETE FROM concord_celery_worker WHERE id {among}"
 _BATCH: Final = 500
 
 
@@ -70,7 +70,7 @@ def silence_us(worker: str) -> int:
     return int(own_database().value(_SILENCE, worker=worker) or 0)
 
 
-def forget(ids: list[str]) -> None:
+def prune(ids: list[str]) -> None:
     """Delete a batch of these records."""
     if ids:
-        own_database().change(_FORGET, among=ids[:_BATCH])
+        own_database().change(_PRUNE, among=ids[:_BATCH])

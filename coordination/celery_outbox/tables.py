@@ -30,7 +30,7 @@ class CeleryMessage(models.Model):
     # How often it was sent again after it had vanished, and how often a run was cut off.
     losses = models.IntegerField(db_default=0)
     crashes = models.IntegerField(db_default=0)
-    # Whether it seemed lost at the sweeper's last look.
+    # Whether it seemed lost at the sweeper's last check.
     is_suspect = models.BooleanField(db_default=False)
     may_rerun = models.BooleanField(db_default=False)
 

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from coordination.celery_outbox.core.states import LEASE_S
 
 LEASE_US: Final = LEASE_S * 1_000_000
-FORGET_WORKER_US: Final = 24 * 3600 * 1_000_000
+WORKER_RETENTION_US: Final = 24 * 3600 * 1_000_000
 NEVER: Final = 2**62
 
 
@@ -58,10 +58,10 @@ def unseen_prefetch(workers: Sequence[QueueWorker], *, sent_us: int, now_us: int
     )
 
 
-def forgettable(workers: Sequence[QueueWorker], *, now_us: int) -> list[str]:
+def prunable(workers: Sequence[QueueWorker], *, now_us: int) -> list[str]:
     """Return the ids of former workers, except the first that claimed and the last that did not."""
     claiming = sorted((each.since_us, each.id) for each in workers if each.claims)
     others = sorted((each.seen_us, each.id) for each in workers if not each.claims)
     needed = {id_ for _, id_ in claiming[:1] + others[-1:]}
-    old = (each.id for each in workers if each.seen_us < now_us - FORGET_WORKER_US)
+    old = (each.id for each in workers if each.seen_us < now_us - WORKER_RETENTION_US)
     return [id_ for id_ in old if id_ not in needed]

@@ -4,7 +4,7 @@ from enum import StrEnum, auto
 from typing import Final
 
 LEASE_S: Final = 10
-"""How long a sender or worker may be silent. A second look follows after the same time."""
+"""How long a sender or worker may be silent. A second check follows after the same time."""
 RESENDS_MAX: Final = 5
 CRASHES_MAX: Final = 5
 COPY_DAYS: Final = 30

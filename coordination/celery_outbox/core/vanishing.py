@@ -13,7 +13,7 @@ from coordination.celery_outbox.core.states import RESENDS_MAX
 PURGE_SIZE: Final = 100
 """More unexplained losses than this, at once in one queue, are taken for a purge."""
 PURGE_WAIT_US: Final = 2 * LEASE_US
-"""How long a loss waits for the second look at others, with which it would be a purge."""
+"""How long a loss waits for the second check of others, with which it would be a purge."""
 
 
 class GoneMessage(NamedTuple):
@@ -31,7 +31,7 @@ class GoneMessage(NamedTuple):
 
 
 class MessageFate(Enum):
-    """What one look does to a message."""
+    """What one check does to a message."""
 
     WAIT = auto()
     SUSPECT = auto()
@@ -81,11 +81,11 @@ class QueueEvidence:
 
 
 class QueueVerdict(NamedTuple):
-    """The outcome of one look at a queue."""
+    """The outcome of one check of a queue."""
 
     fates: dict[str, MessageFate]
     purge_us: int
-    """The time before which a purge has happened that this look has found, or 0."""
+    """The time before which a purge has happened that this check has found, or 0."""
 
 
 def decide_fates(
@@ -141,7 +141,7 @@ def _fate_alone(message: GoneMessage, evidence: QueueEvidence, now_us: int) -> M
 def _apply(
     fate: MessageFate, message: GoneMessage, evidence: QueueEvidence, now_us: int
 ) -> MessageFate:
-    """Return what this look does to a message that has that fate."""
+    """Return what this check does to a message that has that fate."""
     if not _is_confirmed(message, now_us):
         return MessageFate.WAIT if message.is_suspect else MessageFate.SUSPECT
     if fate is not MessageFate.RESEND:

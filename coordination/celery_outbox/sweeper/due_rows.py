@@ -9,31 +9,31 @@ from coordination.celery_outbox.sending import publishing
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.sweeper.repository import DueMessages
-from coordination.celery_outbox.sweeper.vanished_messages import QueueLook
+from coordination.celery_outbox.sweeper.vanished_messages import QueueCheck
 from coordination.exceptions import CoordinationError, DecryptionFailed
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
-LOOK_S: Final = 2.0
+CHECK_S: Final = 2.0
 UNREADABLE_RETRY_S: Final = 30.0
 
-_look_at: dict[str, float] = {}
+_check_at: dict[str, float] = {}
 
 
 def sweep(using: str, *, batch_size: int) -> int:
     """Find lost messages, send a batch of saved ones and prune. Return the largest batch's size."""
     rows = DueMessages(using)
-    if clock.monotonic() >= _look_at.get(using, 0.0):
+    if clock.monotonic() >= _check_at.get(using, 0.0):
         try:
-            _look(rows)
+            _find_lost(rows)
         except CoordinationError as error:  # the heartbeats' store must not hold up sending
-            logger.warning("Could not look for lost Celery tasks in %r: %s", using, error)
-        _look_at[using] = clock.monotonic() + LOOK_S
+            logger.warning("Could not search for lost Celery tasks in %r: %s", using, error)
+        _check_at[using] = clock.monotonic() + CHECK_S
     return max(_send(SavedMessages(using), batch_size), rows.prune())
 
 
-def _look(rows: DueMessages) -> None:
+def _find_lost(rows: DueMessages) -> None:
     now_us = rows.now_us()
     resent, lost = rows.expire_runs(now_us)
     if resent or lost:
@@ -45,7 +45,7 @@ def _look(rows: DueMessages) -> None:
     if waiting := rows.waiting_queues(now_us):
         seen = surroundings.read(waiting)
         for queue, priorities in waiting.items():
-            QueueLook(rows, queue, priorities, seen, now_us).run()
+            QueueCheck(rows, queue, priorities, seen, now_us).run()
 
 
 def _send(rows: SavedMessages, batch_size: int) -> int:

@@ -12,10 +12,10 @@ from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, STATE, listed
 
 BATCH_SIZE: Final = 1_000
-LOOK_ROWS: Final = 5_000
-"""How many messages of one queue and priority a look considers."""
+CHECK_ROWS: Final = 5_000
+"""How many messages of one queue and priority a check considers."""
 SUSPECT: Final = f"is_suspect = true, due_us = {LEASE_END}"
-"""The first look's assignments. A worker that has the message clears them within the lease."""
+"""The first check's assignments. A worker that has the message clears them within the lease."""
 RESEND: Final = "is_suspect = false, owner = '', due_us = {now}, state = 'saved'"
 
 # Each SELECT has the order of one index, so that no statistics can make it read a whole backlog.
@@ -80,7 +80,7 @@ class DueMessages:
         return int(self._sql.value("SELECT {now}"))
 
     def expire_runs(self, now_us: int) -> tuple[int, int]:
-        """Look at the runs whose lease has ended. Return how many are resent, and how many lost."""
+        """Check the runs whose lease has ended. Return how many are resent, and how many lost."""
         ids = self._ids(_LAPSED, now_us=now_us)
         change = partial(self._change, ids, now_us=now_us)
         crashed = f"error = '{LossReason.WORKER}', crashes = crashes + 1"
@@ -118,7 +118,7 @@ class DueMessages:
     def gone(self, queue: str, priority: int, *, before_us: int, now_us: int) -> list[GoneMessage]:
         """Return the oldest overdue or suspect messages that were sent before a time."""
         params = {"queue": queue, "priority": priority, "before_us": before_us, "now_us": now_us}
-        return [GoneMessage(*row) for row in self._sql.rows(_GONE, limit=LOOK_ROWS, **params)]
+        return [GoneMessage(*row) for row in self._sql.rows(_GONE, limit=CHECK_ROWS, **params)]
 
     def count_sent(self, queue: str, *, limit: int) -> int:
         """Return the number of a queue's sent rows, up to the limit."""
@@ -127,7 +127,7 @@ class DueMessages:
     def note_purge(self, queue: str, priority: int, *, before_us: int) -> None:
         """Mark the newest messages from before a purge. Older ones are too many to overlook."""
         params = {"queue": queue, "priority": priority, "before_us": before_us}
-        ids = self._ids(_NEWEST, limit=LOOK_ROWS, **params)
+        ids = self._ids(_NEWEST, limit=CHECK_ROWS, **params)
         where = f"{STATE} = 'sent' AND sent_us < %(before_us)s AND owner <> {_PURGED}"
         self._change(ids, f"owner = {_PURGED}", where, before_us=before_us)
 

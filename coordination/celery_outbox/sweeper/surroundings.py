@@ -29,7 +29,7 @@ UPDATE concord_celery_broker SET server_id = %(server_id)s, loss_us = {now} WHER
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Surroundings:
-    """The broker and its workers at one look."""
+    """The broker and its workers at one check."""
 
     depths: Mapping[str, int]
     workers: Mapping[str, list[QueueWorker]]
@@ -55,11 +55,11 @@ def read(queues: Collection[str]) -> Surroundings:
 
 
 def watch() -> int:
-    """Record what a later look could no longer see: heartbeats expire, and losses have no date."""
+    """Record what a later check could no longer see: heartbeats expire, and losses have no date."""
     _copy_heartbeats()
     workers, now_us = queue_workers.read()
     for of_queue in workers.values():
-        queue_workers.forget(loss_rules.forgettable(of_queue, now_us=now_us))
+        queue_workers.prune(loss_rules.prunable(of_queue, now_us=now_us))
     projects_app()
     if application.has_broker():
         _check_for_loss()

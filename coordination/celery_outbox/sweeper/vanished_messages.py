@@ -31,8 +31,8 @@ _WARNINGS: Final = {
 }
 
 
-class QueueLook:
-    """One look at one queue. A message counts as gone only after two, a lease apart."""
+class QueueCheck:
+    """One check of one queue. A message counts as gone only after two, a lease apart."""
 
     def __init__(
         self,

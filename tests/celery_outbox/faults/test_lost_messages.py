@@ -11,7 +11,7 @@ from tests.support.waiting import pass_time
 
 pytestmark = ON_EACH_BROKER
 #: By this time, the sweeper would have given a silent message up.
-TWO_LOOKS_S = 2 * LEASE_S + 8
+TWO_CHECKS_S = 2 * LEASE_S + 8
 COUNTS = "state, sends, starts"
 
 
@@ -102,7 +102,7 @@ def test_frozen_worker_is_replaced_and_repeats_nothing_when_it_wakes(site):
 @overlapping
 def test_countdown_and_rate_limit_are_no_loss(site):
     site.shared.ready()
-    site.send("plain", "countdown", "waiting", options=f"countdown={TWO_LOOKS_S}")
+    site.send("plain", "countdown", "waiting", options=f"countdown={TWO_CHECKS_S}")
     site.send("limited", "limited", "waiting", copies=3)
 
     assert site.settled("waiting", COUNTS) == {("succeeded", 1, 1): 4}
@@ -126,7 +126,7 @@ def test_long_task_and_its_backlog_are_no_loss(site, pool):
     if pool != "solo":
         site.call(f"app.control.revoke({revoked!r})")
 
-    pass_time(TWO_LOOKS_S)
+    pass_time(TWO_CHECKS_S)
     assert not site.rows(queue).keys() & {"lost", "held"}
     site.open_gate(queue)
 
@@ -144,7 +144,7 @@ def test_warm_shutdown_is_no_loss(site):
     site.wait(lambda: site.noted(f"received {last}"))
 
     worker.popen.terminate()
-    pass_time(TWO_LOOKS_S)
+    pass_time(TWO_CHECKS_S)
     assert site.rows("warm", "state, is_suspect") == {("running", False): 1, ("sent", False): 3}
     site.open_gate("warm")
     worker.stop()
@@ -189,7 +189,7 @@ def test_task_that_outlasts_the_visibility_timeout_runs_once(site):
             connection.default_channel.qos.restore_visible()
     site.worker("visible", slots=2).ready()
 
-    pass_time(TWO_LOOKS_S)
+    pass_time(TWO_CHECKS_S)
     site.open_gate("visible")
 
     assert site.settled("visible") == {"succeeded": 4}

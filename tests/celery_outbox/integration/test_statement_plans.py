@@ -12,7 +12,7 @@ from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import job, repository, vanished_messages
 from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
-from coordination.celery_outbox.sweeper.vanished_messages import QueueLook
+from coordination.celery_outbox.sweeper.vanished_messages import QueueCheck
 from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -38,7 +38,7 @@ FROM pg_stat_user_tables t WHERE relid = '{TABLE}'::regclass"""
 def _shrink_windows(monkeypatch, settings):
     settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": True}
     execute(f"TRUNCATE {TABLE}")  # dead index entries would count
-    monkeypatch.setattr(repository, "LOOK_ROWS", WINDOW_ROWS)
+    monkeypatch.setattr(repository, "CHECK_ROWS", WINDOW_ROWS)
     monkeypatch.setattr(repository, "BATCH_SIZE", WINDOW_ROWS)
     monkeypatch.setattr(vanished_messages, "COUNT_MAX", WINDOW_ROWS)
     execute(f"ALTER TABLE {TABLE} SET (autovacuum_enabled = false)")
@@ -68,23 +68,23 @@ def rows_read(action):
     return [int(after - before) for before, after in zip(*counts, strict=True)]
 
 
-def look(*, depth, is_served):
+def check(*, depth, is_served):
     rows = DueMessages("default")
     now_us = rows.now_us()
     worker = QueueWorker("id", 0, now_us, 0, claims=True, is_receiving=is_served)
     seen = Surroundings(
         depths={"celery": depth}, workers={"celery": [worker]}, now_us=now_us, loss_us=0
     )
-    QueueLook(rows, "celery", [0], seen, now_us).run()
+    QueueCheck(rows, "celery", [0], seen, now_us).run()
 
 
 def hold():
-    look(depth=0, is_served=True)
+    check(depth=0, is_served=True)
     PortableSql("default").change(
         f"UPDATE {INDEXED_TABLE} SET due_us = {{now}} WHERE id {{among}}",
         among=[f"bulk{number}" for number in range(WINDOW_ROWS + 1)],
     )
-    look(depth=0, is_served=True)
+    check(depth=0, is_served=True)
 
 
 def actions():
@@ -99,8 +99,8 @@ def actions():
         "poll": lambda: PortableSql("default").value(job.job().work.sql),
         "expire runs": lambda: due.expire_runs(due.now_us()),
         "list queues": lambda: due.waiting_queues(due.now_us()),
-        "look at a backlog": lambda: look(depth=10**6, is_served=True),
-        "look without a worker": lambda: look(depth=WINDOW_ROWS - 1, is_served=False),
+        "check of a backlog": lambda: check(depth=10**6, is_served=True),
+        "check without a worker": lambda: check(depth=WINDOW_ROWS - 1, is_served=False),
         "count": lambda: due.count_sent("celery", limit=WINDOW_ROWS),
         "prune": due.prune,
         "claim": lambda: claimed.claim(request),
@@ -139,5 +139,5 @@ def test_rows_read_do_not_grow_with_the_table(rows, state, statistics):
 
     assert not {name: entries for name, (entries, _) in read.items() if entries > READ_MAX}
     # An index can be scanned without a match. Changing a window of rows needs many pages anyway.
-    del read["hold"], read["look without a worker"]
+    del read["hold"], read["check without a worker"]
     assert not {name: pages for name, (_, pages) in read.items() if pages > PAGES_MAX}

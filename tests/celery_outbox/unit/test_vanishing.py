@@ -1,11 +1,11 @@
-"""What one look of the sweeper makes of the messages that have left a queue."""
+"""What one check of the sweeper makes of the messages that have left a queue."""
 
 from collections import Counter
 
 import pytest
 
 from coordination.celery_outbox.core import loss_rules
-from coordination.celery_outbox.core.loss_rules import FORGET_WORKER_US, LEASE_US, QueueWorker
+from coordination.celery_outbox.core.loss_rules import LEASE_US, WORKER_RETENTION_US, QueueWorker
 from coordination.celery_outbox.core.states import RESENDS_MAX
 from coordination.celery_outbox.core.vanishing import (
     PURGE_SIZE,
@@ -15,7 +15,7 @@ from coordination.celery_outbox.core.vanishing import (
     decide_fates,
 )
 
-NOW = 10 * FORGET_WORKER_US
+NOW = 10 * WORKER_RETENTION_US
 SENT = NOW - 3 * LEASE_US
 MANY = PURGE_SIZE + 1
 LIVE = QueueWorker("live", 1, NOW, prefetch=4, claims=True, is_receiving=True)
@@ -133,13 +133,13 @@ def test_messages_that_may_be_in_the_queue_are_not_held():
     assert fates(gone(MANY), unidentified=1) == {"WAIT": MANY}
 
 
-def test_purge_dates_from_the_first_look():
+def test_purge_dates_from_the_first_check():
     assert verdict(gone(MANY)).purge_us == NOW - LEASE_US
     assert verdict(gone(MANY, precedes_purge=True)).purge_us == 0
 
 
 def test_former_workers_are_forgotten_except_those_that_mark_a_change():
-    long_ago = NOW - FORGET_WORKER_US - 1
+    long_ago = NOW - WORKER_RETENTION_US - 1
     workers = [
         STOPPED._replace(id="first", since_us=0, seen_us=long_ago),
         STOPPED._replace(id="second", seen_us=long_ago),
@@ -148,4 +148,4 @@ def test_former_workers_are_forgotten_except_those_that_mark_a_change():
         STOPPED,
     ]
 
-    assert loss_rules.forgettable(workers, now_us=NOW) == ["second", "earlier"]
+    assert loss_rules.prunable(workers, now_us=NOW) == ["second", "earlier"]

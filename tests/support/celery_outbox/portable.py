@@ -75,7 +75,7 @@ def worker():
 def sweep():
     from coordination.celery_outbox.sweeper import due_rows, job
 
-    due_rows.LOOK_S = 0
+    due_rows.CHECK_S = 0
     job.sweep_all()
 
 

@@ -25,7 +25,7 @@ from tests.support.waiting import until
 
 BROKERS = ("redis", "rabbitmq")
 APP = "tests.support.celery_outbox.site_tasks"
-#: Long enough for two looks of the sweeper and a worker's start, on a busy machine.
+#: Long enough for two checks of the sweeper and a worker's start, on a busy machine.
 PATIENCE_S = 120
 _HURRY = """
 UPDATE concord_celery_message SET due_us = due_us - 10000000

@@ -26,7 +26,9 @@ SOAKED = {
     "participant": """commit.one_participant_failing commit.compensation_failing lock.deadlock
         lock.stuck_in_another_database""",
     "workers": """process.prepare_worker process.call_worker commit.node_without_worker
-        commit.listed_database_without_tables""",
+        commit.listed_database_without_tables celery.refused_by_the_broker""",
+    "outage": """block.deciding_database_down task.crashing_its_process task.final_step_overdue
+        task.failed_for_good""",
     "upkeep": "process.sweeper process.observer",
     "celery": """celery.some_inputs_failing celery.brief_outage_beside_a_bad_input
         celery.all_failing celery.without_worker celery.lost_with_its_worker
@@ -35,11 +37,17 @@ SOAKED = {
     "peer": "commit.silent_peer",
 }
 TASK_QUEUES = """default hanging threads processes patient mail calm overrun skipped unknown
-    postponed handlers failing-schedule overdue-schedule"""
+    postponed handlers steps crashing final failing-schedule overdue-schedule"""
 TASKS = {
     "BACKEND": "coordination.django_tasks.QueueBackend",
     "QUEUES": TASK_QUEUES.split(),
-    "OPTIONS": {"QUEUES": {"processes": {"POOL": "processes"}, "patient": {"BACKOFF_MAX": 3600}}},
+    "OPTIONS": {
+        "QUEUES": {
+            "processes": {"POOL": "processes"},
+            "crashing": {"POOL": "processes"},
+            "patient": {"BACKOFF_MAX": 3600},
+        }
+    },
 }
 
 
@@ -63,6 +71,8 @@ def site_settings(drills, databases, node):
         settings["COORDINATION"]["PARTICIPANTS"] = [("depot.*", f"{node}depot"), ("drill.*", node)]
     if "listed_database" in drills:
         settings["COORDINATION"]["ATOMIC_DATABASES"] = ["default", "archive"]
+    if "block." in drills:
+        settings["COORDINATION"]["ATOMIC_DATABASES"] = ["bank", "archive"]
     if "task" in drills:
         settings["INSTALLED_APPS"] += [*TASKS_APPS, "tests.support.drills.work"]
         settings["TASKS"] = {"default": TASKS}

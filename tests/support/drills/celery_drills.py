@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from celery import current_app
+from redis import Redis
 
 from coordination import conf
 from coordination.celery_outbox.tables import CeleryMessage
@@ -103,5 +104,20 @@ def held_after_a_purge():
             with current_app.connection_for_write() as connection:
                 connection.default_channel.queue_purge(queue)
         problem = alarm("celery_tasks_held", queue, says=["are held", "probably in a purge"])
+        until(lambda: not CeleryMessage.objects.filter(queue=queue, state="sent"), within_s=90)
         follow(problem.command, "--discard", *REASON)
         ends("celery_tasks_held", queue)
+
+
+def refused_by_the_broker():
+    """Another program uses the queue's key in Redis for a string."""
+    queue = _queue("refused")
+    with Redis.from_url(os.environ["REDIS_URL"]) as broker:
+        broker.set(queue, "taken")
+        tasks.export.apply_async(queue=queue)
+        says = ["Celery tasks wait in the outbox", "1 committed task", "Fix the cause"]
+        alarm("outbox_stalled", "default celery", says=says)
+        broker.delete(queue)
+    with _worker(queue):
+        ends("outbox_stalled", "default celery")
+        _wait_until_done(queue)

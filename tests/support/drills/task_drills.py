@@ -3,7 +3,7 @@
 from django.db import connection, transaction
 
 from coordination import lock, queue
-from coordination.django_tasks import run_now
+from coordination.django_tasks import enqueue_many, retry, run_now
 from tests.support.drills.switches import switched_on
 from tests.support.drills.watching import alarm, allow, ends, repeated
 from tests.support.drills.work import added_tasks, tasks
@@ -126,3 +126,28 @@ def failure_handler_overdue():
     alarm("outbox_stalled", "apologize", says=["failure handler", "is overdue", "paused"])
     handlers.resume()
     ends("outbox_stalled", "apologize")
+
+
+def final_step_overdue():
+    steps = queue("tasks.steps")
+    steps.pause(publishing=True, consuming=False)
+    enqueue_many(tasks.resize, [{"photo": 1}, {"photo": 2}], then=tasks.publish_album)
+    alarm("outbox_stalled", "publish_album", says=["final step", "is overdue", "paused"])
+    steps.resume()
+    ends("outbox_stalled", "publish_album")
+
+
+def crashing_its_process():
+    with switched_on("crash"):
+        tasks.convert.enqueue()
+        alarm("queue_failing", "crashing", says=["are failing", "convert"])
+    ends("queue_failing", "crashing")
+
+
+def failed_for_good():
+    results = []
+    with switched_on("invoice"), repeated(lambda n: results.append(tasks.invoice.enqueue(n))):
+        alarm("dead_letters", "final", says=["pile up", "invoice, KeyError"], within_s=90)
+    for result in results:
+        retry(result.id)
+    ends("dead_letters", "final")

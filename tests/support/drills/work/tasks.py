@@ -1,3 +1,4 @@
+import os
 from itertools import count
 
 from coordination import Postpone, locked
@@ -78,3 +79,27 @@ def apologize(result_id):
 @task
 def print_label():
     raise KeyError("printer")
+
+
+@task
+def resize(photo):
+    pass
+
+
+@task(queue_name="steps")
+def publish_album(succeeded, failed):
+    pass
+
+
+@task_options(max_attempts=20, backoff=2)
+@task(queue_name="crashing")
+def convert():
+    if is_on("crash"):
+        os._exit(1)
+
+
+@task_options(max_attempts=1)
+@task(queue_name="final")
+def invoice(order):
+    if order % 5 == 0 and is_on("invoice"):
+        raise KeyError("tax")

@@ -54,7 +54,8 @@ TASKS = {
 def site_settings(drills, databases, node):
     stores = {"database": {"BACKEND": "database"}}
     if "deadlock" in drills:
-        stores["east"] = {"BACKEND": "redis", "LOCATION": os.environ["REDIS_URL"], "PREFIX": node}
+        redis = {"BACKEND": "redis", "LOCATION": os.environ["REDIS_URL"]}
+        stores |= {alias: redis | {"PREFIX": node + alias} for alias in ("east", "west")}
     if "deadlock" in drills or "blocked_sessions" in drills:  # health checks only what is in use
         stores["archive"] = {"BACKEND": "database", "USING": "archive"}
     settings = {

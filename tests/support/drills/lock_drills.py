@@ -6,9 +6,8 @@ from contextlib import ExitStack, suppress
 
 from coordination import lock
 from coordination.exceptions import LockTimeout
-from tests.support.drills.watching import alarm, ends, repeated
+from tests.support.drills.watching import WAIT_S, alarm, ends, repeated
 
-STORES = ("database", "east", "archive")
 NEST = """
 import sys, django
 from django.conf import settings
@@ -39,11 +38,11 @@ def stuck_in_another_database():
     stuck("archive")
 
 
-def deadlock():
+def _deadlock(stores, advice):
     """Each process knows two of three stores, so its own detector misses a part of the cycle."""
     with ExitStack() as stack:
         holders = []
-        for held, wanted in zip(STORES, (*STORES[1:], STORES[0]), strict=True):
+        for held, wanted in zip(stores, (*stores[1:], stores[0]), strict=True):
             command = [sys.executable, "-c", NEST, held, wanted]
             holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
             holders.append(stack.enter_context(holder))
@@ -53,6 +52,13 @@ def deadlock():
         for holder in holders:
             holder.stdin.write(b"\n")
             holder.stdin.flush()
-        alarm("deadlock", says=["3 locks are deadlocked", "Stop one of the holders"])
+        alarm("deadlock", says=["3 locks are deadlocked", advice])
         holders[0].kill()
         ends("deadlock")
+        for survivor in holders[1:]:
+            survivor.wait(WAIT_S)
+
+
+def deadlock():
+    _deadlock(("database", "east", "west"), "Force the release of one of the locks")
+    _deadlock(("database", "east", "archive"), "Stop one of the holders")

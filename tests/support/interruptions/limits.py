@@ -26,6 +26,7 @@ REQUEST_LIMITS = (
     "coordination.metrics.queries.DEADLINE_MS",
     "coordination.observing.feed.DEADLINE_MS",
     "coordination.queues.stores.rabbitmq.publisher.INSPECT_DEADLINE_MS",
+    "coordination.transactions.deciding.sessions.REQUEST_S",
     "coordination.transactions.stores.postgresql.store.FINISH_DEADLINE_MS",
     "coordination.transactions.observe.branch_evidence.DEADLINE_MS",
     "coordination.transactions.branches.xa_attempt.DECIDED_STATEMENT_MS",

@@ -226,6 +226,8 @@ def test_examples_of_the_readme_work_in_a_new_project(installed, tmp_path):
         cleanup.callback(lambda: print(reader.terminals()))
 
         reader.follow(*readme_blocks("Install"))
+        # An earlier Ctrl-C could reach a process that still ignores it.
+        until(lambda: "started observe" in reader.terminals(), "it has started", within_s=WAIT_S)
         check_celery_example(reader)
         check_task_example(reader)
         check_lock_example(reader)

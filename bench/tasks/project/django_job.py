@@ -1,9 +1,8 @@
 """The job as a Django task."""
 
-from functools import partial
+from collections.abc import Iterable
 
 from bench.tasks.project import record
-from coordination.django_tasks import enqueue_many
 from coordination.django_tasks.framework import task
 
 
@@ -14,4 +13,11 @@ def job(sent_at: float) -> None:
 
 
 enqueue = job.enqueue
-enqueue_batch = partial(enqueue_many, job)
+
+
+def enqueue_batch(calls: Iterable[dict[str, float]]) -> None:
+    """Enqueue the jobs with one call."""
+    # This needs Concord's app, which django-tasks-db's project lacks.
+    from coordination.django_tasks import enqueue_many
+
+    enqueue_many(job, calls)

@@ -25,7 +25,7 @@ def test_long(): ...
 @pytest.mark.parametrize("case", range(5))
 def test_grid(case): ...
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.parametrize("case", "xy")
 @pytest.mark.parametrize("using", ["redis", "sqlite"])
 def test_input(using, case): ...
@@ -54,6 +54,17 @@ def test_alone(): ...
 @pytest.mark.sample(0)
 @pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.core)])
 def test_marked(case): ...
+"""
+NEARER = """
+pytestmark = pytest.mark.core
+
+@pytest.mark.slow
+@pytest.mark.core
+def test_both(): ...
+
+@pytest.mark.core
+@pytest.mark.parametrize("case", [1, pytest.param(2, marks=pytest.mark.slow)])
+def test_slow_case(case): ...
 """
 PAGES = """
 import pytest
@@ -176,6 +187,15 @@ def test_folders_and_markers_select_the_core_tier(tmp_path, folder, core):
     assert suite.collect("--tier", "core") == core
 
 
+def test_nearer_marker_wins_between_core_and_slow(tmp_path):
+    suite = Suite(tmp_path)
+    suite.write("tests/locks/faults/test_it.py", TIERS + NEARER)
+
+    core = suite.collect("--tier", "core")
+
+    assert core == ["test_plain", "test_marked[2]", "test_both", "test_slow_case[1]"]
+
+
 def test_each_test_is_in_exactly_one_tier(packages):
     packages.write("tests/locks/contract/test_more.py", MARKED + TIERS)
 
@@ -245,7 +265,7 @@ def test_core_marker_can_limit_the_cases(tmp_path):
 
 @pytest.mark.parametrize(
     ("folder", "marks", "count"),
-    [("contract", "[]", 1), ("contract", "pytest.mark.every_case", 2), ("unit", "[]", 2)],
+    [("contract", "[]", 1), ("contract", "pytest.mark.core", 2), ("unit", "[]", 2)],
 )
 def test_core_tier_has_one_case_of_a_test_that_uses_servers(tmp_path, folder, marks, count):
     suite = Suite(tmp_path)

@@ -150,7 +150,7 @@ def test_never_prepare_beside_a_server_that_cannot(unconfigured, add_database, c
     assert "The setting is 0 for 'plain'." in warning.hint
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("cause", "fix"),
     [

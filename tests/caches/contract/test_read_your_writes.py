@@ -21,7 +21,7 @@ from tests.support.waiting import until
 
 ANSWER_S = 60
 
-pytestmark = [ON_BOTH_SERVERS, pytest.mark.every_case]
+pytestmark = [ON_BOTH_SERVERS, pytest.mark.core]
 
 
 @pytest.fixture(autouse=True)

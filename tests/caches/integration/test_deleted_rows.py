@@ -41,7 +41,7 @@ def run(cache, steps):
     assert cache.flush()
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     "steps",
     [
@@ -63,7 +63,7 @@ def test_deleted_row_stays_deleted(cache, steps):
     assert (found.dead, found.journal, found.missing) == (0, 0, 0)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     "steps",
     [
@@ -123,7 +123,7 @@ def test_default_from_an_overridden_load_creates_its_row(open_cache):
     assert Product.objects.get().stock == 1
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(("third_load", "total"), [("forget", 4), ("set flush forget", 8)])
 def test_incr_succeeds_although_every_load_is_evicted(open_cache, third_load, total):
     interference = iter(["forget", "clear forget", third_load])

@@ -40,7 +40,7 @@ __all__ = ["as_in_production", "shop"]
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.usefixtures("as_in_production"),
-    pytest.mark.every_case,
+    pytest.mark.core,
 ]
 
 END_OWN_SESSION = "SELECT pg_terminate_backend(pg_backend_pid())"

@@ -83,7 +83,7 @@ def test_it_changes_only_what_the_operator_has_confirmed(monkeypatch):
     assert states() == ["discarded", "held", "sent"]
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [

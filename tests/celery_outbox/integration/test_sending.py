@@ -32,7 +32,7 @@ from tests.support.transactions.ledger import execute, move
 from tests.support.waiting import DEADLINE_S, until
 
 __all__ = ["as_in_production", "shop"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 CALLS = {
     "delay": lambda echo, value: echo.delay(value),

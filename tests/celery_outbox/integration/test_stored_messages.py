@@ -104,7 +104,7 @@ def receive_and_delete(local, name):
     return message.body, message.content_type, message.content_encoding, headers, properties, route
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("case", CASES)
 def test_message_equals_celerys(each_broker, case, leave_to_sweeper):
     name = secrets.token_hex(6)
@@ -139,7 +139,7 @@ def test_reply_queue_of_rpc_exists_before_the_caller_waits(on_rabbitmq, leave_to
         local.app.backend.result_consumer.stop()
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("entity", [direct("a"), topic("a"), Broadcast("a"), Exchange("a")])
 def test_declaration_survives_storage(entity):
     def attributes(declared):

@@ -36,7 +36,7 @@ from tests.support.scratch_databases import scratch_database
 
 __all__ = ["mariadb"]
 
-pytestmark = [pytest.mark.every_case, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 USING = "classified"
 WRITE = "CREATE TEMPORARY TABLE written () ON COMMIT DROP"

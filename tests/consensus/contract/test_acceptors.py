@@ -42,7 +42,7 @@ from coordination.exceptions import NotSupportedByStore, StoreUnavailable
 from tests.support.consensus.fixtures import RedisQuorumServers
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 MS = 5_000
 ME = "a" * 16

@@ -11,7 +11,7 @@ from coordination.consensus.api import forget_before, register
 from coordination.consensus.client.register import WriteOnce
 from coordination.exceptions import CoordinationError, InvalidArgument, RegisterForgotten
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 Made = Callable[..., WriteOnce]
 REGISTERS, WRITERS = 40, 6

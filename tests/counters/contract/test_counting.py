@@ -13,7 +13,7 @@ from coordination.exceptions import BoundExceeded, InvalidArgument, NotSupported
 from tests.support.counters.counter_stores import STORES
 from tests.support.threads import at_once
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 MOST = 2**53 - 1
 

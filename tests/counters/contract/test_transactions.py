@@ -11,7 +11,7 @@ from coordination.counters.api import Counter
 from coordination.exceptions import BoundExceeded
 from tests.support.threads import disconnected
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 Make = Callable[..., Counter]
 

@@ -53,7 +53,7 @@ def signals():
         task_enqueued.disconnect(receiver)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_calls_run_in_their_order(every_store, name, declare):
     given = [1, "nul \0 %s \\", {"a": [None, 1e300]}, "é"]
     with signals() as received:
@@ -101,7 +101,7 @@ def test_callers_with_unique_calls_in_opposite_orders_do_not_deadlock(database, 
     )
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("call", "error"),
     [
@@ -122,7 +122,7 @@ def test_bad_call_names_its_position(database, name, declare, after, call, error
     assert_nothing_enqueued(database, name)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -173,7 +173,7 @@ def test_unreachable_database_gives_concords_error(database, declare, monkeypatc
         enqueue_many(task, [()])
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_calls_commit_with_the_callers_transaction(every_store, name, declare, after):
     task = declare()
     using = every_store.database

@@ -28,7 +28,7 @@ def skip(monkeypatch):
     return lambda seconds: monkeypatch.setattr(expiry, "now_ms", lambda: now_ms() + seconds * 1000)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("by", ["worker", "sweeper"])
 def test_late_task_fails_quietly_and_is_followed_up(
     every_store, name, declare, after, skip, caplog, by
@@ -73,7 +73,7 @@ def test_time_counts_from_run_after(anywhere, declare, skip):
         assert [summary(overdue), summary(deferred)].count(EXPIRED) == expected
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("step", ["fail", 0], ids=["failed", "postponed"])
 def test_task_that_has_started_does_not_expire(anywhere, name, declare, skip, tmp_path, step):
     task = declare(task_bodies.scripted, expires=600, backoff=0)

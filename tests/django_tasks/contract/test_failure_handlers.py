@@ -48,7 +48,7 @@ def fail_unreported(backend, name):
         attempt_next(backend, name)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.guarantee(name="task-follow-ups")
 def test_only_the_final_failure_is_reported(every_store, name, watched, after):
     task = watched(max_attempts=2, backoff=0)

@@ -31,7 +31,7 @@ def advance(backend, *results):
     groups.advance({(backend.database, group.pk): [result.id for result in results]})
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.guarantee(name="task-follow-ups")
 def test_final_step_follows_the_last_part_once(every_store, name, declare, after):
     task = declare(max_attempts=2, backoff=0)
@@ -185,7 +185,7 @@ def test_sweeper_reaches_the_parts_behind_many_pending_ones(
     assert until(lambda: sweep(database) or after.counts()) == [(6, 0)]
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_last_parts_that_end_at_once_enqueue_one_final_step(anywhere, name, declare, after):
     results = enqueue_many(declare(), [RETURN] * 4, then=after.finish)
     attempt_next(anywhere, name, count=4)

@@ -63,7 +63,7 @@ def test_postponement_keeps_the_earlier_attempts(anywhere, name, scripted):
         assert summary(result) == [*expected, ValueError]
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_only_the_latest_free_runs_are_stored(anywhere, name, scripted):
     result = scripted(-1, -1)
     rows = TaskRow.objects.using(anywhere.database).filter(pk=result.id)

@@ -135,7 +135,7 @@ def test_backlog_of_an_earlier_release_is_replaced(database, schedule):
     assert digests.rows.get().unfinished_ids == []
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("newer", ["waiting", "skipped", "cancelled"])
 def test_run_that_fails_after_the_next_was_enqueued(database, schedule, newer):
     digests = schedule(database)

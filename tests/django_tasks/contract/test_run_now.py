@@ -54,7 +54,7 @@ def fail_without_settling(backend, q):
     return lambda: acknowledgements.settle(q.store, q.declared, [outcome])
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_task_runs_now_with_the_attempts_that_it_has_left(every_store, name, q, scripted):
     result = scripted("fail", 3600, "fail", "fail")
     assert run_now(result.id) is False

@@ -113,7 +113,7 @@ def test_outage_of_one_database_stops_no_other_task(
     assert len(TaskRow.objects.get(pk=waiting[0].id).free_runs) == 1
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("atomic", [None, "default"])
 def test_task_does_not_wait_for_a_database_that_it_never_used(run, proxy, settings, caplog, atomic):
     def lose_connection():
@@ -134,7 +134,7 @@ BLOCKS = {
 }
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("block", BLOCKS)
 @pytest.mark.parametrize("checks_again", [False, True])
 def test_unknown_outcome_uses_an_attempt_even_in_an_outage(run, proxy, block, checks_again):
@@ -154,7 +154,7 @@ def test_unknown_outcome_uses_an_attempt_even_in_an_outage(run, proxy, block, ch
     assert (result.status, result.attempts, bank.counts()["transfer"]) == ("FAILED", 1, 1)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("block", BLOCKS)
 def test_outage_that_commits_nothing_uses_no_attempt(run, proxy, block, caplog):
     def transfer():
@@ -169,7 +169,7 @@ def test_outage_that_commits_nothing_uses_no_attempt(run, proxy, block, caplog):
     assert f"outage of database {BANK!r}" in caplog.text
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(("writes_both", "status"), [(False, "FAILED"), (True, "READY")])
 def test_outage_at_the_end_of_a_block(run, proxy, writes_both, status):
     """A reader's failure follows the commit. A second writer's failure prevents it."""
@@ -192,7 +192,7 @@ def test_outage_at_the_end_of_a_block(run, proxy, writes_both, status):
     assert Group.objects.filter(name="paid").exists() != writes_both
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(("is_down", "status"), [(False, "SUCCESSFUL"), (True, "READY")])
 def test_atomic_task_asks_its_inbox_after_a_lost_reply(run, proxy, is_down, status):
     def transfer():

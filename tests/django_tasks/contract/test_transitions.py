@@ -15,7 +15,7 @@ from coordination.django_tasks.tables import TaskRow
 from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_bodies import add
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
 
 DAY = timedelta(days=1)
 OF_ATTEMPT = [

@@ -93,7 +93,7 @@ def rows(model, backend):
 
 @pytest.mark.guarantee(name="unique-tasks")
 @pytest.mark.parametrize("store", ["postgresql", "redis", "rabbitmq"])
-@pytest.mark.every_case
+@pytest.mark.core
 def test_task_is_joined_until_it_starts_and_waits_for_its_callers(
     request, backend, store, name, index
 ):
@@ -158,7 +158,7 @@ def test_task_waits_for_every_database_of_its_caller(
 
 @pytest.mark.parametrize("aliases", [("default", "bank_a"), ("bank_a", "default")])
 @pytest.mark.usefixtures("ledgers")
-@pytest.mark.every_case
+@pytest.mark.core
 def test_block_releases_the_task_only_with_its_last_commit(
     database, name, index, aliases, monkeypatch
 ):
@@ -269,7 +269,7 @@ def test_task_that_has_changed_since_the_snapshot_is_not_joined(
 
 
 @pytest.mark.parametrize(("level", "statements"), [(LEVELS[1], 4), (LEVELS[0], 2)])
-@pytest.mark.every_case
+@pytest.mark.core
 def test_repeated_joins_write_nothing_and_use_no_transaction_ids(
     database, index, level, statements
 ):
@@ -615,7 +615,7 @@ def test_encrypted_key_does_not_confirm_a_guess(database, index, settings):
 @pytest.mark.parametrize(
     ("args", "error"), [((), TypeError), (({},), InvalidName), ((None,), TypeError)]
 )
-@pytest.mark.every_case
+@pytest.mark.core
 def test_arguments_that_do_not_fit_the_key_enqueue_nothing(database, name, args, error):
     with pytest.raises(error, match=r"order:\{order\[id\]\}"):
         unique_tasks.ship.using(queue_name=name).enqueue(*args)

@@ -14,7 +14,7 @@ from coordination.fencing.client.cascade_deletes import cascading
 from coordination.models import UNFENCED
 from tests.support.guarded.models import Account, LooseAccount, Owner, Savings
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 Rows = Any
 

@@ -137,7 +137,7 @@ def test_another_services_queue_is_in_order_while_it_drains():
     assert problems() == {}
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("ago_s", "sends", "due_in_s", "error", "is_stalled"),
     [

@@ -47,7 +47,7 @@ def test_tasks_of_one_transaction_take_turns(kind, made, name, using):
     assert make().acquire(wait=0)
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_tasks_of_one_transaction_use_all_permits(name, using):
     async def work(together):
         async with semaphore(name, 3, using=using, wait=60):
@@ -62,7 +62,7 @@ def test_tasks_of_one_transaction_use_all_permits(name, using):
     assert not semaphore(name, 3, using=using).info().holders
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_task_times_out_while_its_sibling_has_the_lock(made):
     async def try_briefly():
         async with made(wait=0.1):
@@ -78,7 +78,7 @@ def test_task_times_out_while_its_sibling_has_the_lock(made):
     assert not made().info().holders
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_transactions_lock_is_upgraded_and_borrowed(made):
     async def work():
         async with made(shared=True):
@@ -95,7 +95,7 @@ def test_transactions_lock_is_upgraded_and_borrowed(made):
     assert not made().info().holders
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_transaction_that_async_code_has_opened_keeps_the_lock(made):
     block = atomic()
 
@@ -147,8 +147,8 @@ class SlowWriter:
         return await asyncio.to_thread(until, lambda: self.result)
 
 
-@pytest.mark.one_store
-@pytest.mark.every_case
+@pytest.mark.sample(1, of="using")
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("ending", "result"),
     [
@@ -176,8 +176,8 @@ async def test_transaction_that_begins_after_the_release(ending, result, made, n
     assert await writer.finish() == result
 
 
-@pytest.mark.one_store
-@pytest.mark.every_case
+@pytest.mark.sample(1, of="using")
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("ending", "own_lock", "result"),
     [
@@ -211,7 +211,7 @@ async def test_background_task_that_begins_its_work_later(ending, own_lock, resu
     assert writer.result == result
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 async def test_abandoned_thread_is_refused_under_another_lock(made, name, using):
     writer = SlowWriter(begins_late=True)
 
@@ -230,7 +230,7 @@ async def test_abandoned_thread_is_refused_under_another_lock(made, name, using)
     await task
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.slow
 async def test_caller_waits_for_the_transaction_that_it_has_left_behind(made):
     writer = SlowWriter(begins_late=False)

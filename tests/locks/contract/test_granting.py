@@ -12,7 +12,7 @@ from coordination.locks.stores.protocol import LockStore
 from tests.support.locks.lock_stores import STORES, connected_store
 from tests.support.locks.store_requests import expect_granted, held, lock_info, make_request
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 
 @pytest.fixture(params=[*STORES, "redis_cluster"])

@@ -86,7 +86,7 @@ def test_loss_between_the_with_block_and_the_commit(block):
     assert (rows(), ran) == ([], [])
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_lock_of_a_savepoint_that_was_rolled_back_guards_nothing(made):
     with atomic():
         with pytest.raises(LockLost), atomic(), made() as grant:
@@ -97,7 +97,7 @@ def test_lock_of_a_savepoint_that_was_rolled_back_guards_nothing(made):
     assert rows() == ["row 2"]
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_acquired_released_and_opted_out_grants_guard_nothing(made):
     grant = held(made().acquire())
     with atomic():
@@ -118,13 +118,13 @@ def test_acquired_released_and_opted_out_grants_guard_nothing(made):
     assert rows() == ["row 1", "row 2", "row 3", "row 4"]
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_option_must_be_a_flag(made):
     with pytest.raises(InvalidArgument, match="guard_commits must be True or False, not 'no'"):
         made(guard_commits="no")
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_manual_commit_is_refused(made):
     transaction.set_autocommit(False)
     try:
@@ -138,7 +138,7 @@ def test_manual_commit_is_refused(made):
     assert rows() == []
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_async_lock_guards_the_transaction_of_its_thread(made):
     @atomic
     def work(grant):
@@ -155,7 +155,7 @@ def test_async_lock_guards_the_transaction_of_its_thread(made):
     assert rows() == []
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_lazy_result_is_guarded_only_while_it_runs(name, using):
     grants = []
 
@@ -173,7 +173,7 @@ def test_lazy_result_is_guarded_only_while_it_runs(name, using):
     assert rows() == ["row 1"]
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_forked_child_is_not_under_its_parents_lock(made):
     with made():
         assert succeeded(fork(lambda: atomic(write)() is None))
@@ -223,7 +223,7 @@ def test_acquire_borrows_the_transactions_lock(made):
     assert not made().info().holders
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_shared_lock_becomes_exclusive_until_the_commit(made):
     with pytest.raises(LockLost), atomic():
         with made(shared=True):

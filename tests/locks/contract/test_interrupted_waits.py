@@ -114,7 +114,7 @@ def test_exception_at_any_point_of_a_locked_block(made, name, using, form):
         assert one.info().holders == (), error
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 async def test_task_cancelled_repeatedly_has_left_the_queue_and_released_its_locks(
     made, name, using
 ):
@@ -129,7 +129,7 @@ async def test_task_cancelled_repeatedly_has_left_the_queue_and_released_its_loc
     await grant.arelease()
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.parametrize("how", ["exit", "release"])
 async def test_release_of_a_cancelled_task_is_finished(made, name, using, how):
     both = multilock(name, f"{name}:2", using=using)
@@ -144,7 +144,7 @@ async def test_release_of_a_cancelled_task_is_finished(made, name, using, how):
     assert [each.released for each in grant.grants] == [True, True]
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.parametrize("is_async", [False, True])
 def test_grant_whose_reply_was_lost_is_released_after_the_outage(
     made, store, monkeypatch, is_async
@@ -165,7 +165,7 @@ def test_grant_whose_reply_was_lost_is_released_after_the_outage(
     until(lambda: not one.info().holders)
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_partial_release_of_a_multilock_can_be_repeated(name, using, store, monkeypatch):
     grant, release = held(multilock(name, f"{name}:2", using=using).acquire()), store.release
 

@@ -14,7 +14,7 @@ from tests.support.locks.store_requests import held
 from tests.support.waiting import pass_time, until
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -> None:
     former, present = made(ttl=0.1, renew=False), made()
     late = held(former.acquire())
@@ -26,7 +26,7 @@ def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -
     grant.release()
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_former_holder_cannot_renew(made: Callable[..., Lock], store: LockStore) -> None:
     late = held(made(ttl=0.1, renew=False).acquire())
     grant = held(made().acquire(wait=20))
@@ -59,7 +59,7 @@ def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
         assert made().acquire(wait=0) is None
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.parametrize("unlimited", [None, "none"])
 def test_max_hold_setting_may_be_none(made: Callable[..., Lock], settings, unlimited) -> None:
     locks = {"TTL": 7_200, "MAX_HOLD": unlimited}

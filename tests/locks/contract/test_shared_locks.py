@@ -11,7 +11,7 @@ from tests.support.locks.store_requests import (
     make_request,
 )
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 
 def test_readers_share_and_a_writer_waits_for_all_of_them(store: LockStore, name: str) -> None:

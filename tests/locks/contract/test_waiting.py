@@ -23,7 +23,7 @@ from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 __all__ = ["without_polling"]
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 
 @pytest.fixture(params=[*STORES, "redis_cluster"])

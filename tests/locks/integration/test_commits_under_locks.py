@@ -52,7 +52,7 @@ def let_lapse(made, grant):
 # Deferred triggers
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("listed", "written", "read"),
     [((), "default", "default"), (ALIASES, "default", "bank_a"), (ALIASES, "bank_a", "default")],
@@ -87,7 +87,7 @@ def test_deferred_violation_is_reported_as_without_the_lock(made, settings):
 
 
 @pytest.mark.guarantee(name="guarded-commit")
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("event", "commits"),
     [
@@ -139,7 +139,7 @@ def test_refusal_is_a_lost_lock_and_a_database_error(made):
     assert (raised.value.code, raised.value.applied) == ("lock_lost", False)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("listed", [(), ALIASES], ids=["plain", "block"])
 def test_refusal_in_a_hook_does_not_pass_for_that_of_the_committed_work(listed, made, settings):
     list_databases(settings, *listed)
@@ -157,7 +157,7 @@ def test_refusal_in_a_hook_does_not_pass_for_that_of_the_committed_work(listed, 
     assert amount("default") == 101
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("named", ["default", "bank_a"])
 def test_sequential_commit_is_refused_before_its_first_database(named, made, settings):
     options = {"UNSAFE_SEQUENTIAL_COMMIT": True, "NEVER_PREPARE": ["default", "bank_a"]}
@@ -183,7 +183,7 @@ def manual():
     transaction.set_autocommit(True)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("end", [transaction.commit, transaction.rollback])
 def test_manual_transaction_keeps_the_lock_until_its_end(end, made, manual):
     with made():
@@ -299,7 +299,7 @@ def test_open_statement_outlasts_the_rollback_of_its_savepoint(made):
 # TestCase
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("listed", [(), ALIASES], ids=["plain", "block"])
 def test_atomic_in_a_test_case_is_refused_like_a_commit(listed, made, settings):
     list_databases(settings, *listed)

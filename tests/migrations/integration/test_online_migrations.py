@@ -210,7 +210,7 @@ def deployment_lock(site, monkeypatch):
     return hold
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("on_own_connection", [True, False])
 def test_both_containers_finish_under_an_advisory_lock(site, deployment_lock, on_own_connection):
     with deployment_lock(site.session("SELECT") if on_own_connection else connection):

@@ -15,7 +15,7 @@ from coordination.queues.core.types import Capability, MessageState, SettleActio
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 
 @pytest.mark.guarantee(name="delivery")

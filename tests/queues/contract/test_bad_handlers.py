@@ -65,7 +65,7 @@ def in_processes(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_handler_that_holds_the_gil_keeps_its_lease(made, in_processes):
     q = made(visibility=3)
     q.publish("x")
@@ -153,7 +153,7 @@ def test_child_settles_through_its_parent(made, in_processes):
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_children_end_with_their_parent_and_are_replaced_while_idle(q, tmp_path):
     def work(log):
         def handle(message):
@@ -197,7 +197,7 @@ def test_hanging_handler_times_out_and_the_next_message_starts(made, in_processe
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_timeout_in_a_thread_fails_the_attempt_and_frees_its_slot(made):
     q = made(max_attempts=1)
     slow, _ = q.publish_many(["slow", "next"])
@@ -243,7 +243,7 @@ def test_thread_that_has_timed_out_commits_nothing_and_blocks_no_writer(made, ef
 
 
 @pytest.mark.parametrize("pool", ["threads", "processes"])
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.slow
 def test_wait_for_the_database_does_not_count_toward_the_timeout(made, pool, tmp_path):
     q = made(max_attempts=1)
@@ -290,7 +290,7 @@ def test_atomic_handler_that_blocks_lease_renewal_costs_no_attempt(made, effects
     assert (q.stats().totals.acked, q.stats().dead) == (3, 0)
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.slow
 def test_timeout_cancels_an_async_handler(made):
     q = made(max_attempts=1)
@@ -309,7 +309,7 @@ def test_timeout_cancels_an_async_handler(made):
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_consumer_ends_when_too_many_threads_are_stuck(q, monkeypatch):
     monkeypatch.setattr(workers, "STUCK_THREADS_MAX", 1)
     q.publish_many(range(5))
@@ -355,7 +355,7 @@ def test_idle_threads_work_while_a_suspect_runs_and_another_waits(made):
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_suspect_uses_up_no_attempts_in_another_queue_of_the_process(made, using, tmp_path):
     poisoned = made(visibility=4, max_attempts=3)
     healthy = queue(f"{poisoned.name}:healthy", using=using, visibility=4, max_attempts=2)
@@ -387,7 +387,7 @@ def test_suspect_uses_up_no_attempts_in_another_queue_of_the_process(made, using
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_last_attempts_and_a_suspect_do_not_wait_for_each_other(made, using):
     retried = made(visibility=3, max_attempts=3)
     single = queue(f"{retried.name}:single", using=using, max_attempts=1)
@@ -412,7 +412,7 @@ def test_last_attempts_and_a_suspect_do_not_wait_for_each_other(made, using):
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_suspects_run_side_by_side_in_child_processes(made, tmp_path):
     q = made(visibility=3, max_attempts=3)
     make_suspects(q, 1, 2, 3)

@@ -10,7 +10,7 @@ from coordination.queues.api import Queue
 from coordination.queues.core.types import Capability
 from tests.support.queues.consumption import balanced
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 ALSO_ON_CLUSTER = True
 

@@ -179,7 +179,7 @@ def test_failed_attempt_leaves_nothing_and_can_be_redriven(made, using, effects,
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_error_that_postgresql_remembers_is_not_taken_for_a_commit(made):
     q = made(max_attempts=1)
     q.publish("x")
@@ -194,7 +194,7 @@ def test_error_that_postgresql_remembers_is_not_taken_for_a_commit(made):
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_failing_commit_hook_does_not_dead_letter_a_message_that_took_effect(made, effects):
     q = made(max_attempts=1)
     q.publish("x")
@@ -256,7 +256,7 @@ def test_two_attempts_at_once_commit_one(made, effects):
     assert (effects.counts(), q.stats().dead) == ({"x": 1}, 0)
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.slow
 def test_transaction_of_a_frozen_consumer_is_ended(made, using, tmp_path):
     q = made(visibility=2, max_attempts=2)
@@ -280,7 +280,7 @@ def test_transaction_of_a_frozen_consumer_is_ended(made, using, tmp_path):
     assert attempts == [2]
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_op_id_that_is_used_again_after_its_time_is_a_new_message(q, effects, settings):
     settings.COORDINATION = settings.COORDINATION | {"OP_ID_TTL": 3600}
     q.publish("x", op_id="daily report")
@@ -311,7 +311,7 @@ def test_consumer_deletes_only_expired_records(q, effects):
     assert [each.pk for each in records] == [kept]
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.slow
 def test_database_outage_uses_no_attempt(made, caplog):
     q = made(max_attempts=1)
@@ -329,7 +329,7 @@ def test_database_outage_uses_no_attempt(made, caplog):
     assert attempts == [1]
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_database_without_the_table_is_rejected_at_the_start(q, tmp_path):
     empty = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "empty", "OPTIONS": {}}
     connections.settings["empty"] = connections.settings["default"] | empty
@@ -341,7 +341,7 @@ def test_database_without_the_table_is_rejected_at_the_start(q, tmp_path):
         del connections["empty"], connections.settings["empty"]
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 @pytest.mark.parametrize(
     ("options", "words"),
     [
@@ -359,7 +359,7 @@ def test_invalid_option_is_rejected(q, options, words):
 
 
 @pytest.mark.slow
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_timeout_in_a_commit_hook_does_not_dead_letter_the_message(made):
     q = made(max_attempts=1)
     q.publish("paid")

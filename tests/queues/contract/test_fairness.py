@@ -15,7 +15,7 @@ from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import pass_time, until
 
-pytestmark = [pytest.mark.every_case, pytest.mark.django_db(transaction=True, databases=ALIASES)]
+pytestmark = [pytest.mark.core, pytest.mark.django_db(transaction=True, databases=ALIASES)]
 
 DELAY_MS = 10
 DELAY_S = DELAY_MS / 1000

@@ -14,7 +14,7 @@ from coordination.queues.core.types import Capability, MessageState
 from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
 from tests.support.waiting import pass_time, until
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 
 @pytest.mark.core(1)

@@ -19,7 +19,7 @@ ALSO_ON_CLUSTER = True
 pytestmark = pytest.mark.needs(Capability.REJECTS_STALE_RECEIPTS)
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("verb", ["ack", "nack", "reject", "extend"])
 def test_stale_receipt_is_rejected_and_changes_nothing(
     made: Callable[..., Queue], verb: str
@@ -100,7 +100,7 @@ def test_repeated_reserve_renews_its_leases(made: Callable[..., Queue]) -> None:
 
 
 @pytest.mark.guarantee(name="idempotency")
-@pytest.mark.every_case
+@pytest.mark.core
 def test_op_id_publishes_once(q: Queue) -> None:
     first = q.publish({"n": 1}, op_id="task-1")
     assert q.publish({"n": 1}, op_id="task-1") == first

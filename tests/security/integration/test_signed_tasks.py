@@ -23,7 +23,7 @@ from tests.support.databases import ALIASES
 from tests.support.security.signed_calls import ENCRYPTION, OWN, SIGNING, sign
 from tests.support.transactions import broker
 
-pytestmark = [pytest.mark.django_db(databases=ALIASES), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(databases=ALIASES), pytest.mark.core]
 commits = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 ALL_TASKS = sorted(name for name in current_app.tasks if name.startswith("coordination."))

@@ -1,8 +1,9 @@
 """Pytest plugin: selects the tests of `make test`, `make test-all` and `make soak`.
 
-Without `--soak`, a test marked `soak` is left out, n cases run of a test marked `sample(n)`, and a
-test marked `one_store` runs on one store. The choice depends only on the ids of the cases. It is
-made among the selected cases, so a case that is named by its id runs.
+Without `--soak`, a test marked `soak` is left out, and n cases run of a test marked `sample(n)`.
+With `sample(n, of="using")`, all cases run for n values of that parameter. The choice depends only
+on the ids of the cases. It is made among the selected cases, so a case that is named by its id
+runs.
 
 `--tier` divides these tests into `core`, which `make test` runs, and the `rest`. `matrix` has those
 that `.ci/matrix-tests` lists. `ci-rest` is the part of the rest that CI runs besides the matrix: of
@@ -17,13 +18,8 @@ import pytest
 MATRIX_LIST = ".ci/matrix-tests"
 #: The tests in these folders are in the core tier, unless they are marked `slow` or `alone`.
 CORE_FOLDERS = {"architecture", "unit", "contract", "integration"}
-#: The core tier has one case of each test in these folders, unless the test is marked `every_case`.
+#: The core tier has one case of each test in these folders, unless the test is marked `core`.
 SERVER_FOLDERS = {"contract", "integration"}
-#: The parameters with which contract tests choose a store.
-STORE_PARAMETERS = (
-    *("using", "store", "backend", "place", "register"),
-    *("effect", "bounded", "held", "far", "forgetful", "added", "published"),
-)
 
 
 def pytest_addoption(parser):
@@ -87,16 +83,19 @@ def _by_test(items):
 def _sampled(cases):
     """Return the cases of one test that run without `--soak`."""
     candidates = [case for case in cases if not _is_marked(case, "soak")]
-    if candidates and _is_marked(candidates[0], "one_store"):
-        candidates = _on_one_store(candidates)
-    return _limit(candidates, "sample") | set(filter(_is_core_parameter, cases))
+    marker = cases[0].get_closest_marker("sample")
+    if marker and "of" in marker.kwargs:
+        sample = _limit_values(candidates, parameter=marker.kwargs["of"], count=marker.args[0])
+    else:
+        sample = _limit(candidates, "sample")
+    return sample | {case for case in cases if _has_parameter_mark(case, "core")}
 
 
 def _core(cases):
     """Return the cases of one test that `make test` runs."""
-    marked = [case for case in cases if _is_marked(case, "core")]
+    marked = [case for case in cases if _is_marked_core(case)]
     quick = [case for case in cases if _is_quick(case) and not _is_marked(case, "core")]
-    if quick and _is_in(quick[0], SERVER_FOLDERS) and not _is_marked(quick[0], "every_case"):
+    if quick and _is_in(quick[0], SERVER_FOLDERS):
         quick = [min(quick, key=lambda case: _rank(case.nodeid))]
     return _limit(marked, "core") | set(quick)
 
@@ -108,6 +107,15 @@ def _limit(cases, marker_name):
         marker = case.get_closest_marker(marker_name)
         by_size[marker.args[0] if marker and marker.args else None].append(case)
     return {case for size, group in by_size.items() for case in group[:size]}
+
+
+def _limit_values(cases, *, parameter, count):
+    """Return the cases that have one of `count` values of a parameter."""
+    by_value = defaultdict(list)
+    for case in cases:
+        by_value[case.callspec.params[parameter]].append(case)
+    values = sorted(by_value, key=lambda value: _rank(cases[0].originalname, value))
+    return {case for value in values[:count] for case in by_value[value]}
 
 
 def _runs_in_ci(case):
@@ -126,21 +134,22 @@ def _is_marked(case, *names):
     return any(case.get_closest_marker(name) for name in names)
 
 
-def _is_core_parameter(case):
+def _is_marked_core(case):
+    """Return whether the case is marked `core`, and no nearer marker says `slow` or `alone`."""
+    if _has_parameter_mark(case, "core"):
+        return True
+    if _has_parameter_mark(case, "slow", "alone"):
+        return False
+    for node in reversed(case.listchain()):
+        names = {marker.name for marker in node.own_markers}
+        if names & {"core", "slow", "alone"}:
+            return "core" in names
+    return False
+
+
+def _has_parameter_mark(case, *names):
     marks = case.callspec.marks if hasattr(case, "callspec") else ()
-    return any(mark.name == "core" for mark in marks)
-
-
-def _on_one_store(cases):
-    """Return a test's cases on one of its stores, which the test's name chooses."""
-    store = min(map(_store, cases), key=lambda store: _rank(cases[0].originalname, store))
-    return [case for case in cases if _store(case) == store]
-
-
-def _store(case):
-    parameters = case.callspec.params if hasattr(case, "callspec") else {}
-    named = [parameters.get(name) for name in STORE_PARAMETERS]
-    return " ".join(value for value in named if isinstance(value, str))
+    return any(mark.name in names for mark in marks)
 
 
 def _rank(*parts):

@@ -108,7 +108,7 @@ def create():
     Group.objects.create(name="staff")
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @on(EVERY_STORE)
 def test_each_task_runs_to_its_end(concord):
     enqueued = [
@@ -135,7 +135,7 @@ def test_each_task_runs_to_its_end(concord):
     assert concord.run_tasks() == []
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @on(EVERY_STORE)
 def test_final_steps_and_failure_handlers_run_too(concord, declare, after):
     task = declare(on_failure=after.report, unique="{value}")

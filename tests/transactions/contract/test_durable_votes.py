@@ -16,7 +16,6 @@ from tests.support.transactions import rows
 pytestmark = [
     pytest.mark.core,
     pytest.mark.django_db(transaction=True, databases=ALIASES),
-    pytest.mark.every_case,
 ]
 
 PROTOCOLS = [protocol for protocol in Protocol if protocol is not Protocol.PAXOS]

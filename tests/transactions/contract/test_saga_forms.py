@@ -25,7 +25,7 @@ from tests.support.databases import ALIASES
 from tests.support.transactions import branch_modes
 from tests.support.transactions.branch_modes import LITE, Saga
 
-pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(transaction=True, databases=ALIASES), pytest.mark.core]
 
 FORMS = (Form.PIVOT, Form.FORWARD)
 TO_BE_FINISHED = [

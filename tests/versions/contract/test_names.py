@@ -187,7 +187,7 @@ def test_nested_attempts_on_one_name_are_rejected(store: str, name: str) -> None
     assert read(store, f"{name}:other") == (5, 1)
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="store")
 def test_non_json_value_is_rejected_immediately(store: str, name: str) -> None:
     for value, match in ((object(), "JSON cannot"), (2**53, "beyond"), ("x" * 300_000, "limit is")):
         with pytest.raises(InvalidArgument, match=match):
@@ -195,7 +195,6 @@ def test_non_json_value_is_rejected_immediately(store: str, name: str) -> None:
     assert read(store, name) == (None, 0)
 
 
-@pytest.mark.one_store
 @pytest.mark.parametrize(
     ("arguments", "options", "match"),
     [

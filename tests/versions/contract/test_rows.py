@@ -14,7 +14,7 @@ from tests.support.guarded.models import Document, Letter, LooseDocument, Owner
 from tests.support.threads import at_once, disconnected
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.every_case
+pytestmark = pytest.mark.core
 
 BLOCKED = "SELECT count(*) FROM pg_locks WHERE NOT granted"
 

@@ -159,7 +159,7 @@ def test_earlier_releases_values_are_kept_and_reported(q, using, deploy):
     assert warnings() == []
 
 
-@pytest.mark.one_store
+@pytest.mark.sample(1, of="using")
 def test_default_cap_does_not_shorten_a_chosen_backoff(q, deploy):
     deploy(backoff=3600)
     (retry,) = acknowledgements.for_nack(q.declared, ["1.x"], delay=None, error="")

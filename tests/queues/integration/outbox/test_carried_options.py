@@ -22,7 +22,7 @@ def through_transaction(target):
 
 
 pytestmark = [
-    pytest.mark.every_case,
+    pytest.mark.core,
     pytest.mark.django_db(transaction=True, databases=ALIASES),
     pytest.mark.parametrize("publish", [through_outbox, through_transaction]),
 ]

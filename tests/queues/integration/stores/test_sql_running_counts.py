@@ -257,7 +257,7 @@ def test_truncating_the_messages_resets_the_counts(q: Queue) -> None:
     assert q.stats().held == 0
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 def test_counts_that_differ_from_the_messages_are_repaired(q: Queue) -> None:
     q.publish_many(OF_ALL_KINDS)
     one(q)

@@ -51,7 +51,7 @@ from tests.support.transactions.ledger import amount, execute
 from tests.support.waiting import until
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 BOTH = ("default", "bank_a")
 on_each_alias = pytest.mark.parametrize("using", BOTH)

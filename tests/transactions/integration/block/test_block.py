@@ -33,7 +33,7 @@ from tests.support.transactions.ledger import amount, execute, sweep_prepared
 from tests.support.waiting import pass_time, until
 
 __all__ = ["four_ledgers", "through_coordinator"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 BOTH = ("default", "bank_a")
 

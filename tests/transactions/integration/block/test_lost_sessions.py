@@ -43,7 +43,7 @@ def optional_step(named):
         raise LookupError
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("outer", "inner", "written"),
     [

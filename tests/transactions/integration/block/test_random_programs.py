@@ -23,7 +23,7 @@ from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import execute, sweep_prepared
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 SOAK_BATCHES = [
     pytest.param(range(first, first + 250), id=f"from_{first}", marks=pytest.mark.soak)

@@ -14,7 +14,7 @@ from coordination.transactions.deciding import pruning
 from tests.support.transactions.block.writes import add, assert_audited, four_ledgers
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 BOTH = ("default", "bank_a")
 

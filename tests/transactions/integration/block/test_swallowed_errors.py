@@ -19,7 +19,7 @@ from tests.support.transactions.branch_modes import LITE
 from tests.support.transactions.ledger import amount, execute
 
 __all__ = ["four_ledgers"]
-pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.every_case]
+pytestmark = [pytest.mark.django_db(transaction=True, databases="__all__"), pytest.mark.core]
 
 BOTH = ("default", "bank_a")
 

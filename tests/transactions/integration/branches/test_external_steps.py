@@ -61,7 +61,7 @@ def has_ended(tx):
 
 
 @pytest.mark.guarantee(name="saga-compensation")
-@pytest.mark.every_case
+@pytest.mark.core
 @each_kind
 @pytest.mark.parametrize("failure", [lose_reply, decline])
 def test_failed_step_is_undone_without_a_result(code, failure):

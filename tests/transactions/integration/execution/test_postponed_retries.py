@@ -55,7 +55,7 @@ def submit(code, *, protocol="2pc", **args):
     return tx
 
 
-@pytest.mark.every_case
+@pytest.mark.core
 @pytest.mark.parametrize("code", [prepared, at_home, last, Charge, Hold])
 def test_worker_makes_one_attempt_for_each_request(code):
     with by_workers(participants="test.*"):

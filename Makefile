@@ -87,7 +87,7 @@ references: setup ## Update the API and command references from docstrings and h
 translations: setup ## Update the message catalogs from the source, and compile them
 	@$(PYTHON) -m config.translations
 
-bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues), or in turns with a commit (AGAINST=273bc6c8)
+bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues), or in turns with a commit (AGAINST=31954993)
 	@exec $(PYTHON) -m bench $(ONLY) $(if $(AGAINST),--against '$(AGAINST)')
 
 soak: test-servers ## Run the full simulations, model checks, crash grids, interruptions, damage, partitions and system soak (MINUTES=60)

@@ -28,7 +28,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-NEXT = "0.8.0"
+NEXT = "0.9.0"
 """Until this is in `RELEASES`, the working tree writes its scenarios, so that they are tested."""
 VERSIONS = list(dict.fromkeys([*RELEASES, NEXT]))
 PHASES = ("write", "read", "overlap", "consume", "recover")
@@ -76,6 +76,7 @@ KINDS = (
     ("0.3.0", "ReadyMessages", ("prefixed_redis", "prefixed_rabbitmq")),
     ("0.3.0", "DeadLetter", ("prefixed_redis", "prefixed_rabbitmq")),
     ("0.3.0", "InboxRecord", (*QUEUES, "rabbitmq")),
+    ("0.8.0", "ForeignMessage", ("rabbitmq",)),
     ("0.3.0", "Traceback", ("redis",)),
     ("0.1.0", "Continuation", ("postgresql", "redis")),
     ("0.1.0", "TimedOutContinuation", ("redis",)),
@@ -86,15 +87,18 @@ KINDS = (
     ("0.1.0", "CachedValues", ("default", "migrate")),
     ("0.6.0", "UnflushedUpdate", ("back",)),
     ("0.1.0", "UnflushedWrite", ("back",)),
+    ("0.8.0", "FinishedGroup", ("default",)),
     ("0.6.0", "PostponedTask", ("default",)),
     ("0.1.0", "TaskResults", BACKENDS),
     ("0.7.0", "UniqueTask", BACKENDS),
     ("0.8.0", "OpenGroup", BACKENDS),
+    ("0.8.0", "ExpiredTask", BACKENDS),
     ("0.7.0", "PrefetchedTask", BACKENDS),
     ("0.7.0", "KilledTask", BACKENDS),
     ("0.7.0", "StoppedTask", BACKENDS),
     ("0.7.0", "LockedTask", BACKENDS),
     ("0.8.0", "CeleryTask", ("saved", "sent")),
+    ("0.8.0", "UnsentCeleryTask", ("lost", "held")),
     ("0.8.0", "OnceResult", ("all",)),
     ("0.1.0", "Transaction", ("committed", "undecided", "decided", "dispatched", "saga")),
     ("0.2.0", "SignedBranches", ("prepare",)),
@@ -108,6 +112,7 @@ KINDS = (
     ("0.4.0", "CancelledTasks", BACKENDS),
     ("0.7.0", "HeldTask", ("default",)),
     ("0.4.0", "Schedule", ("by_cron", "by_interval")),
+    ("0.8.0", "NamedSchedule", ("by_region:eu",)),
     ("0.5.0", "PausedSchedule", ("all",)),
     ("0.5.0", "ExternalStep", ("compensated", "pivot")),
     ("0.5.0", "WaitingRetry", ("saga",)),

@@ -13,8 +13,9 @@ RELEASES = {
     "0.5.0": "f4894f43",
     "0.6.0": "26e65e61",
     "0.7.0": "273bc6c8",
+    "0.8.0": "31954993",
 }
-"""The commit of each version, oldest first."""
+"""The commit of each version, oldest first. Release 0.N writes storage format N."""
 
 
 def is_in_history(version):

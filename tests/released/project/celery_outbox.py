@@ -2,7 +2,7 @@
 
 import crashes
 from django.db import transaction
-from scenarios import Scenario, eventually, expect, steps
+from scenarios import Scenario, eventually, expect, manage, steps
 from security import CARD, KEY_MARK
 from shop import tasks
 
@@ -33,6 +33,20 @@ class CeleryTask(Scenario):
     def recover(self, saved):
         eventually(lambda: self.row().state, "succeeded")
         expect(steps(self.name()), [CARD])
+
+
+class UnsentCeleryTask(CeleryTask):
+    """The variant is the state in which the sweeper has left the row to the operator."""
+
+    def write(self):
+        crashes.kill_at("celery.committed", self)
+        # A real sweep would recover the data of the other scenarios.
+        CeleryMessage.objects.filter(task_id=self.name()).update(state=self.variant)
+
+    def consume(self, saved):
+        expect(self.row().state, self.variant)
+        options = (f"--id={self.name()}", "--reason=after the upgrade", "--no-input")
+        manage("concord", "--skip-checks", "celery-tasks", "--send-again", *options)
 
 
 class OnceResult(Scenario):

@@ -21,6 +21,7 @@ MODULES = (
     *("scenarios", "security", "monitoring", "failures"),
     *("open_transactions", "queued_work", "packed_history", "interrupted_work"),
     *("shared_commits", "deferred_work", "controlled_tasks", "store_upkeep", "celery_outbox"),
+    "follow_ups",
 )
 FENCE_TRIGGER = """
 from django.db import migrations

@@ -109,14 +109,24 @@ if settings.HAS_FOLLOW_UPS:
 
     @task(queue_name="unique")
     def finish(scenario, succeeded, failed):
-        Step.objects.create(scenario=scenario, name=f"{succeeded} succeeded, {failed} failed")
+        name = f"{succeeded} succeeded, {failed} failed"
+        return Step.objects.create(scenario=scenario, name=name).name
 
     @task(queue_name="unique")
     def report(result_id):
         (scenario,) = resize.get_result(result_id).args
-        Step.objects.create(scenario=scenario, name="reported")
+        return Step.objects.create(scenario=scenario, name="reported").name
 
     @task_options(max_attempts=1, on_failure=report, expires=86_400)
     @task(queue_name="unique")
     def resize(scenario):
         raise ValueError("not an image")
+
+    @task_options(expires=1)
+    @task(queue_name="unique")
+    def send_code(scenario, name):
+        Step.objects.create(scenario=scenario, name=name)
+
+    @periodic(every=100 * 365 * 86_400, name="eu", kwargs={"region": "eu"})
+    @task
+    def by_region(region): ...

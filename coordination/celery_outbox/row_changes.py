@@ -1,6 +1,5 @@
 """What an operator can do to the rows of Celery tasks. These functions join an open transaction."""
 
-from collections.abc import Sequence
 from typing import Any
 
 from django.db import connections
@@ -8,9 +7,10 @@ from django.db.models import QuerySet
 
 from coordination import conf
 from coordination.celery_outbox import row_sql
-from coordination.celery_outbox.core.states import AWAITING_OPERATOR, DISCARDABLE, CeleryState
+from coordination.celery_outbox.core import transitions
+from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import TABLE, listed
+from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.sweeper.repository import BATCH_SIZE, RESEND
 from coordination.celery_outbox.tables import CeleryMessage
 
@@ -23,7 +23,9 @@ def messages(using: str) -> QuerySet[CeleryMessage]:
 def send_again(selection: QuerySet[CeleryMessage]) -> int:
     """Make the sweeper send the lost and held ones of these messages. Return their number."""
     selection = selection.filter(payload__isnull=False)
-    return _update(selection, AWAITING_OPERATOR, f"losses = 0, crashes = 0, ended_us = 0, {RESEND}")
+    return _update(
+        selection, MessageEvent.SEND_AGAIN, "losses = 0, crashes = 0, ended_us = 0", RESEND
+    )
 
 
 def discard(selection: QuerySet[CeleryMessage]) -> int:
@@ -31,13 +33,15 @@ def discard(selection: QuerySet[CeleryMessage]) -> int:
 
     A copy that is still in the broker is dropped when a worker receives it.
     """
-    return _update(selection, DISCARDABLE, row_sql.ending(CeleryState.DISCARDED))
+    return _update(selection, MessageEvent.DISCARD)
 
 
-def _update(selection: QuerySet[CeleryMessage], states: Sequence[CeleryState], sets: str) -> int:
+def _update(selection: QuerySet[CeleryMessage], event: MessageEvent, *changes: str) -> int:
     using, total = selection.db, 0
-    ids: list[Any] = list(selection.filter(state__in=states).values_list("pk", flat=True))
-    sql = f"UPDATE {TABLE} SET {sets} WHERE id {{among}} AND state IN {listed(states)}"
+    eligible = selection.filter(state__in=transitions.sources(event))
+    ids: list[Any] = list(eligible.values_list("pk", flat=True))
+    sets = ", ".join([*changes, row_sql.assignments(event)])
+    sql = f"UPDATE {TABLE} SET {sets} WHERE id {{among}} AND {row_sql.allows(event)}"
     for start in range(0, len(ids), BATCH_SIZE):
         with connections[using].cursor() as cursor:
             batch = {"among": ids[start : start + BATCH_SIZE]}

@@ -3,27 +3,51 @@
 MySQL applies the assignments of an UPDATE in order, so each reads only columns that are set later.
 """
 
-from collections.abc import Iterable
 from typing import Final
 
 from coordination import conf
+from coordination.celery_outbox.core import transitions
 from coordination.celery_outbox.core.loss_rules import LEASE_US
-from coordination.celery_outbox.core.states import COPY_DAYS, CeleryState
+from coordination.celery_outbox.core.states import COPY_DAYS, UNFINISHED, CeleryState
+from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.connections.postgresql.index_hint import BY_INDEX
 
 TABLE: Final = "concord_celery_message"
 INDEXED_TABLE: Final = f"{TABLE} {BY_INDEX}"
-STATE: Final = "COALESCE(state, '')"
-"""The state, for a statement that has a better index than those on the state."""
 LEASE_END: Final = f"{{now}} + {LEASE_US}"
 WAIT_END: Final = f"{{greatest}}(eta_us, {{now}}) + {LEASE_US}"
 """When a message that is sent now should have reached a worker's pool."""
 _COPY_US: Final = COPY_DAYS * 24 * 3600 * 1_000_000
 
 
-def listed(states: Iterable[CeleryState]) -> str:
-    """Return the states as an SQL list."""
-    return "({})".format(", ".join(f"'{state}'" for state in states))
+def update(
+    event: MessageEvent, changes: str = "", *, where: str, to: CeleryState | None = None
+) -> str:
+    """Return the UPDATE that applies an event, and then other changes, where a row allows it."""
+    sets = ", ".join(filter(None, [assignments(event, to), changes]))
+    return f"UPDATE {INDEXED_TABLE} SET {sets} WHERE ({where}) AND {allows(event)}"
+
+
+def allows(event: MessageEvent) -> str:
+    """Return the condition that a row's state allows an event. It uses no index on the state."""
+    listed = ", ".join(f"'{state}'" for state in transitions.sources(event))
+    return f"COALESCE(state, '') IN ({listed})"
+
+
+def target(event: MessageEvent) -> str:
+    """Return the one state to which an event leads, as a literal."""
+    return f"'{transitions.target(event)}'"
+
+
+def assignments(event: MessageEvent, to: CeleryState | None = None) -> str:
+    """Return the assignments that give a row the state to which an event leads."""
+    state = transitions.target(event, to)
+    return f"state = '{state}'" if state in UNFINISHED else ending(state)
+
+
+def has_state(state: CeleryState) -> str:
+    """Return the condition with which a query finds the rows of a state through an index."""
+    return f"state = '{state}'"
 
 
 def ending(state: CeleryState) -> str:

@@ -9,9 +9,10 @@ from django.db import DatabaseError, connections
 from coordination.celery_outbox import payloads, row_sql
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, STATE, TABLE, WAIT_END
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, WAIT_END
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.statements import Row
 from coordination.runtime import clock
@@ -24,28 +25,35 @@ SELECT concord_celery_save(p_id => %(id)s, p_node => %(node)s, p_task_id => %(ta
 _SAVE: Final = f"""
 {{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, state, payload, created_us,
     eta_us, expires_us, due_us)
-VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, %(queue)s, %(priority)s, 'saved',
-    %(payload)s, {{now}}, %(eta_us)s, %(expires_us)s, {{now}} + %(lease_us)s) {{unless_present}}"""
+VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, %(queue)s, %(priority)s,
+    {row_sql.target(MessageEvent.SAVE)}, %(payload)s, {{now}}, %(eta_us)s, %(expires_us)s,
+    {{now}} + %(lease_us)s) {{unless_present}}"""
 _EXISTS: Final = f"SELECT 1 FROM {TABLE} WHERE id = %(id)s"
 _DELETE: Final = f"DELETE FROM {TABLE} WHERE id {{among}}"
 _DUE: Final = f"""
-SELECT id FROM {INDEXED_TABLE} WHERE node = %(node)s AND state = 'saved' AND due_us <= {{now}}
+SELECT id FROM {INDEXED_TABLE}
+WHERE node = %(node)s AND {row_sql.has_state(CeleryState.SAVED)} AND due_us <= {{now}}
 ORDER BY due_us LIMIT %(limit)s"""
 _UNSENT: Final = f"SELECT id, state, owner FROM {INDEXED_TABLE} WHERE id {{among}}"
-_TAKE: Final = f"""
-UPDATE {INDEXED_TABLE} SET owner = %(owner)s, due_us = {LEASE_END}
-WHERE id {{among}} AND {STATE} = 'saved' AND (owner = '' OR due_us <= {{now}}) AND {{unflushed}}"""
+_TAKE: Final = row_sql.update(
+    MessageEvent.LEASE,
+    f"owner = %(owner)s, due_us = {LEASE_END}",
+    where="id {among} AND (owner = '' OR due_us <= {now}) AND {unflushed}",
+)
 _TAKEN: Final = "id {among} AND owner = %(owner)s"
+_IS_UNSENT: Final = row_sql.allows(MessageEvent.PUBLISH)
 # A worker may have claimed the row already.
 _SENT: Final = f"""
 UPDATE {INDEXED_TABLE} SET sends = sends + 1, sent_us = {{now}},
-    due_us = CASE WHEN state = 'saved' THEN {WAIT_END} ELSE due_us END,
-    error = CASE WHEN state = 'saved' THEN '' ELSE error END,
-    state = CASE WHEN state = 'saved' THEN 'sent' ELSE state END
+    due_us = CASE WHEN {_IS_UNSENT} THEN {WAIT_END} ELSE due_us END,
+    error = CASE WHEN {_IS_UNSENT} THEN '' ELSE error END,
+    state = CASE WHEN {_IS_UNSENT} THEN {row_sql.target(MessageEvent.PUBLISH)} ELSE state END
 WHERE id {{among}} AND {{unflushed}}"""
-_POSTPONE: Final = f"""
-UPDATE {INDEXED_TABLE} SET due_us = {{now}} + %(delay_us)s, error = %(error)s
-WHERE id {{among}} AND {STATE} = 'saved' AND {{unflushed}}"""
+_POSTPONE: Final = row_sql.update(
+    MessageEvent.LEASE,
+    "due_us = {now} + %(delay_us)s, error = %(error)s",
+    where="id {among} AND {unflushed}",
+)
 
 
 class SavedMessages:
@@ -119,9 +127,8 @@ class SavedMessages:
         if claimable := [task.id for task in tasks if task.queue]:
             self._sql.change_soon(_SENT, among=claimable)
         if others := [task.id for task in tasks if not task.queue]:
-            ending = row_sql.ending(CeleryState.HANDED_OVER)
-            changes = f"{ending}, sends = sends + 1, sent_us = {{now}}, error = ''"
-            sql = f"UPDATE {INDEXED_TABLE} SET {changes} WHERE id {{among}}"
+            changes = "sends = sends + 1, sent_us = {now}, error = ''"
+            sql = row_sql.update(MessageEvent.PUBLISH_UNFOLLOWED, changes, where="id {among}")
             self._sql.change(sql, among=others)
 
     def postpone(self, ids: Sequence[str], error: Exception, *, delay_s: float) -> None:

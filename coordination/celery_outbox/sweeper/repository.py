@@ -7,36 +7,38 @@ from typing import Any, Final
 
 from coordination.celery_outbox import row_sql
 from coordination.celery_outbox.core.states import CRASHES_MAX, ENDED, CeleryState, LossReason
+from coordination.celery_outbox.core.transitions import TRANSITIONS, MessageEvent
 from coordination.celery_outbox.core.vanishing import GoneMessage
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, STATE, listed
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, has_state
 
 BATCH_SIZE: Final = 1_000
 CHECK_ROWS: Final = 5_000
 """How many messages of one queue and priority a check considers."""
 SUSPECT: Final = f"is_suspect = true, due_us = {LEASE_END}"
 """The first check's assignments. A worker that has the message clears them within the lease."""
-RESEND: Final = "is_suspect = false, owner = '', due_us = {now}, state = 'saved'"
+RESEND: Final = "is_suspect = false, owner = '', due_us = {now}"
 
 # Each SELECT has the order of one index, so that no statistics can make it read a whole backlog.
 _OF_NODE: Final = f"FROM {INDEXED_TABLE} WHERE node = %(node)s"
-_SENT: Final = f"{_OF_NODE} AND state = 'sent'"
+_SENT: Final = f"{_OF_NODE} AND {has_state(CeleryState.SENT)}"
 # An equal priority would drop out of the order, which the index on `created_us` would then have.
 _IN_LANE: Final = "queue = %(queue)s AND priority BETWEEN %(priority)s AND %(priority)s"
 _OLDEST_FIRST: Final = "ORDER BY priority, created_us"
 _NEWEST_FIRST: Final = "ORDER BY priority DESC, created_us DESC"
 
 _LAPSED: Final = f"""
-SELECT id {_OF_NODE} AND state = 'running' AND due_us <= %(now_us)s ORDER BY due_us"""
+SELECT id {_OF_NODE} AND {has_state(CeleryState.RUNNING)} AND due_us <= %(now_us)s
+ORDER BY due_us"""
 _MAY_RERUN: Final = f"may_rerun AND payload IS NOT NULL AND crashes < {CRASHES_MAX}"
 _FIRST_DUE: Final = f"SELECT due_us {_SENT} ORDER BY due_us LIMIT 1"
 _NEXT_PRIORITY: Final = f"""
 SELECT priority {_SENT} AND queue = %(queue)s AND priority > %(priority)s {_OLDEST_FIRST} LIMIT 1"""
 _NEXT_QUEUE: Final = f"SELECT queue {_SENT} AND queue > %(queue)s ORDER BY queue LIMIT 1"
 _LAST_STARTED: Final = " UNION ALL ".join(
-    f"SELECT (SELECT created_us {_OF_NODE} AND state = '{state}' AND {_IN_LANE} "
+    f"SELECT (SELECT created_us {_OF_NODE} AND {has_state(state)} AND {_IN_LANE} "
     f"{_NEWEST_FIRST} LIMIT 1)"
-    for state in ("running", "succeeded", "failed", "retried", "ignored")
+    for state in (CeleryState.RUNNING, *sorted(TRANSITIONS[MessageEvent.END_RUN].targets))
 )
 _NTH_NEWEST: Final = f"""
 SELECT created_us {_SENT} AND {_IN_LANE} AND sent_us <= %(now_us)s
@@ -60,13 +62,15 @@ _COUNT_SENT: Final = f"""
 SELECT count(*) FROM (SELECT 1 {_SENT} AND queue = %(queue)s {_OLDEST_FIRST} LIMIT %(limit)s) found
 """
 _EXPIRED: Final = " UNION ALL ".join(
-    f"SELECT id FROM (SELECT id {_OF_NODE} AND state = '{state}' AND due_us <= {{now}} "
+    f"SELECT id FROM (SELECT id {_OF_NODE} AND {has_state(state)} AND due_us <= {{now}} "
     f"ORDER BY due_us LIMIT %(limit)s) of_{state}"
     for state in ENDED
 )
 _PRUNE: Final = f"""
 DELETE FROM {INDEXED_TABLE}
-WHERE id {{among}} AND {STATE} IN {listed(ENDED)} AND due_us + 0 <= {{now}}"""
+WHERE id {{among}} AND {row_sql.allows(MessageEvent.PRUNE)} AND due_us + 0 <= {{now}}"""
+# The addition leaves the choice of rows to the primary key.
+_IS_OVERDUE: Final = "due_us + 0 <= %(now_us)s"
 
 
 class DueMessages:
@@ -84,10 +88,10 @@ class DueMessages:
         ids = self._ids(_LAPSED, now_us=now_us)
         change = partial(self._change, ids, now_us=now_us)
         crashed = f"error = '{LossReason.WORKER}', crashes = crashes + 1"
-        lapsed = _is_overdue(CeleryState.RUNNING)
-        resent = change(f"{crashed}, {RESEND}", f"{lapsed} AND is_suspect AND {_MAY_RERUN}")
-        lost = change(f"{crashed}, {row_sql.ending(CeleryState.LOST)}", f"{lapsed} AND is_suspect")
-        change(SUSPECT, lapsed)
+        confirmed = f"{_IS_OVERDUE} AND is_suspect"
+        resent = change(MessageEvent.RERUN, f"{crashed}, {RESEND}", f"{confirmed} AND {_MAY_RERUN}")
+        lost = change(MessageEvent.LOSE_RUN, crashed, confirmed)
+        change(MessageEvent.SUSPECT_RUN, SUSPECT, _IS_OVERDUE)
         return resent, lost
 
     def waiting_queues(self, now_us: int) -> dict[str, list[int]]:
@@ -128,12 +132,14 @@ class DueMessages:
         """Mark the newest messages from before a purge. Older ones are too many to overlook."""
         params = {"queue": queue, "priority": priority, "before_us": before_us}
         ids = self._ids(_NEWEST, limit=CHECK_ROWS, **params)
-        where = f"{STATE} = 'sent' AND sent_us < %(before_us)s AND owner <> {_PURGED}"
-        self._change(ids, f"owner = {_PURGED}", where, before_us=before_us)
+        where = f"sent_us < %(before_us)s AND owner <> {_PURGED}"
+        self._change(ids, MessageEvent.SUSPECT, f"owner = {_PURGED}", where, before_us=before_us)
 
-    def change_overdue(self, ids: Sequence[str], changes: str, *, now_us: int) -> int:
+    def change_overdue(
+        self, ids: Sequence[str], event: MessageEvent, changes: str, *, now_us: int
+    ) -> int:
         """Change those of these sent rows that no worker has claimed or renewed meanwhile."""
-        return self._change(ids, changes, _is_overdue(CeleryState.SENT), now_us=now_us)
+        return self._change(ids, event, changes, _IS_OVERDUE, now_us=now_us)
 
     def prune(self) -> int:
         """Delete a batch of the ended rows whose time is up, and return their number."""
@@ -144,12 +150,9 @@ class DueMessages:
     def _ids(self, sql: str, **params: Any) -> list[str]:
         return [id_ for (id_,) in self._sql.rows(sql, **params)]
 
-    def _change(self, ids: Sequence[str], changes: str, where: str, **params: Any) -> int:
-        sql = f"UPDATE {INDEXED_TABLE} SET {changes} WHERE id {{among}} AND {where}"
+    def _change(
+        self, ids: Sequence[str], event: MessageEvent, changes: str, where: str, **params: Any
+    ) -> int:
+        sql = row_sql.update(event, changes, where=f"id {{among}} AND {where}")
         batches = (ids[start : start + BATCH_SIZE] for start in range(0, len(ids), BATCH_SIZE))
         return sum(self._sql.change(sql, among=batch, **params) for batch in batches)
-
-
-def _is_overdue(state: CeleryState) -> str:
-    """Return a condition that, like `STATE`, leaves the choice of rows to the primary key."""
-    return f"{STATE} = '{state}' AND due_us + 0 <= %(now_us)s"

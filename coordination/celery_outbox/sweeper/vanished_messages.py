@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from coordination.celery_outbox import row_sql
 from coordination.celery_outbox.core import vanishing
 from coordination.celery_outbox.core.loss_rules import NEVER
-from coordination.celery_outbox.core.states import CeleryState, LossReason
+from coordination.celery_outbox.core.states import LossReason
+from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.core.vanishing import GoneMessage, MessageFate, QueueEvidence
 from coordination.celery_outbox.sweeper.repository import RESEND, SUSPECT, DueMessages
 from coordination.celery_outbox.sweeper.surroundings import Surroundings
@@ -21,6 +21,14 @@ OVERTAKEN_US: Final = 5_000_000
 """How much later a started message must have been saved, to show that an earlier one is gone."""
 
 _VANISHED: Final = f"error = '{LossReason.VANISHED}'"
+_CHANGES: Final = {
+    MessageFate.SUSPECT: (MessageEvent.SUSPECT, SUSPECT),
+    MessageFate.RESEND: (MessageEvent.RESEND, f"{_VANISHED}, losses = losses + 1, {RESEND}"),
+    MessageFate.HOLD: (MessageEvent.HOLD, _VANISHED),
+    MessageFate.GIVE_UP: (MessageEvent.GIVE_UP, _VANISHED),
+    MessageFate.EXPIRE: (MessageEvent.EXPIRE, ""),
+    MessageFate.HAND_OVER: (MessageEvent.HAND_OVER, ""),
+}
 _WARNINGS: Final = {
     MessageFate.RESEND: "%d tasks have vanished from the Celery queue %r, and are sent again.",
     MessageFate.GIVE_UP: "%d tasks have vanished from the Celery queue %r, and are lost.",
@@ -63,9 +71,9 @@ class QueueCheck:
         )
         for priority in self._priorities if verdict.purge_us else ():
             self._rows.note_purge(self._queue, priority, before_us=verdict.purge_us)
-        for fate, changes in _changes().items():
+        for fate, (event, changes) in _CHANGES.items():
             ids = [id_ for id_, each in verdict.fates.items() if each is fate]
-            changed = self._rows.change_overdue(ids, changes, now_us=self._now_us)
+            changed = self._rows.change_overdue(ids, event, changes, now_us=self._now_us)
             if changed and fate in _WARNINGS:
                 logger.warning(_WARNINGS[fate], changed, self._queue)
 
@@ -90,14 +98,3 @@ class QueueCheck:
         depth = min(self._depth, COUNT_MAX)
         others = self._rows.count_sent(self._queue, limit=gone + depth) - gone
         return depth - max(others, 0)
-
-
-def _changes() -> dict[MessageFate, str]:
-    return {
-        MessageFate.SUSPECT: SUSPECT,
-        MessageFate.RESEND: f"{_VANISHED}, losses = losses + 1, {RESEND}",
-        MessageFate.HOLD: f"{_VANISHED}, {row_sql.ending(CeleryState.HELD)}",
-        MessageFate.GIVE_UP: f"{_VANISHED}, {row_sql.ending(CeleryState.LOST)}",
-        MessageFate.EXPIRE: row_sql.ending(CeleryState.EXPIRED),
-        MessageFate.HAND_OVER: row_sql.ending(CeleryState.HANDED_OVER),
-    }

@@ -5,51 +5,48 @@ from dataclasses import asdict, dataclass
 from typing import Final, NamedTuple
 
 from coordination.celery_outbox import row_sql
-from coordination.celery_outbox.core.states import (
-    AWAITING_OPERATOR,
-    DISCARDABLE,
-    UNFINISHED,
-    CeleryState,
-    LossReason,
-)
+from coordination.celery_outbox.core.states import CeleryState, LossReason
+from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, STATE, TABLE, listed
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, allows, target
 
 BATCH_SIZE: Final = 500
 
 # This commit is flushed. If a crash of the database undid it, a plain task could run twice.
 _CLAIM: Final = f"""
 UPDATE {INDEXED_TABLE}
-SET crashes = crashes + CASE WHEN state = 'running' THEN 1 ELSE 0 END,
+SET crashes = crashes + CASE WHEN {row_sql.has_state(CeleryState.RUNNING)} THEN 1 ELSE 0 END,
     starts = starts + 1, previous_worker = worker, worker = %(worker)s, owner = %(owner)s,
     copy_id = %(copy_id)s, may_rerun = %(may_rerun)s, is_suspect = false, error = '',
-    started_us = {{now}}, ended_us = 0, due_us = {LEASE_END}, state = 'running'
+    started_us = {{now}}, ended_us = 0, due_us = {LEASE_END}, state = {target(MessageEvent.CLAIM)}
 WHERE id = %(id)s AND owner <> %(owner)s AND (
-    state IN ('saved', 'sent', 'held', 'handed_over')
-    OR state = 'lost' AND (starts = 0 OR %(may_rerun)s)
-    OR state IN ('running', 'failed') AND %(is_redelivered)s AND copy_id = %(copy_id)s)"""
+    {allows(MessageEvent.CLAIM)}
+    OR {allows(MessageEvent.CLAIM_LOST)} AND (starts = 0 OR %(may_rerun)s)
+    OR {allows(MessageEvent.CLAIM_REDELIVERED)} AND %(is_redelivered)s AND copy_id = %(copy_id)s)"""
 _CLAIMED: Final = "crashes, previous_worker"
 _READ: Final = f"SELECT owner, {_CLAIMED} FROM {INDEXED_TABLE} WHERE id = %(id)s"
 _INSERT: Final = f"""
 {{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, state, sends, created_us,
     sent_us, eta_us, expires_us, due_us)
-VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, '', 0, 'handed_over', 1, {{now}},
-    {{now}}, 0, 0, {LEASE_END}) {{unless_present}}"""
-_REQUEUE: Final = f"""
-UPDATE {INDEXED_TABLE} SET sent_us = {{now}}, due_us = {LEASE_END}, state = 'sent'
-WHERE id = %(id)s AND owner = %(owner)s AND {STATE} = 'running'"""
-_IS_OPEN: Final = f"{STATE} IN {listed(UNFINISHED + AWAITING_OPERATOR)}"
-_IS_WAITING: Final = f"{STATE} IN {listed(DISCARDABLE)}"
-_IS_OWN: Final = f"{STATE} = 'running' AND worker = %(worker)s"
-_REVOCABLE: Final = f"""
-task_id {{among}} AND COALESCE(node, '') = %(node)s AND {STATE} IN ('saved', 'sent', 'held')"""
-# A row is also lost or held if its worker was only cut off from the database for a while.
+VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, '', 0, {target(MessageEvent.ADOPT)},
+    1, {{now}}, {{now}}, 0, 0, {LEASE_END}) {{unless_present}}"""
+_REQUEUE: Final = row_sql.update(
+    MessageEvent.REQUEUE,
+    f"sent_us = {{now}}, due_us = {LEASE_END}",
+    where="id = %(id)s AND owner = %(owner)s",
+)
+_MAY_END: Final = f"""
+id = %(id)s AND (
+    {allows(MessageEvent.END_RUN)} OR {allows(MessageEvent.END_LAST_RUN)} AND owner = %(owner)s)"""
+_REVOCABLE: Final = "task_id {among} AND COALESCE(node, '') = %(node)s"
 _RENEW: Final = f"""
 UPDATE {INDEXED_TABLE}
-SET due_us = {{greatest}}(due_us, {LEASE_END}), is_suspect = false, ended_us = 0,
-    error = '', state = CASE state WHEN 'lost' THEN 'running' WHEN 'held' THEN 'sent' ELSE state END
-WHERE id {{among}} AND {{unflushed}} AND (state IN ('sent', 'held') OR {_IS_OWN}
-    OR state = 'lost' AND worker = %(worker)s AND error = '{LossReason.WORKER}')"""
+SET due_us = {{greatest}}(due_us, {LEASE_END}), is_suspect = false, ended_us = 0, error = '',
+    state = CASE WHEN {allows(MessageEvent.RENEW_RUN)} THEN {target(MessageEvent.RENEW_RUN)}
+        ELSE {target(MessageEvent.RENEW_WAIT)} END
+WHERE id {{among}} AND {{unflushed}} AND ({allows(MessageEvent.RENEW_WAIT)}
+    OR {allows(MessageEvent.RENEW_RUN)} AND worker = %(worker)s
+        AND error IN ('', '{LossReason.WORKER}'))"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,31 +96,33 @@ class ClaimedMessages:
 
     def end_run(self, request: ClaimRequest, state: CeleryState, error: str) -> None:
         """Record how a run has ended, also if it was given up for lost meanwhile."""
-        where = f"id = %(id)s AND (owner = %(owner)s OR {_IS_OPEN})"
+        sets = row_sql.assignments(MessageEvent.END_RUN, state)
+        sql = f"UPDATE {INDEXED_TABLE} SET {sets}, error = %(error)s WHERE {_MAY_END}"
         # If a crash of the database undid this commit, the sweeper would repeat the task.
         if request.has_once or not request.may_rerun:
-            where += " AND {unflushed}"
-        self._end(state, where, error=error, id=request.id, owner=request.owner)
+            sql += " AND {unflushed}"
+        self._sql.change(sql, error=error, id=request.id, owner=request.owner)
 
     def end_killed(self, row_id: str, state: CeleryState, error: str, *, worker: str) -> None:
         """End a row that a process of this worker was running."""
-        self._end(state, f"id = %(id)s AND {_IS_OWN}", error=error, id=row_id, worker=worker)
+        where = "id = %(id)s AND worker = %(worker)s"
+        self._end(MessageEvent.END_KILLED, state, where, error=error, id=row_id, worker=worker)
 
     def end_unstarted(self, row_id: str, state: CeleryState, error: str) -> None:
         """End a row whose message Celery has dropped, unless another copy has started."""
-        self._end(state, f"id = %(id)s AND {_IS_WAITING}", error=error, id=row_id)
+        self._end(MessageEvent.DROP, state, "id = %(id)s", error=error, id=row_id)
 
     def revoke(self, task_ids: Sequence[str]) -> None:
         """End the waiting rows of these tasks."""
         for start in range(0, len(task_ids), BATCH_SIZE):
             batch = task_ids[start : start + BATCH_SIZE]
-            self._end(CeleryState.REVOKED, _REVOCABLE, error="", among=batch)
+            self._end(MessageEvent.REVOKE, CeleryState.REVOKED, _REVOCABLE, error="", among=batch)
 
     def renew(self, ids: Sequence[str], *, worker: str | None) -> None:
         """Renew the leases of prefetched messages, and of those that `worker` is running."""
         for start in range(0, len(ids), BATCH_SIZE):
             self._sql.change(_RENEW, among=ids[start : start + BATCH_SIZE], worker=worker)
 
-    def _end(self, state: CeleryState, where: str, **params: object) -> None:
-        sql = f"UPDATE {INDEXED_TABLE} SET {row_sql.ending(state)}, error = %(error)s WHERE {where}"
+    def _end(self, event: MessageEvent, state: CeleryState, where: str, **params: object) -> None:
+        sql = row_sql.update(event, "error = %(error)s", where=where, to=state)
         self._sql.change(sql, **params)

@@ -1,0 +1,139 @@
+"""The events that lead from one state of a message's row to another.
+
+Every statement that changes a row takes its states from this table, through `row_sql`.
+"""
+
+from collections.abc import Iterable, Mapping
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from coordination.celery_outbox.core.states import (
+    AWAITING_OPERATOR,
+    DISCARDABLE,
+    ENDED,
+    UNFINISHED,
+    CeleryState,
+)
+
+
+class MessageEvent(Enum):
+    """A reason to write a message's row."""
+
+    SAVE = auto()
+    LEASE = auto()
+    """A sender takes the row, or postpones it."""
+    PUBLISH = auto()
+    PUBLISH_UNFOLLOWED = auto()
+    """The message names no row, so it runs whatever has happened to its row."""
+
+    ADOPT = auto()
+    """A worker has received a message whose row is missing."""
+    CLAIM = auto()
+    CLAIM_LOST = auto()
+    """Only if the task has never started, or may run again."""
+    CLAIM_REDELIVERED = auto()
+    """Only for the very copy of an `acks_late` task that the broker repeats."""
+    RENEW_WAIT = auto()
+    RENEW_RUN = auto()
+    REQUEUE = auto()
+    END_RUN = auto()
+    END_LAST_RUN = auto()
+    """The run that was claimed last corrects what was recorded while it was at work."""
+    END_KILLED = auto()
+    DROP = auto()
+    """Celery has dropped the message without starting it."""
+    REVOKE = auto()
+
+    SUSPECT_RUN = auto()
+    RERUN = auto()
+    LOSE_RUN = auto()
+    SUSPECT = auto()
+    RESEND = auto()
+    HOLD = auto()
+    GIVE_UP = auto()
+    EXPIRE = auto()
+    HAND_OVER = auto()
+    PRUNE = auto()
+
+    SEND_AGAIN = auto()
+    DISCARD = auto()
+
+
+class MessageTransition(NamedTuple):
+    """An event's effect. In a state that is not among `sources`, the event changes nothing."""
+
+    sources: frozenset[CeleryState]
+    """Empty if the event inserts the row."""
+    targets: frozenset[CeleryState]
+    """Empty if the event deletes the row."""
+
+
+def _move(sources: Iterable[CeleryState], *targets: CeleryState) -> MessageTransition:
+    return MessageTransition(frozenset(sources), frozenset(targets))
+
+
+_SAVED: Final = CeleryState.SAVED
+_SENT: Final = CeleryState.SENT
+_RUNNING: Final = CeleryState.RUNNING
+_LOST: Final = CeleryState.LOST
+_HELD: Final = CeleryState.HELD
+_FAILED: Final = CeleryState.FAILED
+_RETRIED: Final = CeleryState.RETRIED
+_REVOKED: Final = CeleryState.REVOKED
+_EXPIRED: Final = CeleryState.EXPIRED
+_DISCARDED: Final = CeleryState.DISCARDED
+_HANDED_OVER: Final = CeleryState.HANDED_OVER
+_RUN_ENDINGS: Final = (CeleryState.SUCCEEDED, _FAILED, _RETRIED, CeleryState.IGNORED)
+
+TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
+    # A sender: the caller or the sweeper.
+    MessageEvent.SAVE: _move([], _SAVED),
+    MessageEvent.LEASE: _move([_SAVED], _SAVED),
+    MessageEvent.PUBLISH: _move([_SAVED], _SENT),
+    MessageEvent.PUBLISH_UNFOLLOWED: _move(
+        [_SAVED, _REVOKED, _DISCARDED, _HANDED_OVER], _HANDED_OVER
+    ),
+    # A worker.
+    MessageEvent.ADOPT: _move([], _HANDED_OVER),
+    MessageEvent.CLAIM: _move([_SAVED, _SENT, _HELD, _HANDED_OVER], _RUNNING),
+    MessageEvent.CLAIM_LOST: _move([_LOST], _RUNNING),
+    MessageEvent.CLAIM_REDELIVERED: _move([_RUNNING, _FAILED], _RUNNING),
+    # A row is also held or lost if its worker was only cut off from the database for a while.
+    MessageEvent.RENEW_WAIT: _move([_SENT, _HELD], _SENT),
+    MessageEvent.RENEW_RUN: _move([_RUNNING, _LOST], _RUNNING),
+    MessageEvent.REQUEUE: _move([_RUNNING], _SENT),
+    MessageEvent.END_RUN: _move(UNFINISHED + AWAITING_OPERATOR, *_RUN_ENDINGS),
+    MessageEvent.END_LAST_RUN: _move([*_RUN_ENDINGS, _REVOKED, _DISCARDED], *_RUN_ENDINGS),
+    MessageEvent.END_KILLED: _move([_RUNNING], _LOST, _FAILED, _RETRIED, _REVOKED),
+    MessageEvent.DROP: _move(DISCARDABLE, _LOST, _FAILED, _REVOKED, _EXPIRED),
+    MessageEvent.REVOKE: _move([_SAVED, _SENT, _HELD], _REVOKED),
+    # The sweeper.
+    MessageEvent.SUSPECT_RUN: _move([_RUNNING], _RUNNING),
+    MessageEvent.RERUN: _move([_RUNNING], _SAVED),
+    MessageEvent.LOSE_RUN: _move([_RUNNING], _LOST),
+    MessageEvent.SUSPECT: _move([_SENT], _SENT),
+    MessageEvent.RESEND: _move([_SENT], _SAVED),
+    MessageEvent.HOLD: _move([_SENT], _HELD),
+    MessageEvent.GIVE_UP: _move([_SENT], _LOST),
+    MessageEvent.EXPIRE: _move([_SENT], _EXPIRED),
+    MessageEvent.HAND_OVER: _move([_SENT], _HANDED_OVER),
+    MessageEvent.PRUNE: _move(ENDED),
+    # An operator.
+    MessageEvent.SEND_AGAIN: _move(AWAITING_OPERATOR, _SAVED),
+    MessageEvent.DISCARD: _move(DISCARDABLE, _DISCARDED),
+}
+
+
+def sources(event: MessageEvent) -> list[CeleryState]:
+    """Return the states in which an event applies, in a fixed order."""
+    return [state for state in CeleryState if state in TRANSITIONS[event].sources]
+
+
+def target(event: MessageEvent, chosen: CeleryState | None = None) -> CeleryState:
+    """Return the state to which an event leads. One with several targets needs `chosen`."""
+    targets = TRANSITIONS[event].targets
+    if chosen is None:
+        (chosen,) = targets
+    if chosen not in targets:
+        raise ValueError(f"The event {event.name} cannot lead to the state {chosen!r}.")
+    return chosen

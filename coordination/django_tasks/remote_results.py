@@ -24,7 +24,7 @@ from coordination.security.project_identity import ProjectIdentity, own_identity
 REPLY_TO: Final = "reply_to"
 """The key of the result queue's name, in the call of a row that the other project has inserted."""
 REJECTIONS_SUFFIX: Final = ".rejected"
-"""Rejections have their own queue, because Concord 0.6 reads each result as a success."""
+"""Rejections have their own queue, in which the releases from 0.7.0 on expect them."""
 BATCH: Final = 100
 
 
@@ -62,11 +62,6 @@ def receive(store: str, *, using: str) -> bool:
                 save(delivery.body, using)
                 delivery.ack()
     return not any(source.stats().held for source in result_queues)
-
-
-def has_remote_workers(store: str) -> bool:
-    """Return whether another project's worker has ever returned a result to this project."""
-    return queue_store(store).database is None and bool(_own_queues(store))
 
 
 def _queue(name: str, store: str) -> Queue:

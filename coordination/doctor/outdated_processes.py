@@ -1,4 +1,4 @@
-"""Report running processes of a release before 0.5, which must not run beside this one."""
+"""Report running processes of a release before 0.7, which must not run beside this one."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -31,7 +31,7 @@ def check() -> list[CheckMessage]:
     if not names:
         return []
     warning = Warning(
-        f"These processes run a release of Concord before 0.5: {', '.join(names)}. "
+        f"These processes run a release of Concord before 0.7: {', '.join(names)}. "
         "Beside this release, they can fail, repeat calls or report false losses.",
         hint="Stop every process of that release before you start new ones. That includes web "
         "processes, which are not listed because they send no heartbeats.",

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 DEADLINE_S: Final = 10.0
 _FIRST_MIGRATION: Final = "0001_initial"
-_LAST_MIGRATION_OF_0_5: Final = "0074_queue_lanes"
+_LAST_MIGRATION_OF_0_7: Final = "0087_unused_functions"
 
 
 def warn_after_migrate(*, using: str, **kwargs: Any) -> None:
@@ -32,7 +32,7 @@ def warn_after_migrate(*, using: str, **kwargs: Any) -> None:
         for step, is_backwards in kwargs["plan"]
         if step.app_label == LABEL and not is_backwards
     }
-    if _LAST_MIGRATION_OF_0_5 in applied and _FIRST_MIGRATION not in applied:
+    if _LAST_MIGRATION_OF_0_7 in applied and _FIRST_MIGRATION not in applied:
         _warn("outdated processes", partial(_outdated_processes, using))
 
 

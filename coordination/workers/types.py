@@ -99,7 +99,7 @@ class ProcessStatus:
     announces_queues: bool = False
     """Whether it also writes its own rows of `concord_celery_worker`."""
     is_outdated: bool = False
-    """Whether the sender runs a release before 0.5, which must not run beside this one."""
+    """Whether the sender runs a release before 0.7, which must not run beside this one."""
 
     @property
     def counts_tasks(self) -> bool:
@@ -116,9 +116,8 @@ class ProcessStatus:
         data = json.loads(text)
         jobs = tuple(RunningTask(**known_fields(RunningTask, job)) for job in data.get("jobs", ()))
         rest = {
-            "is_outdated": "attempts" not in data,
-            # Concord 0.5 and 0.6 report a consumer as a worker.
-            "kind": ProcessKind.CONSUME if data.get("consumes") else ProcessKind(data["kind"]),
+            "is_outdated": "is_outdated" not in data,  # 0.7.0 added the field
+            "kind": ProcessKind(data["kind"]),
             "queues": tuple(data.get("queues", ())),
             "task_queues": tuple(data.get("task_queues", ())),
             "jobs": jobs,

@@ -207,11 +207,7 @@ def site(tmp_path):
 
 @pytest.mark.parametrize(
     ("version", "migration"),
-    [
-        pytest.param("0.6.0", "0079", marks=pytest.mark.soak),
-        pytest.param("0.7.0", "0087", marks=pytest.mark.soak),
-        ("0.8.0", "0091"),
-    ],
+    [pytest.param("0.7.0", "0087", marks=pytest.mark.soak), ("0.8.0", "0091")],
 )
 def test_upgrade_and_the_way_back_with_killed_commits(site, tmp_path, version, migration):
     site.coordination = {"ATOMIC_DATABASES": ALIASES, "FAILPOINTS": True}
@@ -243,38 +239,13 @@ def test_upgrade_and_the_way_back_with_killed_commits(site, tmp_path, version, m
 
 
 @pytest.mark.soak
-def test_upgrade_from_0_5_and_the_way_back(site):
-    old = site.install("0.5.0")
-    new = Deployment(site)
-    old.start_roles()
-    old.start_traffic()
-    new.start_roles()
-    new.roles.wait_for("waiting for Concord's migrations", count=3)
-
-    new.migrate()
-    new.start_traffic()
-    site.wait_for_audit()
-    old.stop()
-    new.serve()
-
-    old.start_roles()
-    old.start_traffic()
-    new.migrate("coordination", "0074")
-    new.serve()
-    new.stop()
-    old.serve(50)
-
-    site.check_outcome(old)
-    old.stop()
-
-
-@pytest.mark.soak
 def test_way_back_to_0_5_finishes_the_commits_of_killed_processes(site, tmp_path):
     site.coordination = {"ATOMIC_DATABASES": ALIASES, "FAILPOINTS": True}
     old = site.install("0.5.0")
     new = Deployment(site)
     old.start_roles()
     old.start_traffic()
+    old.stop()
 
     new.migrate()
     new.die_in_commit(UNDECIDED, tmp_path, "undecided")
@@ -282,23 +253,25 @@ def test_way_back_to_0_5_finishes_the_commits_of_killed_processes(site, tmp_path
     assert new.traffic.stop() == 0, new.traffic.output
     new.die_in_commit(DECIDED, tmp_path, "decided")
     abandoned = site.sql(ABANDONED)
-    finish(old.manage("concord", "sweep", "--once"))
-    assert site.sql(ABANDONED) == abandoned != []
+    assert abandoned
 
     site.sql("GRANT web TO deploy")  # Only the role that prepared a branch may finish it.
     new.migrate("coordination", "0074")
-    old.serve()
+    old.start_roles()
+    old.start_traffic()
 
     assert site.sql(ABANDONED) == []
     assert site.effects("killed") == site.effects("killed", "bank") == [("decided",)]
     for (gid,) in abandoned:
         assert site.sql(f"SELECT 1 FROM concord_transaction WHERE gid = '{gid}'")
-    site.check_outcome(old)
+    site.check_outcome(old, was_stopped=True)
     old.stop()
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize(("version", "migration"), [("0.3.0", "0048"), ("0.4.0", "0062")])
+@pytest.mark.parametrize(
+    ("version", "migration"), [("0.3.0", "0048"), ("0.4.0", "0062"), ("0.6.0", "0079")]
+)
 def test_upgrade_with_a_stop_and_the_way_back(site, version, migration):
     old = site.install(version)
     new = Deployment(site)
@@ -306,14 +279,16 @@ def test_upgrade_with_a_stop_and_the_way_back(site, version, migration):
     old.start_traffic()
     old.stop()
 
-    new.migrate()
     new.start_roles()
+    new.roles.wait_for("waiting for Concord's migrations", count=3)
+    new.migrate()
     new.start_traffic()
     packed = "SELECT 1 FROM concord_event_batch WHERE object = 'transaction'"
     until(lambda: site.sql(packed), within_s=180)
     finish(new.manage("shell", "--no-imports", "-c", PAUSE))
     new.stop()
-    site.sql(NEWER_INCIDENT)
+    if version != "0.6.0":  # which knows that cause
+        site.sql(NEWER_INCIDENT)
 
     new.migrate("coordination", migration)
     old.start_roles()
@@ -328,11 +303,12 @@ def test_upgrade_with_a_stop_and_the_way_back(site, version, migration):
     ("version", "named"),
     [
         pytest.param("0.3.0", "an observer of the node", marks=pytest.mark.soak),
-        ("0.4.0", "observe (pid"),
-        pytest.param("0.5.0", None, marks=pytest.mark.soak),
+        pytest.param("0.4.0", "observe (pid", marks=pytest.mark.soak),
+        ("0.6.0", "observe (pid"),
+        pytest.param("0.7.0", None, marks=pytest.mark.soak),
     ],
 )
-def test_migrate_and_doctor_name_a_process_from_before_0_5(site, version, named):
+def test_migrate_and_doctor_name_a_process_from_before_0_7(site, version, named):
     site.install(version).manage("concord", "observe")
     until(lambda: site.sql("SELECT 1 FROM concord_cursor WHERE name ^@ 'observer:'"))
     new = Deployment(site)

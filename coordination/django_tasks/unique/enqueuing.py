@@ -14,7 +14,7 @@ from django.db import connections, transaction
 from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db import testcase, transaction_events
 from coordination.connections.django_db.database import has_transaction
-from coordination.django_tasks import expiry, remote_results
+from coordination.django_tasks import expiry
 from coordination.django_tasks.core.unique_rules import (
     JoinMethod,
     MessagePlace,
@@ -186,9 +186,6 @@ def _ask_store(queue: Queue, message_id: str) -> MessagePlace:
 
 def _locate(queue: Queue, message_id: str) -> MessagePlace:
     store = queue.store
-    if remote_results.has_remote_workers(store.alias):
-        # One of Concord 0.6 runs the task, and records that in its own database.
-        return MessagePlace.MAYBE_GONE
     declared = queue.declared
     if isinstance(store, UnlistedStore):
         may_have_left = store.departed(declared, [message_id]) or store.seems_empty(declared)

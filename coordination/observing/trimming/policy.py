@@ -34,8 +34,8 @@ class Retention(NamedTuple):
 
     tail: int
     grace_ms: int
-    """How long entries stay for a reader that trim.lua does not know, such as another project's
-    observer of 0.6.0, or a standby database that is promoted without the latest imports.
+    """How long entries stay for a reader that trim.lua does not know, such as a standby database
+    that is promoted without the latest imports.
     """
     silence_ms: int
     """How long the entries wait for another project's observer that has stopped."""

@@ -15,8 +15,8 @@ from django.db import connection, connections, transaction
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from coordination import distributed_atomic, queue
-from coordination.django_tasks import cancel, remote_results, results, stop
+from coordination import distributed_atomic
+from coordination.django_tasks import cancel, results, stop
 from coordination.django_tasks.framework import task_enqueued
 from coordination.django_tasks.message_body import UNIQUE
 from coordination.django_tasks.tables import TaskKey, TaskRow
@@ -25,7 +25,6 @@ from coordination.django_tasks.unique.repository import KeyRepository
 from coordination.exceptions import InvalidName, OutcomeUnknown, QueuePaused
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
-from coordination.security.project_identity import own_identity
 from coordination.testing.queue_sandbox import sandbox
 from coordination.transactions.block import decided_commit
 from tests.support.connections.pgbouncer import pool
@@ -463,7 +462,7 @@ def test_task_whose_message_is_still_in_the_outbox_is_joined(
 
 def test_stopped_task_that_waits_again_is_not_joined(database, name, index):
     first = index("a")
-    # A worker of Concord 0.6 starts and postpones it, and ignores both its key and its stop.
+    # A worker of Concord 0.6 left it so: started and postponed, despite its key and its stop.
     message = one(database.queue(name))
     using = database.database
     row = results.start_attempt(
@@ -471,21 +470,6 @@ def test_stopped_task_that_waits_again_is_not_joined(database, name, index):
     )
     assert stop(first.id)
     assert results.postpone(row, using=using)
-
-    assert index("a").id != first.id
-
-
-def test_task_that_another_project_may_be_running_is_not_joined(
-    backend, redis_queues, index, monkeypatch
-):
-    backend(redis_queues)
-    # The result queue outlasts the test, so it must not be that of other tests.
-    sender = own_identity()._replace(node=index("b").id)
-    monkeypatch.setattr(remote_results, "own_identity", lambda: sender)
-    first = index("a")
-    assert index("a").id == first.id
-
-    queue(remote_results.queue_name(sender), using=redis_queues).publish("a result")
 
     assert index("a").id != first.id
 

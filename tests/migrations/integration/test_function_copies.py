@@ -89,11 +89,11 @@ def test_generated_file_has_the_whole_definitions(migrated, capsys):
 
 def test_no_file_is_generated_for_an_unknown_function(capsys):
     with pytest.raises(SystemExit):
-        sql_functions.main(["concord_queue_put", "concord_queue_putt"])
+        sql_functions.main(["concord_queue_append", "concord_queue_apend"])
 
     printed = capsys.readouterr()
     assert printed.out == ""
-    assert "concord_queue_putt" in printed.err
+    assert "concord_queue_apend" in printed.err
 
 
 def test_every_function_has_a_comment():

@@ -11,7 +11,6 @@
 --   spans.sql           lanes and spans, which limit the scans of messages
 --   cleanup.sql         deleting expired results, dedup ids and waiters
 --   repair.sql          finding and correcting wrong counts and spans
---   compatibility.sql   functions that only earlier releases call
 --
 -- They are readable copies that a test compares with a migrated database. Editing them changes no
 -- database; see "PostgreSQL functions" in CONTRIBUTING.md.

@@ -172,7 +172,7 @@ END $$;
 -- Count a new attempt at each branch in p_seqs, and return the data needed to run it, with the
 -- outcome and the time left. Unknown branches are omitted. The claim excludes no other worker. It
 -- commits without waiting for the disk, because only the count could be lost.
--- Called by concord_claim_work, and by releases up to 0.6.0.
+-- Called by concord_claim_work.
 CREATE OR REPLACE FUNCTION concord_claim_branches(p_gid text, p_seqs int[]) RETURNS TABLE (
     seq int, participant text, "using" text, mode text, form text, args jsonb, vote text,
     actual text, after_commit boolean, attempt int, outcome text, remaining_ms bigint,

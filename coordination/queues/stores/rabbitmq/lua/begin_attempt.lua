@@ -23,7 +23,6 @@
 --   dead       present once the message must be dead-lettered
 --   earlier    an `EarlierStart`
 --   claimed    1 once a message has continued this record of Concord 0.7
---   c          always 1; without it, an auditor of 0.5 or 0.6 reports no loss in this queue
 --#key_types 1 zset
 local op, max_attempts, ttl, lease = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local clock = redis.call('TIME')
@@ -41,7 +40,7 @@ local function continue_earlier(key, earlier_key)
     redis.call('HSET', key, 'earlier', 'continued', unpack(redis.call('HGETALL', earlier_key)))
     redis.call('HSET', earlier_key, 'claimed', 1)
   elseif not copy then
-    redis.call('HSET', key, 'earlier', 'possible', 'c', 1)
+    redis.call('HSET', key, 'earlier', 'possible')
   end
   redis.call('PEXPIRE', key, ttl)
   return 0
@@ -88,7 +87,7 @@ for number = 2, #KEYS - 1 do
     else
       started, attempts = true, attempts + 1
       redis.call('HSET', key, 'n', attempts, 'op', op, 'open', 1, 'suspect', suspect and 1 or 0,
-        'copy', copy, 'until', now + lease, 'c', 1)
+        'copy', copy, 'until', now + lease)
       redis.call('HDEL', key, 'due')
       redis.call('PEXPIRE', key, ttl + math.max(0, last - now))
       results[#results + 1] = {'begun', attempts, suspect and 1 or 0, error, 0, earlier}

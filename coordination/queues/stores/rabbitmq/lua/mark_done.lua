@@ -10,7 +10,7 @@ for number = 2, #KEYS do
   local key = KEYS[number]
   local last = tonumber(redis.call('HGET', key, 'last') or '0')
   redis.call('DEL', key)
-  redis.call('HSET', key, 'done', ARGV[1], 'c', 1)
+  redis.call('HSET', key, 'done', ARGV[1])
   -- Keep the record at least until the last delayed copy is due.
   if last > now then redis.call('HSET', key, 'last', last) end
   if redis.call('EXISTS', key .. ':held') == 0 then

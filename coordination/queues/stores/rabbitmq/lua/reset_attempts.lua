@@ -7,7 +7,7 @@ for _, key in ipairs(KEYS) do
   local last = tonumber(redis.call('HGET', key, 'last') or '0')
   redis.call('DEL', key)
   if last > now then
-    redis.call('HSET', key, 'last', last, 'c', 1)
+    redis.call('HSET', key, 'last', last)
     redis.call('PEXPIRE', key, last - now)
   end
 end

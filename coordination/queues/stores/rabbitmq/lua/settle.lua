@@ -25,7 +25,7 @@ for number = 2, #KEYS do
       -- Keep the record at least until the last delayed copy is due.
       local ttl = ttl + math.max(0, last - now)
       redis.call('DEL', key)
-      redis.call('HSET', key, 'done', op, 'c', 1)
+      redis.call('HSET', key, 'done', op)
       -- While a transaction may still republish the message, the record must not expire.
       if redis.call('EXISTS', key .. ':held') == 0 then redis.call('PEXPIRE', key, ttl) end
     else

@@ -72,6 +72,7 @@ def test_failure_of_an_atomic_task_is_reported(anywhere, name, watched, after):
     assert after.reported() == [result.id]
 
 
+@pytest.mark.guarantee(name="task-follow-ups")
 @pytest.mark.slow
 @pytest.mark.core(1)
 @pytest.mark.parametrize("is_atomic", [False, True], ids=["plain", "atomic"])
@@ -192,6 +193,7 @@ def test_retry_and_redrive_that_fail_again_report_again(every_store, name, watch
     assert after.reported() == [result.id] * 3
 
 
+@pytest.mark.guarantee(name="task-follow-ups")
 @pytest.mark.parametrize("then", ["sweep", "retry", "redrive"])
 def test_failure_that_an_older_worker_recorded_is_reported(every_store, name, watched, after, then):
     result = watched().enqueue("raise")
@@ -228,6 +230,7 @@ def test_report_imports_no_task(database, name, watched, after, monkeypatch):
     assert after.reported() == [result.id]
 
 
+@pytest.mark.guarantee(name="task-follow-ups")
 def test_refused_handler_comes_later_and_hides_no_failure(database, name, watched, after):
     after.queue.pause()
     result = watched().enqueue("raise")

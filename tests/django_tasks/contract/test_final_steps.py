@@ -185,6 +185,7 @@ def test_sweeper_reaches_the_parts_behind_many_pending_ones(
     assert until(lambda: sweep(database) or after.counts()) == [(6, 0)]
 
 
+@pytest.mark.guarantee(name="task-follow-ups")
 @pytest.mark.core
 def test_last_parts_that_end_at_once_enqueue_one_final_step(anywhere, name, declare, after):
     results = enqueue_many(declare(), [RETURN] * 4, then=after.finish)
@@ -194,6 +195,7 @@ def test_last_parts_that_end_at_once_enqueue_one_final_step(anywhere, name, decl
     assert after.counts() == [(4, 0)]
 
 
+@pytest.mark.guarantee(name="task-follow-ups")
 def test_stalled_process_does_not_repeat_the_final_step(anywhere, name, declare, after, tmp_path):
     (only,) = enqueue_many(declare(), [RETURN], then=after.finish)
     attempt_next(anywhere, name)
@@ -202,11 +204,12 @@ def test_stalled_process_does_not_repeat_the_final_step(anywhere, name, declare,
     until(lambda: psutil.Process(stalled.pid).status() == psutil.STATUS_STOPPED)
     sweep(anywhere)
     stalled.send(signal.SIGCONT)
-    stalled.wait()
 
+    assert stalled.wait() == 0
     assert after.counts() == [(1, 0)]
 
 
+@pytest.mark.guarantee(name="task-follow-ups")
 @pytest.mark.parametrize("point", ["task.group.before", "task.group.after"])
 def test_kill_around_the_final_step(every_store, name, declare, after, tmp_path, point):
     (only,) = enqueue_many(declare(), [RETURN], then=after.finish)

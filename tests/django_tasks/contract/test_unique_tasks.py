@@ -155,6 +155,7 @@ def test_task_waits_for_every_database_of_its_caller(
     assert tasks.queue(name).stats().held == 0
 
 
+@pytest.mark.guarantee(name="unique-tasks")
 @pytest.mark.parametrize("aliases", [("default", "bank_a"), ("bank_a", "default")])
 @pytest.mark.usefixtures("ledgers")
 @pytest.mark.core
@@ -177,6 +178,7 @@ def test_block_releases_the_task_only_with_its_last_commit(
     assert attempt(database, name, first) == DONE
 
 
+@pytest.mark.guarantee(name="unique-tasks")
 @pytest.mark.usefixtures("ledgers")
 def test_block_that_must_commit_the_tasks_database_first_enqueues_a_task(database, index, settings):
     settings.COORDINATION = settings.COORDINATION | {"NEVER_PREPARE": ["default"]}
@@ -189,6 +191,7 @@ def test_block_that_must_commit_the_tasks_database_first_enqueues_a_task(databas
     assert second.id != first.id
 
 
+@pytest.mark.guarantee(name="unique-tasks")
 def test_transaction_in_another_database_enqueues_a_task_that_others_join(anywhere, name, index):
     first = index("a")
     with rolled_back("bank_a"):
@@ -239,6 +242,7 @@ def close_key(result):
         assert not elsewhere(KeyRepository("default").delete_or_close, result.id)
 
 
+@pytest.mark.guarantee(name="unique-tasks")
 @pytest.mark.parametrize(
     "change",
     [
@@ -336,6 +340,7 @@ def test_held_task_admits_no_new_caller_and_blocks_no_other_task(database, name,
     assert summary(finished(first)) == DONE
 
 
+@pytest.mark.guarantee(name="unique-tasks")
 @pytest.mark.parametrize("end", [cancel, stop])
 def test_cancelled_or_purged_task_is_not_joined(every_store, name, index, end):
     purged = index("a")

@@ -12,6 +12,7 @@ from django.db import DatabaseError, IntegrityError, connections, transaction
 from django.db.transaction import atomic
 
 from coordination import CommitRefused, LockLost, distributed_transaction, lock
+from coordination.connections.django_db import commit_guards
 from coordination.locks.stores.backends import lock_store
 from tests.support.testing.case_transactions import as_test_case
 from tests.support.threads import at_once, disconnected
@@ -107,6 +108,21 @@ def test_lapsed_holder_commits_unless_another_has_had_the_lock(event, commits, m
     assert amount("default") == 100 + commits
 
 
+@pytest.mark.guarantee(name="guarded-commit")
+def test_lapsed_holder_without_a_claim_pins_the_row_that_each_grant_needs(made):
+    unlocked = f"""
+        SELECT 1 FROM concord_lock WHERE name = '{made().name}' FOR NO KEY UPDATE SKIP LOCKED"""
+    find_unlocked = partial(at_once, lambda: execute("default", unlocked))
+
+    with atomic(), made(ttl=0.1, renew=False) as grant:
+        add("default")
+        let_lapse(made, grant)
+        lock_store("database").renew([grant.request])  # deletes the lapsed claim
+        assert find_unlocked() == [[(1,)]]
+        commit_guards.pin_early(connections["default"])
+        assert find_unlocked() == [[]]
+
+
 def test_lease_may_lapse_before_an_inline_participant_is_submitted(made):
     with pytest.raises(LockLost) as raised, made(ttl=0.1, renew=False) as grant:
         let_lapse(made, grant)
@@ -117,6 +133,7 @@ def test_lease_may_lapse_before_an_inline_participant_is_submitted(made):
     assert amount("default") == 101
 
 
+@pytest.mark.guarantee(name="guarded-commit")
 def test_lapsed_holder_is_refused_where_the_pin_is_not_exact(made):
     with pytest.raises(CommitRefused), made(ttl=0.1, renew=False) as grant, atomic():
         execute("default", "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -157,6 +174,7 @@ def test_refusal_in_a_hook_does_not_pass_for_that_of_the_committed_work(listed, 
     assert amount("default") == 101
 
 
+@pytest.mark.guarantee(name="guarded-commit")
 @pytest.mark.core
 @pytest.mark.parametrize("named", ["default", "bank_a"])
 def test_sequential_commit_is_refused_before_its_first_database(named, made, settings):

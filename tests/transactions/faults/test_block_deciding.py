@@ -104,6 +104,7 @@ def test_block_commits_everywhere_if_the_reply_to_its_decision_is_lost(monkeypat
     assert visible(*BOTH) == [101, 101]
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 def test_abort_is_written_only_to_the_database_that_the_branch_names(tmp_path):
     kill_at(DECIDED, checkout, tmp_path)
     with pytest.MonkeyPatch.context() as patch:
@@ -119,6 +120,7 @@ def test_abort_is_written_only_to_the_database_that_the_branch_names(tmp_path):
     assert visible(*BOTH) == [101, 101]
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 def test_committed_branch_proves_a_decision_that_the_decider_has_lost(tmp_path):
     kill_at(DECIDED, partial(checkout, ALIASES), tmp_path)
     execute("bank_a", f"COMMIT PREPARED '{prepared('bank_a')[0]}'")

@@ -6,11 +6,13 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from datetime import timedelta
 from decimal import Decimal
 
 import pytest
 from celery import current_app, signature
 from django.conf import settings as django_settings
+from django.utils import timezone
 from pytest_django import Settings
 
 from config.servers import Servers
@@ -215,6 +217,22 @@ def test_eager_mode_runs_the_continuation_in_the_caller(name: str, settings: Set
         ["end", "here"],
     ]
     assert seen(name).holders == ()
+
+
+@pytest.mark.guarantee(name="continuations")
+@pytest.mark.core
+def test_running_task_is_requeued_once_it_holds_no_lock(
+    name: str, settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings.COORDINATION = django_settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
+    monkeypatch.setattr(dispatch, "send", lambda row: None)
+    run_locked(name, "killed")
+    Continuation.objects.update(state="running", changed_at=timezone.now() - timedelta(days=1))
+    lock.force_release(name, actor="ada", reason="its worker is dead")
+
+    stop = threading.Event()
+    with background_thread(lambda: ContinuationScheduler().run(stop), name="sweep", stop=stop):
+        until(Continuation.objects.filter(attempt=2).exists, within_s=BEFORE_EXPIRY_S)
 
 
 def test_broker_outage_does_not_fail_a_queued_continuation(

@@ -67,6 +67,7 @@ class Writes(TCC):
     cancel = confirm
 
 
+@pytest.mark.guarantee(name="continuations")
 def test_unsendable_continuation_blocks_no_other_transaction() -> None:
     with distributed_transaction("then", then=UNSENDABLE) as tx:
         tx.enlist("test.a.add", cents=-1)

@@ -45,6 +45,7 @@ def _none_runs(ledgers: None) -> None:
     runs.clear()
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 def test_a_caller_that_died_after_begin_loses_nothing() -> None:
     gid = begun()
     assert sweep() == 1
@@ -74,6 +75,7 @@ def test_long_worker_queue_gets_no_resends(
     assert asked.count() == 2
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 @pytest.mark.parametrize(
     ("parts", "amounts"),
     [
@@ -98,6 +100,7 @@ def test_every_form_is_recovered(
     assert [ledger.amount(using) for using in ALIASES] == amounts
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 def test_lost_messages_are_resent_and_recorded() -> None:
     gid = begun()
     for _ in range(3):
@@ -125,6 +128,7 @@ def test_a_prepared_branch_whose_vote_was_lost_votes_without_running_again() -> 
     assert ledger.amount("bank_a") == 90
 
 
+@pytest.mark.guarantee(name="atomic-commit")
 def test_votes_missing_at_the_deadline_abort_it_with_the_reason() -> None:
     gid = begun()
     worker.prepare(gid, [1])

@@ -1,0 +1,51 @@
+"""While nothing fails, a site does with CELERY_OUTBOX what it does with plain Celery."""
+
+from collections import Counter
+
+import pytest
+
+from tests.support.celery_outbox.comparison.runs import run_both
+from tests.support.celery_outbox.comparison.sites import QUICK, SITES
+
+SIGNALS = {
+    *("before_task_publish", "after_task_publish", "task_received", "task_prerun"),
+    *("task_success", "task_failure", "task_retry", "task_revoked", "task_postrun"),
+}
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+
+def differences(plain, outbox):
+    """Return the events of each task that only one run has, or has more often."""
+    found = []
+    for key in sorted(plain.keys() | outbox.keys()):
+        of_plain = Counter(plain.get(key, ()))
+        of_outbox = Counter(outbox.get(key, ()))
+        found += [f"{key}: only plain: {event}" for event in (of_plain - of_outbox).elements()]
+        found += [f"{key}: only outbox: {event}" for event in (of_outbox - of_plain).elements()]
+    return found
+
+
+def assert_same_as_plain_celery(request, site):
+    plain, outbox, rows = run_both(request, site)
+
+    # Two runs that did nothing would also be equal.
+    assert plain.outcomes == plain.expected
+    assert {event.split()[0] for events in plain.events.values() for event in events} >= SIGNALS
+
+    assert outbox.outcomes == plain.outcomes
+    found = differences(plain.events, outbox.events)
+    found += [f"health: {problem}" for problem in outbox.problems]
+    assert not found, "\n".join(found)
+    assert rows == plain.messages, "Each message should have gone through the outbox."
+
+
+@pytest.mark.core
+def test_short_workload_is_the_same_as_with_plain_celery(request):
+    assert_same_as_plain_celery(request, QUICK)
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("site", SITES, ids=lambda site: site.name)
+def test_site_is_the_same_as_with_plain_celery(request, site):
+    assert_same_as_plain_celery(request, site)

@@ -1,0 +1,131 @@
+"""Runs the workload on a site twice at the same time: with plain Celery, and with the outbox."""
+
+import json
+import os
+from contextlib import ExitStack
+from importlib.util import find_spec
+from typing import NamedTuple
+from uuid import uuid4
+
+import psycopg
+
+from tests.support.celery_outbox.site import CelerySite, RabbitBroker, RedisBroker
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.connections.rabbitmq_node import Node
+from tests.support.environment import missing
+from tests.support.scratch_databases import drop_database, migrated_template
+from tests.support.waiting import until
+
+PACKAGE = "tests.support.celery_outbox.comparison"
+#: The caller's own waits end sooner, and say what is missing.
+WORKLOAD_S = 480
+_UNFINISHED = """
+SELECT task, state, sends FROM concord_celery_message WHERE state IN ('saved', 'sent', 'running')"""
+
+
+class Report(NamedTuple):
+    """What one run has done. The first three fields are dictionaries by the task's key."""
+
+    expected: dict
+    outcomes: dict
+    events: dict
+    messages: int
+    problems: list
+
+
+class Run(CelerySite):
+    """One half of a comparison, with its own database, broker and result backend."""
+
+    def start_processes(self, site, *, has_concord):
+        apps = [app for addon in site.addons for app in addon.apps]
+        settings = {
+            "outbox": has_concord,
+            "COMPARED_SITE": site.name,
+            "INSTALLED_APPS": [*(["coordination"] * has_concord), *apps, f"{PACKAGE}.tasks"],
+            "SILENCED_SYSTEM_CHECKS": [] if site.has_observer else ["concord.W145"],
+            **site.settings,
+        }
+        if has_concord:
+            command = "run" if site.has_observer else "sweep"
+            self.start("concord", "-m", "django", "concord", command, **settings)
+        self._worker = self.start(
+            "worker",
+            *("-m", "celery", "--app", f"{PACKAGE}.tasks", "worker", "--loglevel=INFO"),
+            *("--hostname=worker@compared", "--queues=celery", f"--pool={site.pool}"),
+            *(f"--concurrency={1 if site.pool == 'solo' else 3}", "--prefetch-multiplier=2"),
+            *("--without-mingle", "--without-gossip", *site.worker_options),
+            **settings | site.worker_settings,
+        )
+        self._caller = self.start("caller", "-m", f"{PACKAGE}.caller", **settings)
+
+    def has_sent_workload(self):
+        for process in (self._caller, self._worker):
+            assert process.popen.poll() is None, f"{self.folder}:\n{process.log()[-6000:]}"
+        return (self.folder / "sent").exists()
+
+    def wait_for_rows(self):
+        """Wait until the sweeper has nothing left that it could send again."""
+        try:
+            self.wait(lambda: not self.sql(_UNFINISHED))
+        except AssertionError as error:
+            error.add_note(str(self.sql(_UNFINISHED)))
+            raise
+
+    def stop_worker(self):
+        """Begin a warm shutdown, after which the worker has sent its last signals."""
+        self._worker.popen.terminate()
+
+    def report(self):
+        self.wait(lambda: self._worker.popen.poll() is not None)
+        self.open_gate("stopped")
+        self.wait(lambda: self._caller.popen.poll() is not None)
+        assert self._caller.popen.returncode == 0, self._caller.log()
+        return Report(**json.loads((self.folder / "report").read_text()))
+
+
+class Comparison(NamedTuple):
+    plain: Report
+    outbox: Report
+    rows: int
+    """How many messages the outbox has saved."""
+
+
+def run_both(request, site):
+    """Run the workload on a `ComparedSite`."""
+    for addon in site.addons:
+        if find_spec(addon.library) is None:
+            missing(addon.library)
+    with ExitStack() as stack:
+        outbox = _create_run(request, stack, site, has_concord=True)
+        plain = _create_run(request, stack, site, has_concord=False)
+        runs = (plain, outbox)
+        # Unlike `all`, `min` checks both runs, so that a failure of either shows at once.
+        until(lambda: min(run.has_sent_workload() for run in runs), within_s=WORKLOAD_S)
+        outbox.wait_for_rows()
+        for run in runs:
+            run.stop_worker()
+        ((rows,),) = outbox.sql("SELECT count(*) FROM concord_celery_message")
+        return Comparison(plain=plain.report(), outbox=outbox.report(), rows=rows)
+
+
+def _create_run(request, stack, site, *, has_concord):
+    kind = "outbox" if has_concord else "plain"
+    name = f"{kind}_{uuid4().hex[:8]}"
+    url = os.environ["DATABASE_URL"]
+    folder = request.getfixturevalue("tmp_path_factory").mktemp(kind)
+    template = migrated_template() if has_concord else "template0"
+    admin = stack.enter_context(psycopg.connect(url, autocommit=True))
+    admin.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
+    stack.callback(drop_database, admin, url, name)
+    if site.broker == "redis":
+        broker = RedisBroker(folder)
+    else:
+        node = Node(*map(request.getfixturevalue, ("servers", "rabbitmq_url")))
+        broker = RabbitBroker(node, name)
+    stack.callback(broker.close)
+    results = OwnRedis(folder)
+    stack.callback(results.kill)
+    run = Run(folder, name, broker, results.url)
+    stack.callback(run.close)
+    run.start_processes(site, has_concord=has_concord)
+    return run

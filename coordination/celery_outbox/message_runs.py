@@ -1,9 +1,10 @@
 """What the code inside a worker's task needs to know about the message that it runs for."""
 
 from collections import Counter
+from collections.abc import Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from coordination.celery_outbox.core.derived_ids import derive
 from coordination.celery_outbox.outgoing import OutgoingTask
@@ -25,10 +26,19 @@ class MessageRun:
         """Return a row id that an earlier run of this message gave to the same successor."""
         if self.row_id is None:
             return None
-        headers = task.message.headers
-        name = f"{task.task_id} {task.retries} {headers.get('replaced_task_nesting')}"
+        name = _name(task.task_id, task.retries, task.message.headers)
         self._sent[name] += 1
         return derive(self.row_id, f"{name} {self._sent[name]}")
+
+
+def retry_row_id(row_id: str, headers: Mapping[str, Any]) -> str:
+    """Return the row id that a run of this message gives to its retry."""
+    name = _name(headers["id"], int(headers.get("retries") or 0) + 1, headers)
+    return derive(row_id, f"{name} 1")
+
+
+def _name(task_id: str, retries: int, headers: Mapping[str, Any]) -> str:
+    return f"{task_id} {retries} {headers.get('replaced_task_nesting')}"
 
 
 current_run: Final = ContextVar[MessageRun | None]("concord_celery_run", default=None)

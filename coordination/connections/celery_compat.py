@@ -159,6 +159,11 @@ def read_outcome(outcome: Any) -> tuple[str, BaseException | None]:
     return ("SUCCESS", None) if info is None else (info.state, info.retval)
 
 
+def has_stored_success(request: Any) -> bool:
+    """Return whether the task of a dead process counts as successful, which needs Celery 5.7."""
+    return bool(getattr(request, "_success_was_stored", bool)())
+
+
 class RedisPollWatchdog:
     """Makes a worker reconnect if its poll of a Redis broker gets no reply, as kombu 5.7 does."""
 

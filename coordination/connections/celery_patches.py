@@ -149,6 +149,12 @@ class _TracerSlot:
         vars(task).pop("__trace__", None)
 
 
+def wrap_request_callbacks(request: Any, wrapper: Callable[..., Any]) -> None:
+    """Run a request's `on_failure` and `on_timeout` as `wrapper(request, callback, ...)`."""
+    for name in ("on_failure", "on_timeout"):
+        setattr(request, name, partial(wrapper, request, getattr(request, name)))
+
+
 def replace_fixup_receivers(
     fixup: Any, *, before_task: Callable[..., None], after_task: Callable[..., None]
 ) -> None:

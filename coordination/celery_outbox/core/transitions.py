@@ -104,7 +104,9 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     MessageEvent.REQUEUE: _move([_RUNNING], _SENT),
     MessageEvent.END_RUN: _move(UNFINISHED + AWAITING_OPERATOR, *_RUN_ENDINGS),
     MessageEvent.END_LAST_RUN: _move([*_RUN_ENDINGS, _REVOKED, _DISCARDED], *_RUN_ENDINGS),
-    MessageEvent.END_KILLED: _move([_RUNNING], _LOST, _FAILED, _RETRIED, _REVOKED),
+    MessageEvent.END_KILLED: _move(
+        [_RUNNING], _LOST, CeleryState.SUCCEEDED, _FAILED, _RETRIED, _REVOKED
+    ),
     MessageEvent.DROP: _move(DISCARDABLE, _LOST, _FAILED, _REVOKED, _EXPIRED),
     MessageEvent.REVOKE: _move([_SAVED, _SENT, _HELD], _REVOKED),
     # The sweeper.

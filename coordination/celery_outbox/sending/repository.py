@@ -89,6 +89,10 @@ class SavedMessages:
                 raise
             return bool(cursor.rowcount)
 
+    def exists(self, row_id: str) -> bool:
+        """Return whether a row has committed."""
+        return bool(self._sql.rows(_EXISTS, id=row_id))
+
     def exists_in_transaction(self, row_id: str) -> bool:
         """Return whether the open transaction has a row, which a savepoint may have undone."""
         with connections[self.using].cursor() as cursor:

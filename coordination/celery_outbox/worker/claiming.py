@@ -12,13 +12,15 @@ from typing import Any, Final
 
 from celery.exceptions import Reject, Retry
 
+from coordination import conf
 from coordination.celery_outbox.core.derived_ids import name_callbacks
 from coordination.celery_outbox.core.row_header import HEADER, RowHeader
 from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.message_runs import MessageRun, current_run
+from coordination.celery_outbox.message_runs import MessageRun, current_run, retry_row_id
 from coordination.celery_outbox.once.decorator import has_once
 from coordination.celery_outbox.outages import insist
 from coordination.celery_outbox.sending import autocommit
+from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest
 from coordination.connections import celery_compat
@@ -42,6 +44,9 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
         logger.info("Dropped a second copy of the Celery task %s[%s].", claim.task, claim.task_id)
         return celery_compat.ignored_outcome()
     hit("celery.claimed")
+    if granted.crashes and claim.has_once and _has_retried(row, request):
+        _end(rows, claim, CeleryState.RETRIED, None, acks_late=task.acks_late)
+        return celery_compat.ignored_outcome()
     for kind in ("callbacks", "errbacks"):
         name_callbacks(visible.get(kind), f"{row.id} {kind}")
     run = MessageRun(
@@ -56,6 +61,15 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
     ending = _ENDINGS.get(state, CeleryState.FAILED if raised else CeleryState.SUCCEEDED)
     _end(rows, claim, ending, raised, acks_late=task.acks_late)
     return outcome
+
+
+def _has_retried(row: RowHeader, request: dict[str, Any]) -> bool:
+    """Return whether an earlier run of this message has sent its retry.
+
+    Another run could find the retry's `@once` record, succeed too, and repeat the successors.
+    """
+    rows = SavedMessages(conf.current().transactions.using)
+    return insist(partial(rows.exists, retry_row_id(row.id, request)), task=request["task"])
 
 
 def _claim_request(task: Any, request: dict[str, Any], row: RowHeader) -> ClaimRequest:

@@ -1,8 +1,9 @@
 """Receives the signals of a worker's main process, about messages that no run of a task ends."""
 
+from collections.abc import Callable
+from contextvars import ContextVar
 from functools import partial
-from typing import Any
-from weakref import WeakValueDictionary
+from typing import Any, Final
 
 from celery import signals
 from celery.exceptions import NotRegistered, WorkerLostError
@@ -14,11 +15,11 @@ from coordination.celery_outbox.sending.interception import covers
 from coordination.celery_outbox.worker import requests
 from coordination.celery_outbox.worker.leases import WorkerLeases
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_patches
+from coordination.connections import celery_compat, celery_patches
 
 _leases: WorkerLeases | None = None
-_received: WeakValueDictionary[str, Any] = WeakValueDictionary()
-"""The requests that name a row, by task id."""
+_failing: Final = ContextVar[Any]("concord_failing_request", default=None)
+"""The request whose failure Celery is handling. A task's id would also match its retry."""
 
 
 def repeat_once_tasks(app: Any) -> None:
@@ -44,7 +45,19 @@ def receive(consumer: Any, request: Any) -> None:
         leases = start(consumer)
         leases.note_received(row)
         request.request_dict[requests.WORKER_KEY] = leases.name
-        _received[request.id] = request
+        celery_patches.wrap_request_callbacks(request, _handle_failure)
+
+
+def _handle_failure(request: Any, callback: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    token = _failing.set(request)
+    try:
+        return callback(*args, **kwargs)
+    finally:
+        _failing.reset(token)
+        # A `@once` task runs again, which only finishes its record.
+        is_killed = not kwargs.get("return_ok") and not has_once(request.task)
+        if is_killed and celery_compat.has_stored_success(request):
+            _end_killed(request.request_dict, CeleryState.SUCCEEDED, "")
 
 
 @signals.worker_shutdown.connect(dispatch_uid=__name__)
@@ -56,8 +69,8 @@ def _on_shutdown(**_: Any) -> None:
 
 
 @signals.task_failure.connect(dispatch_uid=__name__)
-def _on_failure(task_id: str, exception: BaseException, **_: Any) -> None:
-    if current_run.get() is None and (request := _received.get(task_id)) is not None:
+def _on_failure(exception: BaseException, **_: Any) -> None:
+    if current_run.get() is None and (request := _failing.get()) is not None:
         is_lost = isinstance(exception, WorkerLostError)
         state = CeleryState.LOST if is_lost else CeleryState.FAILED
         _end_killed(request.request_dict, state, type(exception).__name__)

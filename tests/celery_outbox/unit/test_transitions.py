@@ -43,7 +43,7 @@ def test_only_an_operator_sends_a_lost_or_held_message_and_nothing_prunes_it(sta
 
 def test_target_outside_the_table_is_an_error():
     with pytest.raises(ValueError, match="END_KILLED cannot lead to"):
-        transitions.target(MessageEvent.END_KILLED, CeleryState.SUCCEEDED)
+        transitions.target(MessageEvent.END_KILLED, CeleryState.HELD)
 
 
 def test_no_statement_spells_a_state():

@@ -1,4 +1,4 @@
-"""Processes with and without CELERY_OUTBOX, and those of the last release, share a queue."""
+"""Processes with and without CELERY_OUTBOX, and those of a release that lacks it, share a queue."""
 
 import pytest
 

@@ -16,6 +16,8 @@ import psutil
 import psycopg
 from kombu import Connection
 
+from coordination import failpoints
+from coordination.celery_outbox.core.transitions import TRANSITIONS
 from coordination.celery_support.backlog import count_messages
 from tests.released import ROOT
 from tests.support.connections.own_redis import OwnRedis
@@ -30,6 +32,23 @@ PATIENCE_S = 120
 _HURRY = """
 UPDATE concord_celery_message SET due_us = due_us - 10000000
 WHERE queue = %s AND state IN ('saved', 'sent', 'running')"""
+_RECORD_MOVES = """
+CREATE TABLE move (source text, target text);
+CREATE FUNCTION record_move() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
+BEGIN
+    IF OLD.state IS DISTINCT FROM NEW.state THEN
+        INSERT INTO move VALUES (OLD.state, NEW.state);
+    END IF;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER record_move AFTER INSERT OR UPDATE OR DELETE ON concord_celery_message
+FOR EACH ROW EXECUTE FUNCTION record_move()"""
+LEGAL_MOVES = {
+    (source, target)
+    for transition in TRANSITIONS.values()
+    for source in transition.sources or [None]
+    for target in transition.targets or [None]
+}
 
 
 class SiteProcess:
@@ -60,6 +79,11 @@ class SiteProcess:
 
     def children(self):
         return psutil.Process(self.popen.pid).children(recursive=True)
+
+    def is_stopped(self):
+        """Return whether SIGSTOP has reached this process or one of its children."""
+        family = [psutil.Process(self.popen.pid), *self.children()]
+        return any(each.status() == psutil.STATUS_STOPPED for each in family)
 
     def signal_all(self, number):
         if not self._is_killed:
@@ -163,6 +187,9 @@ def kill_server(servers, name):
 class CelerySite:
     """Its methods are thread-safe, so that scenarios on different queues can overlap."""
 
+    has_failpoints = False
+    """Whether the processes that start from now on can be armed."""
+
     def __init__(self, folder, name, broker, results_url):
         self.folder, self.name, self.broker = folder, name, broker
         self._processes, self._numbers = [], count()
@@ -185,13 +212,24 @@ class CelerySite:
         }
         (folder / "notes").touch()
         self.sql("CREATE TABLE effect (key text)")
+        self.sql(_RECORD_MOVES)
 
     # Processes
+
+    def database(self, **changes):
+        """Return the setting DATABASES, with these changes."""
+        return {"default": self._settings["DATABASES"]["default"] | changes}
 
     def start(self, name, *arguments, kind=SiteProcess, outbox=True, path=ROOT, **settings):
         """Start Python with the project's settings. `path` may hold another release."""
         concord = {"NODE": self.name} | ({"CELERY_OUTBOX": outbox} if outbox else {})
+        variables = {}
+        if self.has_failpoints:
+            concord["FAILPOINTS"] = True
+            (folder := self.folder / f"{name}.failpoints").mkdir(exist_ok=True)
+            variables[failpoints.ENVIRONMENT] = str(folder)
         environment = os.environ | {
+            **variables,
             "DJANGO_SETTINGS_MODULE": "tests.support.celery_outbox.site_settings",
             "SITE_SETTINGS": json.dumps(self._settings | {"COORDINATION": concord} | settings),
             "PYTHONPATH": f"{path}{os.pathsep}{ROOT}",
@@ -243,14 +281,26 @@ class CelerySite:
         """End the leases of a queue's messages, as if ten seconds had passed."""
         self.sql(_HURRY, queue)
 
+    def arm(self, name, failpoint, **instruction):
+        """Arm a failpoint in the processes of that name. Return the file that shows its firing."""
+        folder = self.folder / f"{name}.failpoints"
+        (fired := folder / f"{failpoint}.fired").unlink(missing_ok=True)
+        (draft := folder / "draft").write_text(json.dumps(instruction))
+        draft.rename(folder / f"{failpoint}.arm")
+        return fired
+
     # Observations
+
+    def illegal_moves(self):
+        """Return the changes of state that the rows have made, but the table does not allow."""
+        return {*self.wait(lambda: [self.sql("SELECT DISTINCT * FROM move")])[0]} - LEGAL_MOVES
 
     def sql(self, text, *params):
         with self._mutex:
             if self._connection is None or self._connection.closed:
                 url = os.environ["DATABASE_URL"]
                 self._connection = psycopg.connect(url, dbname=self.name, autocommit=True)
-            cursor = self._connection.execute(text, params)
+            cursor = self._connection.execute(text, params or None)
             return cursor.fetchall() if cursor.description else []
 
     def rows(self, queue, columns="state"):
@@ -307,6 +357,7 @@ def celery_site(request, broker):
         stack.callback(site.close)
         site.call = site.caller()
         yield site
+        assert site.illegal_moves() == set()
 
 
 def _drop(url, name):

@@ -109,6 +109,31 @@ def atomic_parent(key):
     work(key)
 
 
+def step(task, key, then):
+    """Do the work `first`, and then `second` in a retry or a replacement, if `then` names one."""
+    if task.request.retries or then == "last":
+        return work(f"{key} second")
+    work(f"{key} first")
+    if then == "retry":
+        raise task.retry(countdown=0)
+    if then == "replacement":
+        return task.replace(task.si(key, "last"))
+    return None
+
+
+steps = {
+    kind: declare(f"{kind}.step", step, bind=True, acks_late=kind == "late")
+    for kind in ("plain", "late", "once")
+}
+
+
+def order(kind, key, then):
+    """Send a step in a transaction, with the key as its id."""
+    with transaction.atomic():
+        insert(f"{key} order")
+        steps[kind].apply_async([key, then], task_id=key, link_error=errback.si(f"{key} errback"))
+
+
 @app.task(name="replacing", bind=True)
 def replacing(self, a, b):
     return self.replace(add.s(a, b))

@@ -115,10 +115,10 @@ def stop_at_the_point(grid, cell, key, thread):
     name = QUEUE if point.role == "worker" else point.role
     fired = site.arm(name, point.failpoint, action="kill", signal=signal.SIGSTOP)
     call = thread.submit(site.call, f"order({cell.kind!r}, {key!r}, {cell.then!r})")
-    site.wait(lambda: fired.exists() or (call.done() and not call.result()))
     if point.role == "sweeper":
+        assert "FailpointRaised" in str(call.exception())
         site.wait(lambda: fired.exists() or grid.hurry(key, "saved"))
-    site.wait(fired.exists)
+    site.wait(lambda: fired.exists() or (call.done() and call.result()))
     site.wait(grid.processes[point.role].is_stopped)
 
 

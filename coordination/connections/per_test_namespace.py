@@ -32,6 +32,8 @@ class Namespace:
     rabbitmq_exchanges: set[tuple[str, str]] = field(default_factory=set)
     publications: list[Any] = field(default_factory=list)
     """A `Publication` for each batch of messages that the test published, oldest first."""
+    has_ended: bool = False
+    """Whether the test is over, so that the background work that it has left must not run."""
 
     def redis_commands(
         self, store: object, commands: Sequence[Sequence[Any]]

@@ -49,6 +49,7 @@ def _end_zookeeper_sessions(test: Namespace) -> None:
 
     Renewing those locks would otherwise create nodes outside the test's namespace.
     """
+    test.has_ended = True
     for store in list(test.zookeeper_stores):
         store.close()
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from coordination import runtime
+from coordination.connections import per_test_namespace
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.requests import (
     Delete,
@@ -152,9 +153,11 @@ class SharedStoreState:
         delay_s: float = 0.0,
     ) -> None:
         """Run a job in the background, retrying until it succeeds or the session ends."""
+        test = per_test_namespace.current
 
         def do() -> float | None:
-            if not self.store.opened:
+            # A test's cleanup opens a new session, whose requests are outside the test's namespace.
+            if not self.store.opened or (test is not None and test.has_ended):
                 return None
             return job(ZooKeeperOperation(self.store, self.tree, self.clock, opens=False))
 

@@ -64,10 +64,11 @@ def test_repeated_task_repeats_no_successor(site):
     expected |= {"after chord": 1, "body": 1, "only body": 1}
     site.wait(lambda: all(map(site.starts, expected)), "successors")
 
-    # Celery 5.7 does not requeue a task that has stored its result, so the sweeper repeats it.
+    # Celery 5.7 does not requeue a task that has stored its result, so only `@once` is repeated.
+    reruns = 6 if site.call("celery.VERSION >= (5, 7)") else 7
     site.wait(lambda: site.hurry("successors") or not site.rows("successors")["running"])
     assert site.settled("successors").keys() == {"succeeded"}
-    assert site.rows("successors", "starts")[2] == 7
+    assert site.rows("successors", "starts")[2] == reruns
     assert {key: site.starts(key) for key in expected} == expected
 
 

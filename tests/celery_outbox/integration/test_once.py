@@ -9,7 +9,14 @@ from functools import partial
 
 import pytest
 from celery.exceptions import Ignore
-from django.db import DatabaseError, OperationalError, connection, connections, transaction
+from django.db import (
+    DatabaseError,
+    IntegrityError,
+    OperationalError,
+    connection,
+    connections,
+    transaction,
+)
 from django.db.models.functions import Now
 from django.db.transaction import TransactionManagementError
 
@@ -146,6 +153,20 @@ def test_using_names_the_database_of_the_transaction_and_the_record(shop, ledger
 
     assert (amount("bank_a"), shop.waiting()) == (102, [])
     assert [InboxRecord.objects.using(each).count() for each in ("default", "bank_a")] == [0, 1]
+
+
+@pytest.mark.parametrize("using", ["default", "bank_a"])
+def test_task_fails_if_its_commit_does(shop, using):
+    @shop.task(name="shop.pay")
+    @once(using=using)
+    def pay(value):
+        deferred = "int UNIQUE DEFERRABLE INITIALLY DEFERRED"
+        execute(using, f"CREATE TEMPORARY TABLE twice (n {deferred})")
+        execute(using, "INSERT INTO twice VALUES (1), (1)")
+        return value
+
+    assert isinstance(run(shop, pay, "paid"), IntegrityError)
+    assert states() == ["failed"]
 
 
 def _raise_for_autoretry(task):

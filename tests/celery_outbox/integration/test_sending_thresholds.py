@@ -123,6 +123,23 @@ def test_caller_publishes_batches_whole_and_in_order(outbox, shop, clocks, monke
     assert shop.waiting() == named(state="sent", sends=1) == [*expected, "past an empty batch"]
 
 
+@pytest.mark.parametrize("age_s", [0, OLD_S])
+def test_savepoint_undoes_a_task_in_any_batch(outbox, shop, clocks, monkeypatch, age_s):
+    monkeypatch.setattr(publishing, "BATCH_SIZE", BATCH)
+    expected = []
+    for position in range(2 * BATCH + 1):
+        before, after = numbered(position, f"before {position}"), f"after {position}"
+        expected += [*before, after]
+        with transaction.atomic():
+            outbox.delay(*before)
+            with rolled_back():
+                outbox.delay("undone")
+            outbox.delay(after)
+            clocks.now_s += age_s
+
+    assert shop.waiting() == expected
+
+
 @pytest.mark.parametrize(
     ("age_s", "publish_s", "in_time"),
     [

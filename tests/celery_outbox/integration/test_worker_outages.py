@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.celery_outbox.database_route import DatabaseRoute
 from tests.support.celery_outbox.site_scenarios import ON_EACH_BROKER, overlapping
+from tests.support.waiting import pass_time
 
 pytestmark = [ON_EACH_BROKER, pytest.mark.core]
 
@@ -23,6 +24,7 @@ def test_endings_of_an_outage_are_saved_after_it(site):
         site.call(f"app.control.revoke({running!r}, terminate=True)")
         site.wait(lambda: "Terminating" in worker.log())
         site.wait(lambda: "could not end tasks" in worker.log())
+        pass_time(4)  # for further tries
         route.heal()
 
         assert site.settled("endings") == {"revoked": 1}

@@ -297,6 +297,7 @@ def test_collected_connection_closes_its_socket_without_a_warning(recwarn):
     with socket.create_server(("127.0.0.1", 0)) as server:
         options = parse_options(f"redis://127.0.0.1:{server.getsockname()[1]}")
         gc.collect()
+        recwarn.clear()  # of what earlier tests have left
         connection = RedisConnection.__new__(RedisConnection)
         gc.collect(0)  # A collection while it connects makes the socket the first to be finalized.
         connection.__init__(options, options.address, timeout_s=GENEROUS_S)

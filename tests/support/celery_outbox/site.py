@@ -212,7 +212,8 @@ class CelerySite:
         }
         (folder / "notes").touch()
         self.sql("CREATE TABLE effect (key text)")
-        self.sql(_RECORD_MOVES)
+        if self.sql("SELECT to_regclass('concord_celery_message')") != [(None,)]:
+            self.sql(_RECORD_MOVES)
 
     # Processes
 

@@ -102,6 +102,7 @@ def run_both(request, site):
         # Unlike `all`, `min` checks both runs, so that a failure of either shows at once.
         until(lambda: min(run.has_sent_workload() for run in runs), within_s=WORKLOAD_S)
         outbox.wait_for_rows()
+        assert outbox.illegal_moves() == set()
         for run in runs:
             run.stop_worker()
         ((rows,),) = outbox.sql("SELECT count(*) FROM concord_celery_message")

@@ -4,10 +4,24 @@ from collections import Counter
 from collections.abc import Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from celery.exceptions import Ignore
 
 from coordination.celery_outbox.core.derived_ids import derive
 from coordination.celery_outbox.outgoing import OutgoingTask
+
+
+class OnceRecord(NamedTuple):
+    """The inbox record of a `@once` task that has committed."""
+
+    using: str
+    key: UUID
+
+
+class RunPostponed(Ignore):
+    """Ends a run that has lost its database. The outbox sends the message again."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -18,6 +32,12 @@ class MessageRun:
     """None if the message has no row."""
     crashes: int = 0
     previous_worker: str = ""
+    may_postpone: bool = False
+    """Whether the outbox can send the message again, so that the run may raise `RunPostponed`."""
+    is_cut_off: bool = False
+    """Whether the postponed run had begun its work. It then counts as a crash."""
+    once_record: OnceRecord | None = None
+    """The worker shortens it once it has recorded the end of a run that has a row."""
     continuations: list[OutgoingTask] = field(default_factory=list)
     """The retries and replacements that wait for the task's transaction to end."""
     _sent: Counter[str] = field(default_factory=Counter)

@@ -13,12 +13,11 @@ from coordination.connections.database_errors import DATABASE_ERRORS
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import reconnect_after
 from coordination.django_tasks import progress, stop_requests
-from coordination.django_tasks.database_retry import retry_during_outage
+from coordination.django_tasks.database_retry import persist, retry_during_outage
 from coordination.django_tasks.errors import TaskCancelled, TaskInterrupted
 from coordination.django_tasks.framework import Task
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.options import options_of
-from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.reporting import reporting_to
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.handler_signals import is_rejection, requested_delay_ms
@@ -97,7 +96,7 @@ class AttemptControl:
             id_ = progress.task_id(self._attempt)
             wait = partial(stop_requests.wait_for_caller, id_, using=self._using)
             patiently = partial(retry_during_outage, wait, using=self._using)
-            return outlast_outage(patiently, using=self._using, stop=self._shutdown)
+            return persist(patiently, using=self._using, stop=self._shutdown)
         if isinstance(known := self._attempt.interruption.error, TaskCancelled):
             return str(known)
         rows = progress.row_of(self._attempt, using=self._using)

@@ -16,11 +16,10 @@ from typing import Any, TypeVar
 from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
 from coordination.django_tasks import remote_results, result_changes, results
 from coordination.django_tasks.core.free_runs import FreeRun
-from coordination.django_tasks.database_retry import retry_during_outage
+from coordination.django_tasks.database_retry import persist, retry_during_outage
 from coordination.django_tasks.framework import InvalidTask, TaskResult, task_finished
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.message_body import task_of
-from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.tables import SKIPPED, TaskRow
 from coordination.exceptions import InvalidArgument
 from coordination.queues.client.attempt import HandlerAttempt
@@ -152,4 +151,4 @@ class AttemptRecorder:
                 attempt.restart_timeout(BOOKKEEPING_S)
             return call()
 
-        return outlast_outage(without_timeout, using=self._using, stop=self._shutdown)
+        return persist(without_timeout, using=self._using, stop=self._shutdown)

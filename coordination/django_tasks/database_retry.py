@@ -5,23 +5,21 @@ A short outage, such as a failover, then neither fails the task nor makes it run
 
 from __future__ import annotations
 
-import logging
+import math
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Final, TypeVar
 
-from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
+from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.database_waits import outlast_outage
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import reconnect_after, return_pooled_connections
 from coordination.connections.django_db.orm_isolation import retry_read_committed
-from coordination.runtime import clock
 
 T = TypeVar("T")
 
-logger = logging.getLogger(__name__)
-
 RETRY_TIMEOUT_S: Final = 30.0
-RETRY_INTERVAL_S: Final = 0.5
 
 
 def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
@@ -39,24 +37,23 @@ def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
             reconnect_after(error, using=using)
             raise
 
-    result = retry(attempt, using=using)
+    result = persist(attempt, using=using, timeout_s=RETRY_TIMEOUT_S)
     return_pooled_connections()  # the task may run for a long time without a connection
     return result
 
 
-def retry(write: Callable[[], T], *, using: str) -> T:
-    """Call `write()`, and retry it after transient errors for at most `RETRY_TIMEOUT_S`."""
-    deadline = clock.monotonic() + RETRY_TIMEOUT_S
-    is_logged = False
-    while True:
-        try:
-            return write()
-        except DATABASE_ERRORS as error:
-            if not is_transient(error) or clock.monotonic() > deadline:
-                raise
-            if not is_logged:
-                logger.warning(
-                    "Cannot save task results to database %r; retrying: %s", using, error
-                )
-            is_logged = True
-            threading.Event().wait(RETRY_INTERVAL_S)
+def persist(
+    write: Callable[[], T],
+    *,
+    using: str,
+    stop: threading.Event | None = None,
+    timeout_s: float = math.inf,
+) -> T:
+    """Call `write()` through `outlast_outage`, with a new session after each outage."""
+    return outlast_outage(
+        write,
+        waiter=f"Saving the state of tasks in {using!r}",
+        stop=stop,
+        timeout_s=timeout_s,
+        on_failure=partial(reconnect_after, using=using),
+    )

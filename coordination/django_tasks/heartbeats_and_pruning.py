@@ -11,8 +11,8 @@ from typing import Final
 from coordination import runtime
 from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import batched_results, results
+from coordination.django_tasks.database_retry import persist
 from coordination.django_tasks.follow_ups.group_finisher import GroupFinisher
-from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.watcher import TaskWatcher
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.shutdown import background_thread
@@ -75,5 +75,5 @@ class ResultMaintainer:
             intervals = PollIntervals(busy_s=INTERVAL_S, idle_s=INTERVAL_S)
             name = "Saving task heartbeats and pruning results"
             # The loop's own backoff would leave heartbeats expired for a while after an outage.
-            step = partial(outlast_outage, self.step, using=self.using, stop=self._stopped)
+            step = partial(persist, self.step, using=self.using, stop=self._stopped)
             run_loop(name, step, intervals=intervals, stop=self._stopped)

@@ -19,6 +19,7 @@ from coordination.connections.django_db.database import is_postgresql
 from coordination.django_tasks import (
     attempt_control,
     batched_results,
+    database_retry,
     expiry,
     remote_results,
     results,
@@ -36,7 +37,7 @@ from coordination.django_tasks.core.attempt_rules import (
 )
 from coordination.django_tasks.core.free_runs import FreeRun
 from coordination.django_tasks.core.stop_rules import FREE_RESTARTS_MAX
-from coordination.django_tasks.database_retry import retry
+from coordination.django_tasks.database_retry import persist
 from coordination.django_tasks.errors import TaskCancelled, TaskExpired, TaskInterrupted
 from coordination.django_tasks.framework import (
     InvalidTask,
@@ -57,7 +58,6 @@ from coordination.django_tasks.message_body import (
     task_of,
 )
 from coordination.django_tasks.options import NO_OPTIONS, TaskOptions, options_of
-from coordination.django_tasks.outages import outlast_outage
 from coordination.django_tasks.ownership import foreign_sender
 from coordination.django_tasks.policy import merge
 from coordination.django_tasks.tables import TaskRow
@@ -196,11 +196,12 @@ class TaskHandler(Handler):
         shutdown = self._maintainer.shutdown
         if successes:
             # Even a shutdown waits for a short outage, or these tasks would run again.
-            patiently = partial(retry, finish, using=self._using)
-            outlast_outage(patiently, using=self._using, stop=shutdown)
+            timeout_s = database_retry.RETRY_TIMEOUT_S
+            patiently = partial(persist, finish, using=self._using, timeout_s=timeout_s)
+            persist(patiently, using=self._using, stop=shutdown)
         elif any(map(is_started_by_batch, attempts)):
             with suppress(CoordinationError):  # the next attempt then corrects the row
-                outlast_outage(finish, using=self._using, stop=shutdown)
+                persist(finish, using=self._using, stop=shutdown)
         else:
             with suppress(CoordinationError):  # only a start whose reply was lost needs this
                 finish()

@@ -4,7 +4,8 @@ import pytest
 from django.db import DataError, connection
 from django.utils import timezone
 
-from coordination.django_tasks import batched_results, database_retry, outages, results
+from coordination.connections import database_waits
+from coordination.django_tasks import batched_results, database_retry, results
 from coordination.django_tasks.framework import task
 from coordination.django_tasks.heartbeats_and_pruning import ResultMaintainer
 from coordination.django_tasks.tables import TaskRow
@@ -34,7 +35,7 @@ def tasks(request, backend):
 def refuse(monkeypatch):
     """Make the server refuse matching updates. An outage outlasts the limit of a single retry."""
     monkeypatch.setattr(database_retry, "RETRY_TIMEOUT_S", 0)
-    monkeypatch.setattr(outages, "RETRY_INTERVAL_S", 0.01)
+    monkeypatch.setattr(database_waits, "PAUSE_S", 0.01)
 
     def install(condition, error, times=20):
         sql(f"""

@@ -14,6 +14,7 @@ from django.db import connections
 from django.utils import timezone
 
 from coordination import queue
+from coordination.connections import database_waits
 from coordination.django_tasks import database_retry, results
 from coordination.django_tasks.backend import QueueBackend
 from coordination.django_tasks.framework import TaskResultStatus
@@ -124,11 +125,11 @@ def away(redis_queues: str, backend: Backend) -> Iterator[QueueBackend]:
         def emit(self, record: logging.LogRecord) -> None:
             connections[alias].settings_dict["PORT"] = to["PORT"]
 
-    database_retry.logger.addHandler(back := Return())
+    database_waits.logger.addHandler(back := Return())
     try:
         yield backend(redis_queues)
     finally:
-        database_retry.logger.removeHandler(back)
+        database_waits.logger.removeHandler(back)
         connections[alias].close()
         del connections[alias], connections.settings[alias]
 

@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import ContextVar
-from functools import partial
 from typing import Final
 from uuid import UUID
 
@@ -16,8 +15,8 @@ from django.db.transaction import TransactionManagementError
 
 from coordination import conf
 from coordination.connections.database_errors import DATABASE_ERRORS
-from coordination.connections.django_db import atomic_blocks, transaction_events
-from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
+from coordination.connections.django_db import transaction_events
+from coordination.connections.django_db.deadlines import atomic_with_commit_deadline
 from coordination.connections.django_db.introspection import has_table
 from coordination.connections.django_db.lifecycle import reconnect_after
 from coordination.connections.error_origins import has_unknown_outcome
@@ -35,6 +34,7 @@ from coordination.queues.core.resent_ids import original_of
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.repository import Claim
 from coordination.queues.inbox.tables import InboxRecord
+from coordination.queues.inbox.transaction import InboxTransaction
 from coordination.routers import migrate_advice
 from coordination.runtime import clock
 from coordination.security.tracebacks import error_text
@@ -87,44 +87,29 @@ def run_once(
     `name` labels a commit that several databases share.
     """
     delivery = attempt.delivery
-    claim = None
-    wants_commit = False
-    is_committed = False
-
-    def note_commit() -> None:
-        nonlocal is_committed
-        is_committed = True
-        lift_deadline(using)  # it is not meant for the handler's own commit hooks
-
+    atomic = _HandlerTransaction(attempt, work, using=using, name=name or delivery.queue.name)
     try:
-        with atomic_with_commit_deadline(using):
-            if (claim := _claim(delivery, using)) is Claim.NEW:
-                transaction.on_commit(note_commit, using=using)
-                wants_commit = _work(attempt, work, using, name or delivery.queue.name)
-            if not wants_commit:
-                transaction.set_rollback(True, using=using)
-        # The hooks of a decided commit wait while one of its databases is down.
-        is_committed = wants_commit
+        atomic.run()
     except Exception as error:
-        if claim is None:
+        if atomic.claim is None:
             postpone_unstarted(
                 attempt, f"The inbox of database {using!r} failed: {error_text(error)}"
             )
             reconnect_after(error, using=using)
             connections[using].close()
-        elif is_committed:
+        elif atomic.is_committed:
             capture_after_success(error, delivery, step="on_commit hook")
         else:
-            found = _claim_after_lost_reply(delivery, error, using) if wants_commit else None
-            is_committed = found is Claim.DONE
-            if not is_committed:
+            found = _claim_after_lost_reply(delivery, error, using) if atomic.wants_commit else None
+            if found is not Claim.DONE:
                 postpone_for(attempt, error, atomic=using, is_commit_pending=found is Claim.BUSY)
                 raise
+            atomic.is_committed = True
             capture_after_success(error, delivery, step="commit")  # its hooks may not have run
-    if is_committed:
+    if atomic.is_committed:
         hit("queue.atomic.after")
         return True
-    return _conclude_uncommitted(attempt, claim, using)
+    return _conclude_uncommitted(attempt, atomic.claim, using)
 
 
 def _conclude_uncommitted(attempt: HandlerAttempt, claim: Claim | None, using: str) -> bool:
@@ -223,28 +208,40 @@ def _try_claim(delivery: Delivery, using: str) -> Claim:
     return claim
 
 
-def _work(attempt: HandlerAttempt, work: Callable[[], object], using: str, name: str) -> bool:
-    """Run the handler, and return whether its transaction may commit."""
-    connection = connections[using]
-    cleanup = ExitStack()
-    attempt.set_uncommitted(True)
+class _HandlerTransaction(InboxTransaction):
+    """The transaction of an atomic handler, which a timeout or a nack keeps from committing."""
 
-    def revoke_on_timeout(joined: BaseDatabaseWrapper) -> None:
-        if joined.vendor == "sqlite":
-            revocable = RevocableTransaction(joined.connection)
-            cleanup.callback(revocable.close)
-            attempt.on_timeout(revocable.revoke)
+    before_commit = "queue.atomic.before"
 
-    if (group := transaction_events.group_of(connection)) is not None:
-        group.set_name(name)
-        group.call_on_join(revoke_on_timeout)
-        group.call_on_join(partial(repository.mark_attempt, key_of(attempt.delivery)))
-    with cleanup:
-        revoke_on_timeout(connection)
-        cleanup.callback(handler_database.reset, handler_database.set(using))
-        work()
-    hit("queue.atomic.before")
-    attempt.set_uncommitted(False)  # first, so that a timeout either sees this or is seen
-    if not may_commit(attempt.progress.state):
-        return False
-    return atomic_blocks.can_commit(connection) if group is None else group.can_commit()
+    def __init__(
+        self, attempt: HandlerAttempt, handler: Callable[[], object], *, using: str, name: str
+    ) -> None:
+        super().__init__(key_of(attempt.delivery), using=using, name=name)
+        self._attempt = attempt
+        self._handler = handler
+
+    def _claim_record(self) -> Claim:
+        return _claim(self._attempt.delivery, self.using)
+
+    def _work(self) -> bool:
+        connection = connections[self.using]
+        cleanup = ExitStack()
+        self._attempt.set_uncommitted(True)
+
+        def revoke_on_timeout(joined: BaseDatabaseWrapper) -> None:
+            if joined.vendor == "sqlite":
+                revocable = RevocableTransaction(joined.connection)
+                cleanup.callback(revocable.close)
+                self._attempt.on_timeout(revocable.revoke)
+
+        if (group := transaction_events.group_of(connection)) is not None:
+            group.call_on_join(revoke_on_timeout)
+        with cleanup:
+            revoke_on_timeout(connection)
+            cleanup.callback(handler_database.reset, handler_database.set(self.using))
+            self._handler()
+        return may_commit(self._attempt.progress.state)
+
+    def _confirm_commit(self) -> bool:
+        self._attempt.set_uncommitted(False)  # first, so that a timeout either sees this or is seen
+        return may_commit(self._attempt.progress.state)

@@ -1,48 +1,43 @@
-"""Runs a `@once` function in one transaction with its inbox record."""
+"""Runs a `@once` function until one attempt has ended, despite duplicates and outages."""
 
 import logging
+import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import ContextVar
-from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, Final
 from uuid import UUID
 
 import django.db
-from celery import current_task, signals
-from celery.exceptions import Ignore, Retry
-from django.core.exceptions import ImproperlyConfigured
+from celery import current_task
 from django.db import connections, transaction
 
 from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.core.derived_ids import name_callbacks
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import CRASHES_MAX
-from coordination.celery_outbox.message_runs import MessageRun, current_run
-from coordination.celery_outbox.once import results, retention
+from coordination.celery_outbox.message_runs import MessageRun, RunPostponed, current_run
+from coordination.celery_outbox.once import retention
+from coordination.celery_outbox.once.attempts import OnceAttempt, is_running
 from coordination.celery_outbox.once.results import OnceOutcome
-from coordination.celery_outbox.outages import LOG_EVERY, PAUSE_S
-from coordination.celery_outbox.row_sql import TABLE
-from coordination.celery_outbox.sending import transactions
 from coordination.connections import celery_compat
 from coordination.connections.database_errors import (
     DATABASE_ERRORS,
+    ErrorKind,
+    classify,
     driver_error,
     is_outage,
     is_transient,
 )
-from coordination.connections.django_db import atomic_blocks, database, transaction_events
-from coordination.connections.django_db.introspection import has_table
+from coordination.connections.database_waits import outlast_outage
+from coordination.connections.django_db import database
 from coordination.connections.django_db.lifecycle import reconnect_after
 from coordination.connections.error_origins import has_unknown_outcome
-from coordination.exceptions import HandlerCrashed, InvalidArgument
-from coordination.failpoints import hit
+from coordination.exceptions import InvalidArgument
 from coordination.kernel.callables import layers
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.repository import Claim
-from coordination.routers import migrate_advice
 from coordination.runtime import clock
 from coordination.security.encryption import for_logging
 
@@ -52,22 +47,10 @@ BUSY_PAUSE_S: Final = 0.1
 STALE_CHECK_S: Final = 3.0
 OUTAGES_MAX: Final = 5
 """How often the function runs again after it has lost its database."""
-
-
-@dataclass(slots=True)
-class _OnceAttempt:
-    """How far one transaction has come."""
-
-    key: UUID
-    task_id: str
-    retries: int
-    has_started: bool = False
-    has_retried: bool = False
-    outcome: OnceOutcome | None = None
-    is_committed: bool = False
-
-
-_attempts: Final = ContextVar[tuple[_OnceAttempt, ...]]("concord_once_attempts", default=())
+READ_ONLY_TIMEOUT_S: Final = 30.0
+"""How long a task waits for a read-only database. A failover ends, but a standby stays one."""
+STALE_CONNECTION_S: Final = 1.0
+"""A first attempt that fails sooner may only have found a connection that the server had closed."""
 
 
 def run(wrapper: Callable[..., Any], call: Callable[[], Any], *, using: str) -> Any:
@@ -75,7 +58,7 @@ def run(wrapper: Callable[..., Any], call: Callable[[], Any], *, using: str) -> 
     if using not in connections.settings:
         raise InvalidArgument(f"@once(using={using!r}) must name an alias in DATABASES.")
     key = _key_of_current_task(wrapper)
-    if key is None or any(attempt.key == key for attempt in _attempts.get()):
+    if key is None or is_running(key):
         with transaction.atomic(using=using):
             return call()
     return _OnceRun(key, call, using).run().deliver()
@@ -95,14 +78,6 @@ def _key_of_current_task(wrapper: Callable[..., Any]) -> UUID | None:
     return repository.key_of(scope, str(request.id))
 
 
-def _require_inbox(using: str) -> None:
-    if not has_table(using, TABLE):  # which came with the inbox's column for results
-        raise ImproperlyConfigured(
-            f"@once keeps its records in database {using!r}, which lacks Concord's current "
-            f"tables. {migrate_advice(using)}"
-        )
-
-
 @cache
 def _warn_of_helper(function: str, task: str) -> None:
     logger.warning(
@@ -113,122 +88,99 @@ def _warn_of_helper(function: str, task: str) -> None:
     )
 
 
-@signals.before_task_publish.connect(dispatch_uid=__name__)
-def _notice_retry(headers: Any = None, **_: Any) -> None:
-    """Notice `retry(throw=False)`, after which a committed record would cancel the retry."""
-    for attempt in _attempts.get():
-        is_same_task = headers and headers.get("id") == attempt.task_id
-        if is_same_task and (headers.get("retries") or 0) > attempt.retries:
-            attempt.has_retried = True
-
-
 class _OnceRun:
     def __init__(self, key: UUID, call: Callable[[], Any], using: str) -> None:
         task: Any = current_task
-        self._key, self._call, self._using = key, call, using
-        self._name, self._app, self._request = task.name, task.app, task.request
+        self._key, self._using = key, using
+        self._name, self._request = task.name, task.request
         self._is_in_worker = not self._request.is_eager and not database.in_transaction(using)
         self._run = (current_run.get() if self._is_in_worker else None) or MessageRun()
+        self._new_attempt = partial(OnceAttempt, key, call, task=task, run=self._run, using=using)
+        self._attempt = self._new_attempt()
+        self._starts = 0
+        self._read_only_since = math.inf
         self._began_at = self._checked_at = clock.monotonic()
 
     def run(self) -> OnceOutcome:
         if self._is_in_worker:
             retention.step_if_due(self._using)
         name_callbacks(self._request.callbacks, self._key.hex)
-        failures = starts = 0
-        while True:
-            attempt = _OnceAttempt(self._key, self._request.id, self._request.retries or 0)
-            try:
-                outcome = self._try(attempt)
-            except Exception as error:
-                if attempt.is_committed and attempt.outcome is not None:
-                    shown = for_logging(error)
-                    logger.error("An on_commit hook of %s has failed.", self._name, exc_info=shown)  # noqa: TRY400
-                    return self._finish(attempt, attempt.outcome)
-                starts += attempt.has_started
-                if starts > OUTAGES_MAX or not self._may_repeat(attempt, error):
-                    raise
-                self._outlast(error, is_logged=failures % LOG_EVERY == 0)
-                failures += 1
-            else:
-                if outcome is not None:
-                    return self._finish(attempt, outcome)
-                self._wait_for_other_run()
+        run_attempt = self._try_or_postpone if self._run.may_postpone else self._try_or_wait
+        while run_attempt() is Claim.BUSY:
+            self._wait_for_other_run()
+        if self._is_in_worker and not self._attempt.has_retried:
+            retention.shorten_after_task(self._request, self._key, using=self._using)
+        return self._attempt.outcome
 
-    def _try(self, attempt: _OnceAttempt) -> OnceOutcome | None:
-        """Run the function unless it has committed. Return None while another run is at work."""
-        key, using = self._key, self._using
-        _require_inbox(using)
-        with transaction.atomic(using=using):
-            claim = repository.claim(key, published_us=0, replaces_us=-1, using=using)
-            if claim is not Claim.NEW:
-                return (
-                    results.load(key, app=self._app, using=using) if claim is Claim.DONE else None
-                )
-            if self._run.crashes >= CRASHES_MAX:
-                raise HandlerCrashed(
-                    f"The process of the task {self._name} has died {self._run.crashes} times, so "
-                    "it is not started again. Check the worker's memory and its log."
-                )
-            if self._is_in_worker:
-                transaction.on_commit(partial(setattr, attempt, "is_committed", True), using=using)
-            outcome = self._call_function(attempt)
-            if attempt.has_retried:
-                transaction.set_rollback(True, using=using)
-                return outcome
-            self._prepare_commit(outcome)
-            attempt.outcome = outcome
-            hit("celery.once.before")
-        hit("celery.once.after")
-        return outcome
-
-    def _call_function(self, attempt: _OnceAttempt) -> OnceOutcome:
-        if (group := transaction_events.group_of(connections[self._using])) is not None:
-            group.set_name(self._name)
-            group.call_on_join(partial(repository.mark_attempt, self._key))
-        attempt.has_started = True
-        token = _attempts.set((*_attempts.get(), attempt))
+    def _try(self) -> Claim | None:
+        attempt = self._attempt = self._new_attempt()
         try:
-            value = self._call()
-        except Ignore as ignore:
-            return OnceOutcome(ignore=ignore)
-        finally:
-            _attempts.reset(token)
-        attempt.has_retried |= isinstance(value, Retry)
-        return OnceOutcome(value)
+            attempt.run()
+        except Exception as error:
+            if not (self._is_in_worker and attempt.is_committed):
+                self._starts += attempt.has_started
+                raise
+            shown = for_logging(error)
+            logger.error("An on_commit hook of %s has failed.", self._name, exc_info=shown)  # noqa: TRY400
+        return attempt.claim
 
-    def _prepare_commit(self, outcome: OnceOutcome) -> None:
-        connection = connections[self._using]
-        group = transaction_events.group_of(connection)
-        if not (atomic_blocks.can_commit(connection) if group is None else group.can_commit()):
-            raise transaction.TransactionManagementError(
-                f"The task {self._name} returned, but its transaction on {self._using!r} was "
-                "rolled back. Catch a database error only around an inner atomic() block."
-            )
-        results.save(self._key, outcome, app=self._app, using=self._using)
-        # A replacement commits with the record, because a duplicate would not send it.
-        waiting = self._run.continuations
-        waiting[:] = [task for task in waiting if not transactions.save(task, self._using)]
+    def _try_or_postpone(self, *, may_reconnect: bool = True) -> Claim | None:
+        """Leave an outage to the outbox, because a wait would count against the time limit."""
+        began_at = clock.monotonic()
+        try:
+            return self._try()
+        except Exception as error:
+            if not self._is_cut_off(error):
+                raise
+            self._reset_after(error)
+            has_started = self._attempt.has_started
+            if has_started and self._run.crashes + 1 >= CRASHES_MAX:
+                raise
+            may_be_stale = is_outage(error) and clock.monotonic() < began_at + STALE_CONNECTION_S
+            if has_started or not (may_reconnect and may_be_stale):
+                shown = for_logging(error)
+                logger.warning(
+                    "The Celery task %s is postponed, because its database has failed: %s",
+                    self._name,
+                    shown,
+                )
+                self._run.is_cut_off = has_started
+                raise RunPostponed("The task's database is unavailable.") from None
+        return self._try_or_postpone(may_reconnect=False)
 
-    def _may_repeat(self, attempt: _OnceAttempt, error: Exception) -> bool:
+    def _try_or_wait(self) -> Claim | None:
+        return outlast_outage(
+            self._try,
+            waiter=f"The Celery task {self._name}",
+            may_repeat=self._may_wait,
+            on_failure=self._reset_after,
+            mask=for_logging,
+        )
+
+    def _may_wait(self, error: Exception) -> bool:
+        now = clock.monotonic()
+        is_read_only = classify(error) is ErrorKind.READ_ONLY
+        self._read_only_since = min(self._read_only_since, now) if is_read_only else math.inf
+        if now - self._read_only_since > READ_ONLY_TIMEOUT_S:
+            return False
+        return self._starts <= OUTAGES_MAX and self._is_cut_off(error)
+
+    def _is_cut_off(self, error: Exception) -> bool:
         """Return whether the database has cut the attempt off. The record tells what it did."""
+        attempt = self._attempt
         if not self._is_in_worker or attempt.has_retried:
             return False
         if not attempt.has_started:
             return is_transient(error)
-        if attempt.outcome is not None and has_unknown_outcome(error):
+        if attempt.wants_commit and has_unknown_outcome(error):
             return True
         is_drivers = isinstance(error, django.db.Error) and driver_error(error) is not error
         return is_drivers and is_outage(error)
 
-    def _outlast(self, error: Exception, *, is_logged: bool) -> None:
-        if is_logged:
-            shown = for_logging(error)
-            logger.warning("The Celery task %s waits for the database: %s", self._name, shown)
+    def _reset_after(self, error: Exception) -> None:
         self._run.continuations.clear()
         for connection in connections.all(initialized_only=True):
             reconnect_after(error, using=connection.alias)
-        time.sleep(PAUSE_S)
 
     def _wait_for_other_run(self) -> None:
         """Pause, and end the open transaction of an earlier run whose worker is gone."""
@@ -241,8 +193,3 @@ class _OnceRun:
             if queue_workers.silence_us(worker) > 2 * LEASE_US:
                 age_ms = round((now - self._began_at) * 1000)
                 repository.end_attempt(self._key, older_than_ms=age_ms, using=self._using)
-
-    def _finish(self, attempt: _OnceAttempt, outcome: OnceOutcome) -> OnceOutcome:
-        if self._is_in_worker and not attempt.has_retried:
-            retention.shorten_after_task(self._request, self._key, using=self._using)
-        return outcome

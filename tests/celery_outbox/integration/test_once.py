@@ -26,7 +26,9 @@ from coordination.celery_outbox.once import retention, running
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.celery_outbox.worker.requests import WORKER_KEY
+from coordination.connections import database_waits
 from coordination.exceptions import InvalidArgument
+from coordination.queues.inbox import transaction as inbox_transaction
 from coordination.queues.inbox.tables import InboxRecord
 from tests.support.celery_outbox.in_process import (
     as_in_production,
@@ -55,7 +57,7 @@ END_OWN_SESSION = "SELECT pg_terminate_backend(pg_backend_pid())"
 
 @pytest.fixture(autouse=True)
 def _short_pauses(monkeypatch):
-    monkeypatch.setattr(running, "PAUSE_S", 0.01)
+    monkeypatch.setattr(database_waits, "PAUSE_S", 0.01)
     monkeypatch.setattr(retention, "_retentions", {})
     monkeypatch.setattr(retention, "_step_at", {})
 
@@ -349,7 +351,7 @@ def test_outage_at_the_commit_leaves_one_effect_and_one_successor(shop, lost, mo
     credit.delay("credit")
     with PostgresProxy(int(connection.settings_dict["PORT"])) as proxy:
         with monkeypatch.context() as patch:
-            patch.setattr(running, "hit", break_commit)
+            patch.setattr(inbox_transaction, "hit", break_commit)
             connection.close()
             own = connection.settings_dict | {"HOST": "127.0.0.1", "PORT": proxy.port}
             patch.setattr(connections["default"], "settings_dict", own)

@@ -1,0 +1,143 @@
+"""A `@once` task that loses its database is postponed, or else waits for a curable error."""
+
+from contextlib import nullcontext
+
+import pytest
+from django.db import DatabaseError, OperationalError, connection, transaction
+
+from coordination import once
+from coordination.celery_outbox.core.states import CRASHES_MAX
+from coordination.celery_outbox.message_runs import MessageRun, RunPostponed, current_run
+from coordination.celery_outbox.once import running
+from coordination.connections import database_waits
+from coordination.connections.database_errors import ErrorKind, classify
+from coordination.connections.django_db import deadlines
+from tests.support.celery_outbox.in_process import as_in_production, effects, shop, write
+from tests.support.connections.database_outage import database_outage
+from tests.support.transactions.ledger import execute
+
+__all__ = ["as_in_production", "shop"]
+pytestmark = [
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.usefixtures("as_in_production"),
+    pytest.mark.core,
+]
+
+SLOW_COMMIT = """
+CREATE TEMP TABLE slow (n int);
+CREATE FUNCTION pg_temp.sleep() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN PERFORM pg_sleep(0.6); RAISE division_by_zero; END';
+CREATE CONSTRAINT TRIGGER sleep AFTER INSERT ON slow INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION pg_temp.sleep();
+INSERT INTO slow VALUES (1)"""
+
+
+@pytest.fixture(autouse=True)
+def _short_pauses(monkeypatch):
+    monkeypatch.setattr(database_waits, "PAUSE_S", 0.01)
+
+
+@pytest.fixture
+def run_task(shop, settings):
+    """Return a function that runs a task for a given `MessageRun`, as a worker would."""
+    settings.COORDINATION = settings.COORDINATION | {"CELERY_OUTBOX": False}
+
+    def run_task(run, body=lambda: None, *, during=None):
+        @shop.task(name="shop.credit", before_start=lambda *_: current_run.set(run))
+        @once
+        def credit():
+            write("credit")
+            body()
+            return "done"
+
+        credit.delay()
+        token = current_run.set(None)
+        try:
+            with during or nullcontext():
+                return shop.run()
+        finally:
+            current_run.reset(token)
+
+    return run_task
+
+
+def covered(**fields):
+    return MessageRun(row_id="row", may_postpone=True, **fields)
+
+
+def lose_connection():
+    execute("default", "SELECT pg_terminate_backend(pg_backend_pid())")
+
+
+@pytest.mark.parametrize("kind", ["stopped", "read-only"])
+def test_unstarted_task_is_postponed_without_a_crash(run_task, kind):
+    run = covered(crashes=CRASHES_MAX - 1)
+
+    result = run_task(run, during=database_outage(kind))
+
+    assert isinstance(result, RunPostponed)
+    assert (run.is_cut_off, run.once_record, effects()) == (False, None, [])
+
+
+def test_task_that_is_cut_off_is_postponed_without_its_continuations(run_task):
+    run = covered()
+
+    result = run_task(run, lambda: (run.continuations.append("replacement"), lose_connection()))
+
+    assert isinstance(result, RunPostponed)
+    assert (run.is_cut_off, run.continuations, effects()) == (True, [], [])
+
+
+def test_last_allowed_crash_fails_with_the_error_of_the_database(run_task):
+    starts = []
+
+    result = run_task(
+        covered(crashes=CRASHES_MAX - 1), lambda: (starts.append(1), lose_connection())
+    )
+
+    assert (type(result), starts) == (OperationalError, [1])
+
+
+def test_stale_connection_postpones_nothing(run_task, monkeypatch):
+    monkeypatch.setattr(running, "STALE_CONNECTION_S", 60)
+    connection.ensure_connection()
+    pid = connection.connection.info.backend_pid
+    execute("bank_a", "SELECT pg_terminate_backend(%s, 30000)", pid)
+
+    assert (run_task(covered()), effects()) == ("done", ["credit"])
+
+
+def test_database_that_stays_read_only_fails_the_task(run_task, monkeypatch):
+    monkeypatch.setattr(running, "READ_ONLY_TIMEOUT_S", 0.1)
+
+    result = run_task(MessageRun(), during=database_outage("read-only"))
+
+    assert classify(result) is ErrorKind.READ_ONLY
+
+
+def test_commit_has_a_deadline(run_task, monkeypatch):
+    def slow_down_commit():
+        execute("default", SLOW_COMMIT)
+        monkeypatch.setattr(deadlines, "STATEMENT_MS", 100)
+
+    result = run_task(covered(), slow_down_commit)
+
+    assert isinstance(result, RunPostponed)
+
+
+def test_commit_hooks_have_no_deadline(run_task, monkeypatch):
+    ends = []
+
+    def slow_hook():
+        with monkeypatch.context() as patch:
+            patch.setattr(deadlines, "STATEMENT_MS", 1)
+            try:
+                execute("default", "SELECT pg_sleep(0.3)")
+            except DatabaseError as error:
+                ends.append(error)
+            else:
+                ends.append("finished")
+
+    run_task(covered(), lambda: transaction.on_commit(slow_hook))
+
+    assert ends == ["finished"]

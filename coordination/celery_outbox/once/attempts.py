@@ -90,6 +90,8 @@ class OnceAttempt(InboxTransaction):
 
     def _prepare_commit(self) -> None:
         results.save(self.key, self.outcome, app=self._task.app, using=self.using)
+        if self.request.is_eager:  # it has no message that could return
+            repository.shorten_in_session([self.key], using=self.using)
         # A replacement commits with the record, because a duplicate would not send it.
         waiting = self._run.continuations
         waiting[:] = [task for task in waiting if not transactions.save(task, self._using)]

@@ -17,7 +17,12 @@ from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.core.derived_ids import name_callbacks
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import CRASHES_MAX
-from coordination.celery_outbox.message_runs import MessageRun, RunPostponed, current_run
+from coordination.celery_outbox.message_runs import (
+    MessageRun,
+    OnceRecord,
+    RunPostponed,
+    current_run,
+)
 from coordination.celery_outbox.once import retention
 from coordination.celery_outbox.once.attempts import OnceAttempt, is_running
 from coordination.celery_outbox.once.results import OnceOutcome
@@ -102,14 +107,12 @@ class _OnceRun:
         self._began_at = self._checked_at = clock.monotonic()
 
     def run(self) -> OnceOutcome:
-        if self._is_in_worker:
-            retention.step_if_due(self._using)
         name_callbacks(self._request.callbacks, self._key.hex)
         run_attempt = self._try_or_postpone if self._run.may_postpone else self._try_or_wait
         while run_attempt() is Claim.BUSY:
             self._wait_for_other_run()
-        if self._is_in_worker and not self._attempt.has_retried:
-            retention.shorten_after_task(self._request, self._key, using=self._using)
+        if not (self._request.is_eager or self._attempt.has_retried):
+            retention.shorten_after_task(self._request, OnceRecord(self._using, self._key))
         return self._attempt.outcome
 
     def _try(self) -> Claim | None:

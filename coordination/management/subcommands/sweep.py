@@ -27,6 +27,7 @@ from coordination.observing.poller import Poller
 from coordination.observing.polling_loop import run_poller
 from coordination.queues.app_modules import TASK_MODULES, load_declarations
 from coordination.queues.bulk import runner
+from coordination.queues.inbox import pruning as inbox_pruning
 from coordination.queues.outbox import relay
 from coordination.runtime import clock, deadlines, shutdown
 from coordination.supervisor import visit_plans
@@ -68,6 +69,7 @@ def handle(options: Mapping[str, Any]) -> None:
         relay.relay_all()
         celery_outbox.sweep_all()
         pending_deletions.sweep_all()
+        inbox_pruning.prune_all()
         if is_coordinator:
             runner.advance_all()
             retention_loop.run_once()
@@ -119,7 +121,7 @@ def _make_pollers() -> dict[str, Poller | None]:
 def _database_jobs(stop: threading.Event, *, has_coordinator: bool) -> Iterator[list[DatabaseJob]]:
     """Yield the work that each database needs."""
     jobs = [relay.job(stop), celery_outbox.job()]
-    jobs += [pending_deletions.job(), sweeper.abandoned_commit_job()]
+    jobs += [pending_deletions.job(), sweeper.abandoned_commit_job(), inbox_pruning.job()]
     jobs += _task_group_jobs()
     with sweeper.orphan_job() as orphan_job:
         yield [*jobs, orphan_job] if has_coordinator else jobs

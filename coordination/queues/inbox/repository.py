@@ -7,7 +7,8 @@ may come back at any time, so the record is kept for `UNACKED_DAYS`. The ack sho
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from enum import StrEnum, auto
 from hashlib import blake2b
@@ -21,6 +22,7 @@ from django.db.models.functions import Now
 
 from coordination import conf
 from coordination.connections.django_db import atomic_blocks, database
+from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.connections.postgresql.pool import DEADLINE_MS, PostgreSQLPool
 from coordination.exceptions import CoordinationError
@@ -125,14 +127,36 @@ def _end_sessions(key: UUID, older_than_ms: int, using: str) -> list[bool]:
 
 
 def shorten(keys: Sequence[UUID], *, using: str) -> None:
-    """Let the records of up to `BATCH_SIZE` acked messages expire after `OP_ID_TTL`."""
-    ttl_ms = conf.current().op_id_ttl_ms
+    """Let the records of up to `BATCH_SIZE` acked messages expire after `OP_ID_TTL`.
+
+    Any thread may call this. It leaves none of Django's connections open that was closed.
+    """
     if database.is_postgresql(using):
         array = f"{{{','.join(key.hex for key in keys)}}}"
-        _pool(using).rows(_SHORTEN, (ttl_ms, array), deadline_ms=DEADLINE_MS)
+        params = (conf.current().op_id_ttl_ms, array)
+        _pool(using).rows(_SHORTEN, params, deadline_ms=DEADLINE_MS)
         return
-    records = InboxRecord.objects.using(using).filter(key__in=keys)
-    records.update(forget_at=Now() + timedelta(milliseconds=ttl_ms))
+    with brief_session(using):
+        shorten_in_session(keys, using=using)
+
+
+def shorten_in_session(keys: Sequence[UUID], *, using: str) -> None:
+    """Like `shorten`, on the caller's Django connection and in its transaction."""
+    ttl = timedelta(milliseconds=conf.current().op_id_ttl_ms)
+    InboxRecord.objects.using(using).filter(key__in=keys).update(forget_at=Now() + ttl)
+
+
+@contextmanager
+def brief_session(using: str) -> Iterator[None]:
+    """Give the block's queries a deadline, and close Django's connection if the block opens it."""
+    connection = connections[using]
+    was_closed = connection.connection is None
+    try:
+        with statement_deadline(using):
+            yield
+    finally:
+        if was_closed and not connection.in_atomic_block:
+            connection.close()
 
 
 def prune(using: str) -> int:

@@ -20,9 +20,9 @@ from django.db import (
 from django.db.models.functions import Now
 from django.db.transaction import TransactionManagementError
 
-from coordination import conf, once
+from coordination import once
 from coordination.celery_outbox import queue_workers
-from coordination.celery_outbox.once import retention, running
+from coordination.celery_outbox.once import running
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.tables import CeleryMessage
 from coordination.celery_outbox.worker.requests import WORKER_KEY
@@ -58,8 +58,6 @@ END_OWN_SESSION = "SELECT pg_terminate_backend(pg_backend_pid())"
 @pytest.fixture(autouse=True)
 def _short_pauses(monkeypatch):
     monkeypatch.setattr(database_waits, "PAUSE_S", 0.01)
-    monkeypatch.setattr(retention, "_retentions", {})
-    monkeypatch.setattr(retention, "_step_at", {})
 
 
 @pytest.fixture(params=["with the setting", "without"])
@@ -392,21 +390,6 @@ def test_rerun_ends_the_transaction_of_a_frozen_run(shop, monkeypatch):
 
     assert (frozen.result(), effects()) == ("rerun", ["credit"])
     assert states() == ["succeeded"]
-
-
-def test_records_of_ended_tasks_expire_and_are_pruned(either, monkeypatch):
-    monkeypatch.setattr(retention, "INTERVAL_S", 0.0)
-    credit = credit_task(either)
-    soon = Now() + timedelta(milliseconds=conf.current().op_id_ttl_ms)
-
-    run(either, credit, "first", "first")
-    assert InboxRecord.objects.filter(forget_at__gt=Now() + timedelta(days=365)).count() == 1
-    run(either, credit, "second", "second")
-    shortened = InboxRecord.objects.filter(forget_at__lte=soon)
-    assert shortened.update(forget_at=Now() - timedelta(seconds=1)) == 1
-    run(either, credit, "third", "third")
-
-    assert InboxRecord.objects.count() == 2
 
 
 def test_expired_record_keeps_no_result_for_a_later_run(shop):

@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, redirect_stdout, suppress
 from datetime import timedelta
 from io import StringIO
@@ -128,8 +129,20 @@ def resend():
     records().update(forget_at=Now() - timedelta(seconds=1))
     with worker() as process:
         until(has_noticed_both)
-        process.terminate()  # which prunes the inbox
+        process.terminate()
         until(lambda: process.poll() is not None)
+    shorten_as_main_process()
+
+
+def shorten_as_main_process():
+    from coordination.queues.inbox import repository
+
+    def shorten(keys):
+        repository.shorten(keys, using="default")
+        assert connection.connection is None
+
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(shorten, list(records().values_list("key", flat=True))).result()
 
 
 def main():
@@ -145,6 +158,9 @@ def main():
     messages().update(due_us=0)
     sweep()
     facts["rows after pruning"] = messages().count()
+    records().update(forget_at=Now() - timedelta(seconds=1))
+    call_command("concord", "sweep", "--once", stdout=sys.stderr)
+    assert not records().exists()
     sys.stdout.write(json.dumps(facts))
 
 

@@ -89,7 +89,8 @@ class OnceAttempt(InboxTransaction):
         return not self.has_retried
 
     def _prepare_commit(self) -> None:
-        results.save(self.key, self.outcome, app=self._task.app, using=self.using)
+        if self.outcome.ignore is not None or results.is_wanted(self._task):
+            results.save(self.key, self.outcome, app=self._task.app, using=self.using)
         if self.request.is_eager:  # it has no message that could return
             repository.shorten_in_session([self.key], using=self.using)
         # A replacement commits with the record, because a duplicate would not send it.

@@ -7,7 +7,7 @@ from uuid import UUID
 from celery.exceptions import Ignore
 
 from coordination.celery_outbox.encryption_contexts import of_result
-from coordination.connections import celery_messages
+from coordination.connections import celery_compat, celery_messages
 from coordination.queues.inbox.tables import InboxRecord
 from coordination.security.encryption import decrypt_bytes, encrypt_bytes
 
@@ -27,6 +27,18 @@ class OnceOutcome:
         if self.ignore is not None:
             raise self.ignore
         return self.value
+
+
+def is_wanted(task: Any) -> bool:
+    """Return whether the caller or a successor of the running task may need its return value."""
+    request = task.request
+    if request.chain or request.callbacks or request.chord:
+        return True
+    if request.is_eager and celery_compat.eager_chain_steps(request.id):
+        return True
+    # The class of the request has a default, which would hide the task's option.
+    option_of_call = vars(request).get("ignore_result")
+    return not (task.ignore_result if option_of_call is None else option_of_call)
 
 
 def save(key: UUID, outcome: OnceOutcome, *, app: Any, using: str) -> None:

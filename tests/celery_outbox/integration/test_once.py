@@ -8,6 +8,7 @@ from decimal import Decimal
 from functools import partial
 
 import pytest
+from celery.backends.base import DisabledBackend
 from celery.exceptions import Ignore
 from django.db import (
     DatabaseError,
@@ -98,7 +99,7 @@ def test_duplicate_gets_the_first_result_and_writes_nothing(either):
 
 
 def test_result_that_cannot_be_serialized_is_none_for_a_duplicate(shop):
-    credit = credit_task(shop, lambda *_: object(), ignore_result=True)
+    credit = credit_task(shop, lambda *_: object(), backend=DisabledBackend(shop.app))
 
     assert [run(shop, credit, "first") is None, run(shop, credit, "second")] == [False, None]
     assert effects() == ["first"]
@@ -197,7 +198,7 @@ def test_retry_rolls_back_and_runs_again(either, retry):
     run(either, credit, "credit")
     assert effects() == []
     assert either.run() == "credit"
-    assert run(either, credit, "duplicate") == "credit"
+    assert run(either, credit, "duplicate") is None
     assert (effects(), either.waiting()) == (["credit"], [])
 
 

@@ -6,7 +6,7 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
-from celery import signals
+from celery import chord, signals
 from celery.exceptions import Ignore
 from django.db import OperationalError, connection
 from django.db.models.functions import Now
@@ -17,7 +17,7 @@ from coordination.celery_outbox.once import retention
 from coordination.management.subcommands import sweep
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.tables import InboxRecord
-from tests.support.celery_outbox.in_process import as_in_production, shop, write
+from tests.support.celery_outbox.in_process import as_in_production, effects, shop, write
 
 __all__ = ["as_in_production", "shop"]
 pytestmark = [
@@ -59,6 +59,45 @@ def long_lived():
 def add_record(*, days):
     expiry = Now() + timedelta(days=days)
     return InboxRecord.objects.create(key=uuid4(), published_us=0, forget_at=expiry).key
+
+
+@pytest.mark.parametrize("source", ["task", "app", "call"])
+def test_ignored_result_is_not_stored(shop, source):
+    shop.app.conf.task_ignore_result = source == "app"
+    credit = credit_task(shop, **{"ignore_result": True} if source == "task" else {})
+    options = {"ignore_result": True} if source == "call" else {}
+
+    for value in ("first", "duplicate"):
+        credit.apply_async([value], task_id="id", **options)
+
+    assert [shop.run(), shop.run()] == ["first", None]
+    assert (effects(), InboxRecord.objects.get().result) == (["first"], None)
+
+
+SENDERS = {
+    "chain": lambda task, successor: (task | successor).delay(),
+    "link": lambda task, successor: task.apply_async(link=successor),
+    "chord": lambda task, successor: chord([task, task.clone()], successor).delay(),
+    "call that wants it": lambda task, _: task.apply_async(ignore_result=False),
+}
+
+
+@pytest.mark.parametrize("reader", SENDERS)
+def test_ignored_result_is_stored_for_a_reader(without_rows, reader):
+    shop = without_rows
+    SENDERS[reader](credit_task(shop, ignore_result=True).s("credit"), shop.echo.s())
+    message = shop.take()
+
+    assert [shop.run(message), shop.run(message)] == ["credit", "credit"]
+    assert effects() == ["credit"]
+
+
+def test_ignore_is_remembered_without_a_result(shop):
+    credit = credit_task(shop, ignore_result=True)
+
+    for value in ("ignored", "duplicate"):
+        credit.apply_async([value], task_id="id")
+        assert isinstance(shop.run(), Ignore)
 
 
 def test_record_of_a_message_with_a_row_is_left_to_the_worker(shop):

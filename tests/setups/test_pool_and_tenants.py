@@ -47,3 +47,10 @@ def test_concord_as_an_app_of_tenants_fails_the_checks(with_tenants):
 
     with pytest.raises(AssertionError, match=r"(?s)concord\.E130.*concord\.E131"):
         with_tenants.python("-m", "django", "check")
+
+
+@pytest.mark.core
+def test_once_has_a_record_for_each_tenant(with_tenants):
+    with_tenants.settings["PUBLIC_SCHEMA_NAME"] = "shared"
+
+    with_tenants.python("-m", "tests.support.celery_outbox.once_in_tenants")

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
-from uuid import UUID
 
 from celery import signals
 from celery.exceptions import Ignore, Retry
@@ -12,7 +11,8 @@ from django.db.transaction import TransactionManagementError
 
 from coordination.celery_outbox.core.states import CRASHES_MAX
 from coordination.celery_outbox.message_runs import MessageRun
-from coordination.celery_outbox.once import results
+from coordination.celery_outbox.once import record_keys, results
+from coordination.celery_outbox.once.record_keys import OnceKeys
 from coordination.celery_outbox.once.results import OnceOutcome
 from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.sending import transactions
@@ -34,10 +34,11 @@ class OnceAttempt(InboxTransaction):
     before_commit = "celery.once.before"
 
     def __init__(
-        self, key: UUID, call: Callable[[], Any], *, task: Any, run: MessageRun, using: str
+        self, keys: OnceKeys, call: Callable[[], Any], *, task: Any, run: MessageRun, using: str
     ) -> None:
         is_outermost = not database.in_transaction(using)
-        super().__init__(key, using=using, name=task.name, has_commit_hook=is_outermost)
+        super().__init__(keys.own, using=using, name=task.name, has_commit_hook=is_outermost)
+        self.keys = keys
         self._call = call
         self._task = task
         self._run = run
@@ -66,7 +67,7 @@ class OnceAttempt(InboxTransaction):
             )
 
     def _claim_record(self) -> Claim:
-        claim = repository.claim(self.key, published_us=0, replaces_us=-1, using=self.using)
+        claim, self.key = record_keys.claim(self.keys, using=self.using)
         if claim is Claim.DONE:
             self.outcome = results.load(self.key, app=self._task.app, using=self.using)
         return claim
@@ -98,9 +99,9 @@ class OnceAttempt(InboxTransaction):
         waiting[:] = [task for task in waiting if not transactions.save(task, self._using)]
 
 
-def is_running(key: UUID) -> bool:
-    """Return whether the caller is inside the function of the task with this key."""
-    return any(attempt.key == key for attempt in _running.get())
+def is_running(keys: OnceKeys) -> bool:
+    """Return whether the caller is inside the function of this task, in any schema."""
+    return any(attempt.keys.shared == keys.shared for attempt in _running.get())
 
 
 @signals.before_task_publish.connect(dispatch_uid=__name__)

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final
-from uuid import UUID
 
 import django.db
 from celery import current_task
@@ -25,6 +24,7 @@ from coordination.celery_outbox.message_runs import (
 )
 from coordination.celery_outbox.once import retention
 from coordination.celery_outbox.once.attempts import OnceAttempt, is_running
+from coordination.celery_outbox.once.record_keys import OnceKeys, keys_of
 from coordination.celery_outbox.once.results import OnceOutcome
 from coordination.connections import celery_compat
 from coordination.connections.database_errors import (
@@ -62,14 +62,14 @@ def run(wrapper: Callable[..., Any], call: Callable[[], Any], *, using: str) -> 
     """Return `call()`, or its earlier result if `wrapper` is the function of the current task."""
     if using not in connections.settings:
         raise InvalidArgument(f"@once(using={using!r}) must name an alias in DATABASES.")
-    key = _key_of_current_task(wrapper)
-    if key is None or is_running(key):
+    keys = _keys_of_current_task(wrapper)
+    if keys is None or is_running(keys):
         with transaction.atomic(using=using):
             return call()
-    return _OnceRun(key, call, using).run().deliver()
+    return _OnceRun(keys, call, using).run().deliver()
 
 
-def _key_of_current_task(wrapper: Callable[..., Any]) -> UUID | None:
+def _keys_of_current_task(wrapper: Callable[..., Any]) -> OnceKeys | None:
     task: Any = current_task
     if not task or task.request.called_directly or not task.request.id:
         return None
@@ -80,7 +80,7 @@ def _key_of_current_task(wrapper: Callable[..., Any]) -> UUID | None:
     # A replacement has the task's id, and so has each step of an eager chain.
     steps = celery_compat.eager_chain_steps(request.id) if request.is_eager else []
     scope = f"celery {task.name} {request.replaced_task_nesting or 0} {steps}"
-    return repository.key_of(scope, str(request.id))
+    return keys_of(scope, str(request.id))
 
 
 @cache
@@ -94,25 +94,25 @@ def _warn_of_helper(function: str, task: str) -> None:
 
 
 class _OnceRun:
-    def __init__(self, key: UUID, call: Callable[[], Any], using: str) -> None:
+    def __init__(self, keys: OnceKeys, call: Callable[[], Any], using: str) -> None:
         task: Any = current_task
-        self._key, self._using = key, using
+        self._using = using
         self._name, self._request = task.name, task.request
         self._is_in_worker = not self._request.is_eager and not database.in_transaction(using)
         self._run = (current_run.get() if self._is_in_worker else None) or MessageRun()
-        self._new_attempt = partial(OnceAttempt, key, call, task=task, run=self._run, using=using)
+        self._new_attempt = partial(OnceAttempt, keys, call, task=task, run=self._run, using=using)
         self._attempt = self._new_attempt()
         self._starts = 0
         self._read_only_since = math.inf
         self._began_at = self._checked_at = clock.monotonic()
 
     def run(self) -> OnceOutcome:
-        name_callbacks(self._request.callbacks, self._key.hex)
+        name_callbacks(self._request.callbacks, self._attempt.keys.shared.hex)
         run_attempt = self._try_or_postpone if self._run.may_postpone else self._try_or_wait
         while run_attempt() is Claim.BUSY:
             self._wait_for_other_run()
         if not (self._request.is_eager or self._attempt.has_retried):
-            retention.shorten_after_task(self._request, OnceRecord(self._using, self._key))
+            retention.shorten_after_task(self._request, OnceRecord(self._using, self._attempt.key))
         return self._attempt.outcome
 
     def _try(self) -> Claim | None:
@@ -195,4 +195,4 @@ class _OnceRun:
         with suppress(*DATABASE_ERRORS):
             if queue_workers.silence_us(worker) > 2 * LEASE_US:
                 age_ms = round((now - self._began_at) * 1000)
-                repository.end_attempt(self._key, older_than_ms=age_ms, using=self._using)
+                repository.end_attempt(self._attempt.key, older_than_ms=age_ms, using=self._using)

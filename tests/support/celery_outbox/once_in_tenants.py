@@ -1,0 +1,110 @@
+"""Runs one `@once` task with the same ids in several tenants, and beside the code of 0.8.0."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import timedelta
+
+import django
+import pytest
+from celery import Celery
+from django.apps import apps
+from django.core.management import call_command
+from django.db import connection, connections, transaction
+from django.db.models.functions import Now
+
+from coordination import once
+
+app = Celery("shop")
+runs = []
+
+
+@app.task(name="shop.credit")
+@once
+def credit():
+    runs.append(connection.schema_name)
+    return connection.schema_name
+
+
+def run(task_id, *schemas):
+    """Run the task in each schema. Return its results, and the schemas in which its body ran."""
+    from django_tenants.utils import schema_context
+
+    runs.clear()
+    results = []
+    for schema in schemas:
+        with schema_context(schema):
+            results.append(credit.apply(task_id=task_id).get())
+    return results, runs
+
+
+@contextmanager
+def old_run(task_id):
+    """Claim a task as 0.8.0 does in every schema, and commit at the end of the block."""
+    from coordination.queues.inbox import repository
+
+    key = repository.key_of("celery shop.credit 0 []", task_id)
+    with transaction.atomic():
+        yield repository.claim(key, published_us=0, replaces_us=-1, using="default")
+
+
+def each_schema_has_its_own_record():
+    for schemas in (["north", "south", "shared"], ["shared", "north", "south"]):
+        assert run(schemas[0], *schemas, *schemas) == (schemas * 2, schemas)
+
+
+def old_record_counts_in_every_schema():
+    with old_run("old"):
+        pass
+    assert run("old", "north", "shared") == ([None, None], [])
+
+
+def old_worker_does_not_repeat_a_tenants_task():
+    run("new", "north")
+    with old_run("new") as claim:
+        assert claim == "done"
+
+
+def tenants_task_waits_for_an_old_worker():
+    from coordination.celery_outbox.once.running import _OnceRun
+
+    block = old_run("in flight")
+    with ThreadPoolExecutor(1) as old_worker:
+        old_worker.submit(block.__enter__).result()
+
+        def commit(*_):
+            old_worker.submit(block.__exit__, None, None, None).result()
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(_OnceRun, "_wait_for_other_run", commit)
+            assert run("in flight", "north") == ([None], [])
+        old_worker.submit(connections.close_all)
+
+
+def records_are_shortened_from_any_thread():
+    from coordination.queues.inbox import repository
+
+    records = apps.get_model("coordination.InboxRecord").objects
+    long_lived = records.filter(forget_at__gt=Now() + timedelta(days=30))
+    assert not long_lived.exclude(published_us=0).exists()
+    records.update(forget_at=Now() + timedelta(days=400))
+    keys = list(records.values_list("key", flat=True))
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(repository.shorten, keys, using="default").result()
+    assert not long_lived.exists()
+
+
+def main():
+    django.setup()
+    for schema in ("shared", "north", "south"):
+        connection.cursor().execute(f"CREATE SCHEMA IF NOT EXISTS {schema}")
+    call_command("makemigrations", "shop", "tenants", verbosity=0)
+    call_command("migrate_schemas", shared=True, verbosity=0)
+    each_schema_has_its_own_record()
+    old_record_counts_in_every_schema()
+    old_worker_does_not_repeat_a_tenants_task()
+    tenants_task_waits_for_an_old_worker()
+    records_are_shortened_from_any_thread()
+
+
+if __name__ == "__main__":
+    main()

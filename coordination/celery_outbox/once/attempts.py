@@ -16,7 +16,7 @@ from coordination.celery_outbox.once.record_keys import OnceKeys
 from coordination.celery_outbox.once.results import OnceOutcome
 from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.sending import transactions
-from coordination.connections.django_db import database
+from coordination.connections.django_db import database, tenants
 from coordination.connections.django_db.introspection import has_table
 from coordination.exceptions import HandlerCrashed
 from coordination.failpoints import hit
@@ -39,6 +39,7 @@ class OnceAttempt(InboxTransaction):
         is_outermost = not database.in_transaction(using)
         super().__init__(keys.own, using=using, name=task.name, has_commit_hook=is_outermost)
         self.keys = keys
+        self._tenants = tenants.current()
         self._call = call
         self._task = task
         self._run = run
@@ -90,6 +91,9 @@ class OnceAttempt(InboxTransaction):
         return not self.has_retried
 
     def _prepare_commit(self) -> None:
+        if record_keys.has_switched(self._tenants):
+            # A duplicate would begin in whichever schema an earlier task has left selected.
+            self.key = record_keys.share(self.keys, using=self.using)
         if self.outcome.ignore is not None or results.is_wanted(self._task):
             results.save(self.key, self.outcome, app=self._task.app, using=self.using)
         if self.request.is_eager:  # it has no message that could return

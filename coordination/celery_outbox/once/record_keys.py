@@ -17,7 +17,7 @@ from coordination.queues.inbox.repository import UNACKED_DAYS, Claim
 from coordination.queues.inbox.tables import InboxRecord
 
 _ANY_SCHEMA: Final = 0
-"""A record of Concord 0.8, which does not say in which schema its task ran."""
+"""A record of Concord 0.8, or of a function that selects its own tenant."""
 _ONE_SCHEMA: Final = 1
 _PLACEHOLDER: Final = 2
 """Only Concord 0.8 takes this for the record of a task that has committed."""
@@ -47,6 +47,24 @@ def claim(keys: OnceKeys, *, using: str) -> tuple[Claim, UUID]:
     elif own is Claim.NEW and (shared := _claim_shared(keys.shared, using)) is not Claim.NEW:
         return shared, keys.shared
     return own, keys.own
+
+
+def has_switched(before: tenants.Tenants) -> bool:
+    """Return whether a tenant was selected since `before`, even the same one, and not restored."""
+    after = tenants.current()
+    if after.keys() != before.keys():
+        return True
+    return any(after[alias].tenant is not before[alias].tenant for alias in after)
+
+
+def share(keys: OnceKeys, *, using: str) -> UUID:
+    """Make a claimed record count in every schema, and return its new key."""
+    records = InboxRecord.objects.using(using)
+    if keys.own != keys.shared:
+        records.filter(key=keys.own).delete()
+    forget_at = Now() + timedelta(days=UNACKED_DAYS)
+    records.filter(key=keys.shared).update(published_us=_ANY_SCHEMA, forget_at=forget_at)
+    return keys.shared
 
 
 def _replace_placeholder(key: UUID, using: str) -> bool:

@@ -25,6 +25,14 @@ def credit():
     return connection.schema_name
 
 
+@app.task(name="shop.switch")
+@once
+def switch(schema):
+    connection.set_schema(schema)
+    runs.append(schema)
+    return schema
+
+
 def run(task_id, *schemas):
     """Run the task in each schema. Return its results, and the schemas in which its body ran."""
     from django_tenants.utils import schema_context
@@ -80,6 +88,16 @@ def tenants_task_waits_for_an_old_worker():
         old_worker.submit(connections.close_all)
 
 
+def tenant_that_an_earlier_task_has_left_selected_repeats_nothing():
+    for first in ("shared", "north", "south"):
+        runs.clear()
+        for left in (first, "shared", "north", "south"):
+            connection.set_schema(left)
+            assert switch.apply(["north"], task_id=first).get() == "north"
+        assert runs == ["north"], runs
+    connection.set_schema_to_public()
+
+
 def records_are_shortened_from_any_thread():
     from coordination.queues.inbox import repository
 
@@ -104,6 +122,7 @@ def main():
     old_worker_does_not_repeat_a_tenants_task()
     tenants_task_waits_for_an_old_worker()
     records_are_shortened_from_any_thread()
+    tenant_that_an_earlier_task_has_left_selected_repeats_nothing()
 
 
 if __name__ == "__main__":

@@ -10,3 +10,4 @@ DATABASES = {"default": environ.Env().db_url("DATABASE_URL")}
 COORDINATION = {"NODE": "bench", "CELERY_OUTBOX": True}
 CELERY_BROKER_URL = os.environ["BENCH_BROKER_URL"]
 CELERY_TASK_DEFAULT_QUEUE = os.environ["BENCH_QUEUE"]
+CELERY_CONTROL_EXCHANGE = os.environ["BENCH_QUEUE"]

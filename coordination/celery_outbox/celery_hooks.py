@@ -4,16 +4,18 @@ A worker claims any message that names a row, also without the setting. Otherwis
 that turns the setting on or off could run a task twice.
 """
 
+import sys
+import threading
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from celery import signals
+from celery import bootsteps, signals
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from coordination import conf
 from coordination.celery_outbox.core.row_header import HEADER
-from coordination.connections import celery_patches
+from coordination.connections import celery_compat, celery_patches
 
 
 def is_enabled() -> bool:
@@ -47,26 +49,68 @@ def _trace(
 celery_patches.wrap_every_tracer(_trace)
 
 
-@signals.worker_init.connect(dispatch_uid=__name__)
-def _on_worker_init(sender: Any, **_: Any) -> None:
-    if is_enabled():
-        # The pool's processes inherit the import.
-        from coordination.celery_outbox.worker import claiming, main_process  # noqa: F401
+class _OutboxStep(bootsteps.StartStopStep):
+    """Puts the outbox's gate between a worker's consumer and its pool, once that is needed."""
 
-        main_process.repeat_once_tasks(sender.app)
+    requires = ("celery.worker.consumer.tasks:Tasks",)
 
+    def __init__(self, consumer: Any, **options: Any) -> None:
+        super().__init__(consumer, **options)
+        self._outbox: Any = None
+        self._start_request = consumer.on_task_request
+        consumer.on_task_request = self._submit
+        consumer.concord_step = self
 
-@signals.worker_ready.connect(dispatch_uid=__name__)
-def _on_worker_ready(sender: Any, **_: Any) -> None:
-    if is_enabled():
+    def start(self, consumer: Any) -> None:
+        if self._outbox is not None or is_enabled():
+            self._connect(consumer)
+
+    def stop(self, _consumer: Any) -> None:
+        if self._outbox is not None:
+            self._outbox.gate.close()
+
+    def shutdown(self, consumer: Any) -> None:
+        self.stop(consumer)
+        # These two send no `worker_shutdown` until the process exits.
+        is_embedded = threading.current_thread() is not threading.main_thread()
+        if is_embedded or celery_compat.is_terminating():
+            _on_worker_shutdown(consumer.controller)
+
+    def receive(self, consumer: Any, request: Any) -> None:
+        if self._outbox is None:
+            self._connect(consumer)
+        self._outbox.receive(request)
+
+    def _connect(self, consumer: Any) -> None:
         from coordination.celery_outbox.worker import main_process
 
+        self._outbox = main_process.start(consumer.controller)
+        self._outbox.connect(consumer, self._start_request)
+
+    def _submit(self, request: Any) -> Any:
+        if self._outbox is None:
+            return self._start_request(request)
+        return self._outbox.gate.submit(request)
+
+
+@signals.worker_init.connect(dispatch_uid=__name__)
+def _on_worker_init(sender: Any, **_: Any) -> None:
+    sender.app.steps["consumer"].add(_OutboxStep)
+    if is_enabled():
+        # The pool's processes inherit the import.
+        from coordination.celery_outbox.worker import claiming, main_process, requests  # noqa: F401
+
+        requests.repeat_once_tasks(sender.app)
         main_process.start(sender)
 
 
 @signals.task_received.connect(dispatch_uid=__name__)
 def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
-    if HEADER in request.request_dict:
-        from coordination.celery_outbox.worker import main_process
+    if HEADER in request.request_dict and hasattr(sender, "concord_step"):
+        sender.concord_step.receive(sender, request)
 
-        main_process.receive(sender, request)
+
+@signals.worker_shutdown.connect(dispatch_uid=__name__)
+def _on_worker_shutdown(sender: Any, **_: Any) -> None:
+    if main_process := sys.modules.get("coordination.celery_outbox.worker.main_process"):
+        main_process.stop(sender)

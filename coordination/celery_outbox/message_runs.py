@@ -11,6 +11,7 @@ from celery.exceptions import Ignore
 
 from coordination.celery_outbox.core.derived_ids import derive
 from coordination.celery_outbox.outgoing import OutgoingTask
+from coordination.connections.django_db.tenants import Tenants
 
 
 class OnceRecord(NamedTuple):
@@ -35,9 +36,11 @@ class MessageRun:
     may_postpone: bool = False
     """Whether the outbox can send the message again, so that the run may raise `RunPostponed`."""
     is_cut_off: bool = False
-    """Whether the postponed run had begun its work. It then counts as a crash."""
+    """Whether the postponement counts as a crash."""
     once_record: OnceRecord | None = None
     """The worker shortens it once it has recorded the end of a run that has a row."""
+    inherited_tenants: Tenants = field(default_factory=dict)
+    """The tenants that an earlier task has left selected."""
     continuations: list[OutgoingTask] = field(default_factory=list)
     """The retries and replacements that wait for the task's transaction to end."""
     _sent: Counter[str] = field(default_factory=Counter)

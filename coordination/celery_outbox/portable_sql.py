@@ -60,6 +60,15 @@ def is_supported(using: str) -> bool:
     return connections[using].vendor in _DIALECTS
 
 
+def keep_connection(using: str) -> object:
+    """Spare this thread a connection for each statement on MySQL. Return Django's connection."""
+    connection = connections[using]
+    if connection.vendor == "mysql" and connection.connection is None:
+        with statement_deadline(using):
+            connection.ensure_connection()
+    return connection
+
+
 class PortableSql:
     """Statements on one database, each of which commits by itself. Raises `DATABASE_ERRORS`."""
 
@@ -76,8 +85,7 @@ class PortableSql:
         if not self.is_postgresql:
             return self._on_djangos_connection(text, values, lambda cursor: [*cursor.fetchall()])
         encoded = {k: f"\\x{v.hex()}" if isinstance(v, bytes) else v for k, v in values.items()}
-        pool = _pool(self.using)
-        return pool.rows(text, encoded, deadline_ms=DEADLINE_MS, urgent=self._is_urgent)
+        return self._on_postgresql(text, encoded)
 
     def value(self, sql: str, **params: Any) -> Any:
         """Run a statement, and return its first value, or None if it has no row."""
@@ -119,6 +127,9 @@ class PortableSql:
         values |= {f"among_{number}": member for number, member in enumerate(members)}
         return _in_dialect(sql, self._vendor, len(members)), values
 
+    def _on_postgresql(self, sql: str, values: dict[str, Any]) -> list[Row]:
+        return _pool(self.using).rows(sql, values, deadline_ms=DEADLINE_MS, urgent=self._is_urgent)
+
     def _on_djangos_connection(self, sql: str, values: Any, read: Callable[[Any], T]) -> T:
         # `delay()` blocks an event loop in any case.
         with outside_event_loop(), atomic_blocks.outside_transaction(self.using):
@@ -132,6 +143,13 @@ class PortableSql:
                 except Exception as error:
                     reconnect_after(error, using=self.using)
                     raise
+
+
+class UnpooledSql(PortableSql):
+    """Connects for each statement, for a thread that must share nothing with the others."""
+
+    def _on_postgresql(self, sql: str, values: dict[str, Any]) -> list[Row]:
+        return _pool(self.using).rows_on_new_connection(sql, values)
 
 
 @lru_cache(maxsize=512)

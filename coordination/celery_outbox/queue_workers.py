@@ -7,7 +7,7 @@ from typing import Final
 
 from coordination import conf
 from coordination.celery_outbox.core.derived_ids import derive
-from coordination.celery_outbox.core.loss_rules import QueueWorker
+from coordination.celery_outbox.core.loss_rules import HOLD_US, LEASE_US, QueueWorker
 from coordination.celery_outbox.portable_sql import PortableSql
 
 _UPDATE: Final = """
@@ -25,6 +25,10 @@ FROM concord_celery_worker WHERE node = %(node)s"""
 _SILENCE: Final = """
 SELECT {now} - max(seen_us) FROM concord_celery_worker
 WHERE node = %(node)s AND worker = %(worker)s"""
+_FALLEN_SILENT: Final = f"""
+SELECT worker, max(seen_us) FROM concord_celery_worker WHERE node = %(node)s AND claims
+GROUP BY worker
+HAVING max(seen_us) BETWEEN {{now}} - {HOLD_US + LEASE_US} AND {{now}} - {LEASE_US}"""
 _PRUNE: Final = "DELETE FROM concord_celery_worker WHERE id {among}"
 _BATCH: Final = 500
 
@@ -46,9 +50,11 @@ def own_database(*, is_urgent: bool = False) -> PortableSql:
     return PortableSql(conf.current().transactions.using, is_urgent=is_urgent)
 
 
-def record(sighting: WorkerSighting, queues: Iterable[str]) -> None:
+def record(
+    sighting: WorkerSighting, queues: Iterable[str], *, sql: PortableSql | None = None
+) -> None:
     """Note that a worker has served these queues."""
-    sql, params = own_database(is_urgent=True), asdict(sighting)
+    sql, params = sql or own_database(is_urgent=True), asdict(sighting)
     seed = f"{conf.current().node} {sighting.worker} {sighting.claims}"
     by_id = {derive(seed, queue): queue for queue in queues}
     if by_id and sql.change(_UPDATE, among=list(by_id), **params) < len(by_id):
@@ -68,6 +74,16 @@ def read() -> tuple[dict[str, list[QueueWorker]], int]:
 def silence_us(worker: str) -> int:
     """Return for how long a worker has been silent, or 0 if it is unknown."""
     return int(own_database().value(_SILENCE, worker=worker) or 0)
+
+
+def fallen_silent() -> set[tuple[str, int]]:
+    """Return the name and the last sighting of each silent worker that may still hold rows."""
+    return {(worker, int(seen_us)) for worker, seen_us in own_database().rows(_FALLEN_SILENT)}
+
+
+def holder_token(worker: str) -> str:
+    """Return the `owner` of the rows whose messages wait in a worker."""
+    return derive(worker, "holder")
 
 
 def prune(ids: list[str]) -> None:

@@ -103,12 +103,17 @@ def held_requests(consumer: Any) -> list[Any]:
     return [*limited, *{*_copy(state.reserved_requests), *_copy(state.active_requests)}]
 
 
-def requests_blocking_the_loop(consumer: Any) -> list[Any]:
-    """Return the requests during which a worker does not read the messages that it was sent."""
+def active_requests() -> list[Any]:
+    """Return the requests that a worker is running."""
     from celery.worker import state
 
+    return _copy(state.active_requests)
+
+
+def requests_blocking_the_loop(consumer: Any) -> list[Any]:
+    """Return the requests during which a worker does not read the messages that it was sent."""
     is_solo = type(consumer.pool).__module__ == "celery.concurrency.solo"
-    return _copy(state.active_requests) if is_solo else []
+    return active_requests() if is_solo else []
 
 
 def prefetch_count(consumer: Any) -> int:
@@ -130,6 +135,13 @@ def is_shutting_down() -> bool:
     # These hold an exit status, which is 0 after SIGTERM.
     flags: tuple[object, ...] = state.should_stop, state.should_terminate
     return any(flag is not None and flag is not False for flag in flags)
+
+
+def is_terminating() -> bool:
+    """Return whether this worker is in a cold shutdown."""
+    from celery.worker import state
+
+    return bool(state.should_terminate)
 
 
 def _copy(items: Iterable[Any]) -> list[Any]:

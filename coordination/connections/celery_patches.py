@@ -5,7 +5,7 @@ module, so it imports neither library before it needs them.
 """
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache, partial, wraps
 from typing import Any, Final
@@ -149,10 +149,19 @@ class _TracerSlot:
         vars(task).pop("__trace__", None)
 
 
-def wrap_request_callbacks(request: Any, wrapper: Callable[..., Any]) -> None:
-    """Run a request's `on_failure` and `on_timeout` as `wrapper(request, callback, ...)`."""
-    for name in ("on_failure", "on_timeout"):
-        setattr(request, name, partial(wrapper, request, getattr(request, name)))
+def wrap_request_methods(
+    request: Any, wrappers: Mapping[str, Callable[..., Any]]
+) -> Callable[[], None]:
+    """Run these methods of one request as `wrapper(method, ...)`, until the result is called."""
+    for name, wrapper in wrappers.items():
+        setattr(request, name, partial(wrapper, getattr(request, name)))
+    names = tuple(wrappers)
+
+    def unwrap() -> None:
+        for name in names:
+            delattr(request, name)
+
+    return unwrap
 
 
 def replace_fixup_receivers(
@@ -180,6 +189,13 @@ def replace_connection_for_read(consumer: Any, connect: Callable[..., Any]) -> N
 def after_each_reconnect(consumer: Any, callback: Callable[[], None]) -> None:
     """Call `callback` whenever a worker is ready again. `worker_ready` is sent only once."""
     consumer.on_ready = _followed_by(consumer.on_ready, callback)
+
+
+def after_cancelling_requests(consumer: Any, callback: Callable[[], None]) -> None:
+    """Call `callback` when a cold shutdown has cancelled the tasks that Celery does not await."""
+    for name in ("cancel_active_requests", "cancel_all_unacked_requests"):  # the second in 5.5
+        if hasattr(consumer, name):
+            setattr(consumer, name, _followed_by(getattr(consumer, name), callback))
 
 
 def outlast_redis_with_unacked(consumer: Any) -> None:

@@ -85,7 +85,7 @@ _worker: _CeleryWorkerReporter | None = None
 def _on_worker_ready(sender: Any, **_: Any) -> None:
     """Start sending heartbeats on a timer in the Celery worker's event loop.
 
-    A background thread is avoided because it could be holding a lock when the worker forks.
+    A thread would go on sending them while the loop is stuck and the worker takes no task.
     """
     global _worker  # noqa: PLW0603 - a process runs only one worker
     _worker = _CeleryWorkerReporter(sender)

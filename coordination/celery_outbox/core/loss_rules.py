@@ -6,6 +6,8 @@ from typing import Final, NamedTuple
 from coordination.celery_outbox.core.states import LEASE_S
 
 LEASE_US: Final = LEASE_S * 1_000_000
+HOLD_US: Final = 300 * 1_000_000
+"""The lease of a message that waits in a worker. It ends early if that worker falls silent."""
 WORKER_RETENTION_US: Final = 24 * 3600 * 1_000_000
 NEVER: Final = 2**62
 

@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 HEADER: Final = "concord_row"
@@ -29,11 +30,17 @@ def decode(headers: Mapping[str, Any]) -> RowHeader | None:
 
     A worker without the outbox copies the header to a retry, which must not pass for the original.
     """
+    value = headers.get(HEADER)
+    return _parse(value, _identity(headers)) if isinstance(value, str | bytes) else None
+
+
+@lru_cache(maxsize=4_096)  # a worker reads each header several times
+def _parse(value: str | bytes, expected_identity: str) -> RowHeader | None:
     try:
-        node, using, id_, copy_id, identity = map(str, json.loads(headers[HEADER]))
-    except (KeyError, TypeError, ValueError):
+        node, using, id_, copy_id, identity = map(str, json.loads(value))
+    except (TypeError, ValueError):
         return None
-    if identity != _identity(headers) or not _ID.fullmatch(id_) or not _ID.fullmatch(copy_id):
+    if identity != expected_identity or not _ID.fullmatch(id_) or not _ID.fullmatch(copy_id):
         return None
     return RowHeader(node, using, id_, copy_id)
 

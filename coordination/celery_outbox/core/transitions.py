@@ -35,6 +35,12 @@ class MessageEvent(Enum):
     """Only for the very copy of an `acks_late` task that the broker repeats."""
     RENEW_WAIT = auto()
     RENEW_RUN = auto()
+    END_HOLD = auto()
+    """The message is no longer with the worker in which it has waited."""
+    RELEASE = auto()
+    """The claimed task has not started after all."""
+    FENCE = auto()
+    """A claim that was given up must not be applied when it arrives late."""
     REQUEUE = auto()
     END_RUN = auto()
     END_LAST_RUN = auto()
@@ -46,6 +52,7 @@ class MessageEvent(Enum):
 
     SUSPECT_RUN = auto()
     RERUN = auto()
+    """Also by a worker whose `@once` task has lost its process or its database."""
     LOSE_RUN = auto()
     SUSPECT = auto()
     RESEND = auto()
@@ -101,6 +108,9 @@ TRANSITIONS: Final[Mapping[MessageEvent, MessageTransition]] = {
     # A row is also held or lost if its worker was only cut off from the database for a while.
     MessageEvent.RENEW_WAIT: _move([_SENT, _HELD], _SENT),
     MessageEvent.RENEW_RUN: _move([_RUNNING, _LOST], _RUNNING),
+    MessageEvent.END_HOLD: _move([_SENT], _SENT),
+    MessageEvent.RELEASE: _move([_RUNNING], _SENT),
+    MessageEvent.FENCE: _move([_SENT], _SENT),
     MessageEvent.REQUEUE: _move([_RUNNING], _SENT),
     MessageEvent.END_RUN: _move(UNFINISHED + AWAITING_OPERATOR, *_RUN_ENDINGS),
     MessageEvent.END_LAST_RUN: _move([*_RUN_ENDINGS, _REVOKED, _DISCARDED], *_RUN_ENDINGS),

@@ -31,7 +31,7 @@ _running: Final = ContextVar[tuple["OnceAttempt", ...]]("concord_once_attempts",
 class OnceAttempt(InboxTransaction):
     """Runs a task's function, unless it has committed or another run is at work."""
 
-    before_commit = "celery.once.before"
+    commit_failpoint = "celery.once.before"
 
     def __init__(
         self, keys: OnceKeys, call: Callable[[], Any], *, task: Any, run: MessageRun, using: str
@@ -40,6 +40,9 @@ class OnceAttempt(InboxTransaction):
         super().__init__(keys.own, using=using, name=task.name, has_commit_hook=is_outermost)
         self.keys = keys
         self._tenants = tenants.current()
+        self._is_leftover = bool(self._tenants) and not record_keys.has_switched(
+            run.inherited_tenants
+        )
         self._call = call
         self._task = task
         self._run = run
@@ -68,7 +71,9 @@ class OnceAttempt(InboxTransaction):
             )
 
     def _claim_record(self) -> Claim:
-        claim, self.key = record_keys.claim(self.keys, using=self.using)
+        claim, self.key = record_keys.claim(
+            self.keys, using=self.using, is_leftover=self._is_leftover
+        )
         if claim is Claim.DONE:
             self.outcome = results.load(self.key, app=self._task.app, using=self.using)
         return claim
@@ -91,7 +96,7 @@ class OnceAttempt(InboxTransaction):
         return not self.has_retried
 
     def _prepare_commit(self) -> None:
-        if record_keys.has_switched(self._tenants):
+        if self._is_leftover or record_keys.has_switched(self._tenants):
             # A duplicate would begin in whichever schema an earlier task has left selected.
             self.key = record_keys.share(self.keys, using=self.using)
         if self.outcome.ignore is not None or results.is_wanted(self._task):

@@ -38,14 +38,21 @@ def keys_of(scope: str, task_id: str) -> OnceKeys:
     return OnceKeys(own=repository.key_of(f"{scope} {schemas}", task_id), shared=shared)
 
 
-def claim(keys: OnceKeys, *, using: str) -> tuple[Claim, UUID]:
-    """Insert a task's record in the open transaction. Also return the key that has decided."""
-    own = repository.claim(keys.own, published_us=_ONE_SCHEMA, replaces_us=-1, using=using)
+def claim(keys: OnceKeys, *, using: str, is_leftover: bool) -> tuple[Claim, UUID]:
+    """Insert a task's record in the open transaction. Also return the key that has decided.
+
+    `is_leftover` says that the tenant may be an earlier task's, and this task the public schema's.
+    """
+    own = repository.claim(
+        keys.own, published_us=_ONE_SCHEMA, replaces_us=-1, using=using, is_session_brief=True
+    )
     if keys.own == keys.shared:
         if own is Claim.DONE and _replace_placeholder(keys.own, using):
             return Claim.NEW, keys.own
-    elif own is Claim.NEW and (shared := _claim_shared(keys.shared, using)) is not Claim.NEW:
-        return shared, keys.shared
+    elif own is Claim.NEW:
+        kinds = (_ANY_SCHEMA, _ONE_SCHEMA) if is_leftover else (_ANY_SCHEMA,)
+        if (shared := _claim_shared(keys.shared, kinds, using)) is not Claim.NEW:
+            return shared, keys.shared
     return own, keys.own
 
 
@@ -75,13 +82,13 @@ def _replace_placeholder(key: UUID, using: str) -> bool:
     return bool(placeholder.update(published_us=_ONE_SCHEMA, forget_at=forget_at))
 
 
-def _claim_shared(key: UUID, using: str) -> Claim:
-    """Return NEW if Concord 0.8 has not run the task, and keep it from doing so."""
+def _claim_shared(key: UUID, kinds: tuple[int, ...], using: str) -> Claim:
+    """Return NEW unless the key has a record of these kinds, and keep Concord 0.8 from it."""
     claim = repository.claim(key, published_us=_PLACEHOLDER, replaces_us=-1, using=using)
     if claim is Claim.NEW:
         repository.shorten_in_session([key], using=using)  # the task's end shortens only its own
     elif claim is Claim.DONE:
         records = InboxRecord.objects.using(using)
-        if not records.filter(key=key, published_us=_ANY_SCHEMA).exists():
+        if not records.filter(key=key, published_us__in=kinds).exists():
             return Claim.NEW
     return claim

@@ -137,7 +137,10 @@ class _OnceRun:
                 raise
             self._reset_after(error)
             has_started = self._attempt.has_started
-            if has_started and self._run.crashes + 1 >= CRASHES_MAX:
+            # A database may be read-only for good, so those tries count too.
+            is_counted = has_started or classify(error) is ErrorKind.READ_ONLY
+            is_last = is_counted and self._run.crashes + 1 >= CRASHES_MAX
+            if is_last and not self._attempt.wants_commit:  # only a rerun can find a lost commit
                 raise
             may_be_stale = is_outage(error) and clock.monotonic() < began_at + STALE_CONNECTION_S
             if has_started or not (may_reconnect and may_be_stale):
@@ -147,7 +150,7 @@ class _OnceRun:
                     self._name,
                     shown,
                 )
-                self._run.is_cut_off = has_started
+                self._run.is_cut_off = is_counted
                 raise RunPostponed("The task's database is unavailable.") from None
         return self._try_or_postpone(may_reconnect=False)
 

@@ -1,19 +1,19 @@
 """Saves and publishes a message at once, outside any transaction."""
 
 import logging
-from functools import partial
+from contextlib import suppress
 
 from django.db import connections
 
 from coordination import conf
-from coordination.celery_outbox import portable_sql
+from coordination.celery_outbox import portable_sql, relay
 from coordination.celery_outbox.message_runs import current_run
-from coordination.celery_outbox.outages import insist
 from coordination.celery_outbox.outgoing import OutgoingTask
 from coordination.celery_outbox.sending import publishing
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.connections import celery_messages
 from coordination.connections.database_errors import DATABASE_ERRORS, ErrorKind, classify
+from coordination.connections.database_waits import outlast_outage
 from coordination.connections.django_db.database import in_transaction
 from coordination.exceptions import StoreUnavailable
 
@@ -31,9 +31,7 @@ def send(task: OutgoingTask) -> None:
     rows, run = SavedMessages(using), current_run.get()
     if run is not None and (successor_id := run.successor_id(task)):
         task.id = successor_id
-        is_new = insist(partial(_save_or_raise, rows, task), task=task.name)
-        # An earlier run or try may have left the row unsent.
-        publishing.publish_as_caller(using, [task], is_committed=is_new)
+        _send_successor(rows, task)
         return
     try:
         _save_or_raise(rows, task)
@@ -43,6 +41,35 @@ def send(task: OutgoingTask) -> None:
         _publish_unsaved(task, row_in=None if _has_left_no_row(error, using) else using)
     else:
         publishing.publish_as_caller(using, [task], is_committed=True)
+
+
+def _send_successor(rows: SavedMessages, task: OutgoingTask) -> None:
+    """Send a message of a claimed run. Wait only while neither database nor broker can take it."""
+    may_have_row = False
+
+    def attempt() -> None:
+        nonlocal may_have_row
+        try:
+            is_new = _save_or_raise(rows, task)
+        except DATABASE_ERRORS as error:
+            may_have_row |= not _has_left_no_row(error, rows.using)
+            # No claim would stop the sweeper's copy of a message that names no row.
+            if relay.current() is None or (may_have_row and not task.queue):
+                raise
+            _publish_before_saving(rows, task)
+        else:
+            # An earlier run or try may have left the row unsent.
+            publishing.publish_as_caller(rows.using, [task], is_committed=is_new)
+
+    outlast_outage(attempt, waiter=f"The Celery task {task.name}")
+
+
+def _publish_before_saving(rows: SavedMessages, task: OutgoingTask) -> None:
+    task.publish(row_in=rows.using)
+    if task.queue:
+        with suppress(*DATABASE_ERRORS):  # a worker inserts a missing row
+            rows.save_soon(task)
+            rows.mark_sent([task])
 
 
 def _save_or_raise(rows: SavedMessages, task: OutgoingTask) -> bool:

@@ -6,12 +6,11 @@ from typing import Any, Final
 
 from django.db import DatabaseError, connections
 
-from coordination.celery_outbox import payloads, row_sql
+from coordination.celery_outbox import payloads, relay, row_sql
 from coordination.celery_outbox.core.loss_rules import LEASE_US
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.outgoing import OutgoingTask
-from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, WAIT_END
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.statements import Row
@@ -61,7 +60,7 @@ class SavedMessages:
 
     def __init__(self, using: str) -> None:
         self.using = using
-        self._sql = PortableSql(using)
+        self._sql = relay.sql_for(using)
 
     def save(self, task: OutgoingTask) -> bool | None:
         """Insert a row. Return whether it is new, or None if the database is read-only."""
@@ -70,6 +69,10 @@ class SavedMessages:
             is_new: bool | None = self._sql.value(_SAVE_IN_POSTGRESQL, **params)
             return is_new
         return bool(self._sql.change(_SAVE, **params))
+
+    def save_soon(self, task: OutgoingTask) -> None:
+        """Like `save`, but leave the row to a worker's main process, which outlasts an outage."""
+        self._sql.change_soon(_SAVE, **_columns(task, lease_us=LEASE_US))
 
     def save_in_transaction(self, task: OutgoingTask, *, is_left_to_sweeper: bool) -> bool | None:
         """Like `save`, but on Django's connection."""
@@ -148,7 +151,7 @@ def _columns(task: OutgoingTask, *, lease_us: int) -> dict[str, Any]:
         "task_id": task.task_id[:255],
         "task": task.name[:255],
         "retries": task.retries,
-        "queue": task.queue,
+        "queue": task.queue[:255],  # a plain str, even for the member of an enum
         "priority": message.priority,
         "payload": payloads.to_payload(message, task.id),
         "eta_us": message.eta_us(task.app),

@@ -10,6 +10,7 @@ from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import surroundings
 from coordination.celery_outbox.sweeper.repository import DueMessages
 from coordination.celery_outbox.sweeper.vanished_messages import QueueCheck
+from coordination.celery_outbox.worker import broker_reports
 from coordination.exceptions import CoordinationError, DecryptionFailed
 from coordination.runtime import clock
 
@@ -35,6 +36,10 @@ def sweep(using: str, *, batch_size: int) -> int:
 
 def _find_lost(rows: DueMessages) -> None:
     now_us = rows.now_us()
+    if not rows.has_overdue(now_us):
+        return
+    if not broker_reports.apply_all(surroundings.projects_app(), rows.using):
+        return  # a later report may account for a silent run
     resent, lost = rows.expire_runs(now_us)
     if resent or lost:
         logger.warning(

@@ -5,13 +5,12 @@ import threading
 from typing import Final
 
 from coordination import conf
-from coordination.celery_outbox import portable_sql
 from coordination.celery_outbox.core.states import ENDED, UNFINISHED
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import TABLE
+from coordination.celery_outbox.sweeper.repository import has_outbox
 from coordination.connections.database_errors import DATABASE_ERRORS
-from coordination.connections.django_db.introspection import has_table, writable_aliases
-from coordination.connections.django_db.replicas import is_replica
+from coordination.connections.django_db.introspection import writable_aliases
 from coordination.connections.postgresql.index_hint import BY_INDEX
 from coordination.observing.database_jobs import DatabaseJob
 from coordination.observing.polling_loop import DueWork, PollIntervals, run_loop
@@ -44,7 +43,7 @@ def job() -> DatabaseJob:
 
 def step(using: str) -> int:
     """Do one batch of the work that is due in a database, and return its size."""
-    if not portable_sql.is_supported(using) or is_replica(using) or not has_table(using, TABLE):
+    if not has_outbox(using):
         return 0
     if not PortableSql(using).value(_IS_DUE):
         return 0

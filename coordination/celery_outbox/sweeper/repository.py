@@ -5,12 +5,15 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from coordination.celery_outbox import row_sql
+from coordination.celery_outbox import portable_sql, row_sql
+from coordination.celery_outbox.core.loss_rules import HOLD_US
 from coordination.celery_outbox.core.states import CRASHES_MAX, ENDED, CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import TRANSITIONS, MessageEvent
 from coordination.celery_outbox.core.vanishing import GoneMessage
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, has_state
+from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, has_state
+from coordination.connections.django_db.introspection import has_table
+from coordination.connections.django_db.replicas import is_replica
 
 BATCH_SIZE: Final = 1_000
 CHECK_ROWS: Final = 5_000
@@ -32,6 +35,8 @@ SELECT id {_OF_NODE} AND {has_state(CeleryState.RUNNING)} AND due_us <= %(now_us
 ORDER BY due_us"""
 _MAY_RERUN: Final = f"may_rerun AND payload IS NOT NULL AND crashes < {CRASHES_MAX}"
 _FIRST_DUE: Final = f"SELECT due_us {_SENT} ORDER BY due_us LIMIT 1"
+_FIRST_DUE_RUN: Final = f"""
+SELECT due_us {_OF_NODE} AND {has_state(CeleryState.RUNNING)} ORDER BY due_us LIMIT 1"""
 _NEXT_PRIORITY: Final = f"""
 SELECT priority {_SENT} AND queue = %(queue)s AND priority > %(priority)s {_OLDEST_FIRST} LIMIT 1"""
 _NEXT_QUEUE: Final = f"SELECT queue {_SENT} AND queue > %(queue)s ORDER BY queue LIMIT 1"
@@ -58,6 +63,9 @@ FROM (
 ) oldest WHERE created_us < %(before_us)s"""
 _NEWEST: Final = f"""
 SELECT id {_SENT} AND {_IN_LANE} AND created_us < %(before_us)s {_NEWEST_FIRST} LIMIT %(limit)s"""
+_HELD_BY: Final = f"""
+SELECT id {_SENT} AND due_us BETWEEN {{now}} AND {{now}} + {HOLD_US} AND owner = %(holder)s
+ORDER BY due_us LIMIT %(limit)s"""
 _COUNT_SENT: Final = f"""
 SELECT count(*) FROM (SELECT 1 {_SENT} AND queue = %(queue)s {_OLDEST_FIRST} LIMIT %(limit)s) found
 """
@@ -73,15 +81,26 @@ WHERE id {{among}} AND {row_sql.allows(MessageEvent.PRUNE)} AND due_us + 0 <= {{
 _IS_OVERDUE: Final = "due_us + 0 <= %(now_us)s"
 
 
+def has_outbox(using: str) -> bool:
+    """Return whether a database can have rows that the sweeper may change."""
+    return portable_sql.is_supported(using) and not is_replica(using) and has_table(using, TABLE)
+
+
 class DueMessages:
     """The rows of one database, as the sweeper sees them. Raises `DATABASE_ERRORS`."""
 
     def __init__(self, using: str) -> None:
+        self.using = using
         self._sql = PortableSql(using)
 
     def now_us(self) -> int:
         """Return the database's time."""
         return int(self._sql.value("SELECT {now}"))
+
+    def has_overdue(self, now_us: int) -> bool:
+        """Return whether the lease of any sent or running message has ended."""
+        first_due_us = (self._sql.value(sql) for sql in (_FIRST_DUE, _FIRST_DUE_RUN))
+        return any(due_us is not None and due_us <= now_us for due_us in first_due_us)
 
     def expire_runs(self, now_us: int) -> tuple[int, int]:
         """Check the runs whose lease has ended. Return how many are resent, and how many lost."""
@@ -93,6 +112,12 @@ class DueMessages:
         lost = change(MessageEvent.LOSE_RUN, crashed, confirmed)
         change(MessageEvent.SUSPECT_RUN, SUSPECT, _IS_OVERDUE)
         return resent, lost
+
+    def end_holds(self, holder: str) -> None:
+        """End the leases of the messages that were waiting in a silent worker."""
+        changes = "owner = '', due_us = {greatest}(eta_us, {now})"
+        while ids := self._ids(_HELD_BY, holder=holder, limit=BATCH_SIZE):
+            self._change(ids, MessageEvent.END_HOLD, changes, "owner = %(holder)s", holder=holder)
 
     def waiting_queues(self, now_us: int) -> dict[str, list[int]]:
         """Return the priorities of the sent messages of each queue, if any message is overdue."""

@@ -12,10 +12,13 @@ from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.core import loss_rules
 from coordination.celery_outbox.core.loss_rules import QueueWorker
 from coordination.celery_outbox.queue_workers import WorkerSighting
+from coordination.celery_outbox.sweeper.repository import DueMessages, has_outbox
 from coordination.celery_support import application
 from coordination.celery_support.backlog import count_messages
 from coordination.connections import celery_markers
 from coordination.connections.celery_broker import TIMEOUT_S, broker_of
+from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.django_db.introspection import writable_aliases
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.types import ProcessKind
 
@@ -25,6 +28,9 @@ _INSERT: Final = """
 {unless_present}"""
 _NOTE_LOSS: Final = """
 UPDATE concord_celery_broker SET server_id = %(server_id)s, loss_us = {now} WHERE node = %(node)s"""
+
+_without_holds: Final[set[tuple[str, int]]] = set()
+"""The silent workers whose holds this process has ended."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,10 +66,26 @@ def watch() -> int:
     workers, now_us = queue_workers.read()
     for of_queue in workers.values():
         queue_workers.prune(loss_rules.prunable(of_queue, now_us=now_us))
+    _end_holds_of_silent_workers()
     projects_app()
     if application.has_broker():
         _check_for_loss()
     return 0
+
+
+def _end_holds_of_silent_workers() -> None:
+    silent = queue_workers.fallen_silent()
+    _without_holds.intersection_update(silent)
+    for worker in silent - _without_holds:
+        failures = 0
+        for using in writable_aliases():
+            try:
+                if has_outbox(using):
+                    DueMessages(using).end_holds(queue_workers.holder_token(worker[0]))
+            except DATABASE_ERRORS:  # which the database's own job reports
+                failures += 1
+        if not failures:
+            _without_holds.add(worker)
 
 
 def _check_for_loss() -> int:

@@ -1,33 +1,48 @@
-"""Lets a message's row decide whether it runs, and records how the run has ended.
+"""Runs a message that has a claim, in a pool's process, and says how the run has ended.
 
-This surrounds Celery's tracer. A dropped copy therefore sends no signal and stores no state, and a
-row ends only after Celery has sent the task's successors.
+This surrounds Celery's tracer, so a row ends only after Celery has sent the task's successors.
 """
 
 import logging
-import secrets
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from celery.exceptions import Reject, Retry
+from django.db import connections
 
 from coordination import conf
+from coordination.celery_outbox import relay
 from coordination.celery_outbox.core.derived_ids import name_callbacks
-from coordination.celery_outbox.core.row_header import HEADER, RowHeader
-from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.message_runs import MessageRun, current_run, retry_row_id
+from coordination.celery_outbox.core.row_header import RowHeader
+from coordination.celery_outbox.core.states import CRASHES_MAX, CeleryState
+from coordination.celery_outbox.core.transitions import MessageEvent
+from coordination.celery_outbox.message_runs import (
+    MessageRun,
+    RunPostponed,
+    current_run,
+    retry_row_id,
+)
 from coordination.celery_outbox.once.decorator import has_once
-from coordination.celery_outbox.outages import insist
+from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.sending import autocommit
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.worker import requests
-from coordination.celery_outbox.worker.repository import ClaimedMessages, ClaimRequest
+from coordination.celery_outbox.worker.repository import (
+    ClaimedMessages,
+    GrantedClaim,
+)
 from coordination.connections import celery_compat
+from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.connections.database_waits import outlast_outage
+from coordination.connections.django_db import tenants
 from coordination.failpoints import hit
 
 logger = logging.getLogger(__name__)
 
+POSTPONE_S: Final = 2.0
+"""When a postponed task is sent again. It doubles with each crash."""
 _ENDINGS: Final = {"RETRY": CeleryState.RETRIED, "IGNORED": CeleryState.IGNORED}
 
 
@@ -35,59 +50,44 @@ def trace(task: Any, run_task: Callable[[dict[str, Any]], Any], request: dict[st
     """Return the outcome of `run_task(request)`, unless the message is a copy that must not run."""
     row = requests.row_of(request)
     # The task must not pass these on. The main process may share the dict, and still needs them.
-    visible = {k: v for k, v in request.items() if k not in (HEADER, requests.WORKER_KEY)}
-    if row is None:
+    visible = {k: v for k, v in request.items() if k not in requests.PRIVATE_KEYS}
+    is_unrecorded = request.get(requests.GRANT_KEY, True) is None
+    if row is None or is_unrecorded or row.using not in connections.settings:
         return _run(MessageRun(), partial(run_task, visible))
-    rows, claim = ClaimedMessages(row.using), _claim_request(task, request, row)
-    granted = insist(partial(rows.claim, claim), task=claim.task)
-    if granted is None:
-        logger.info("Dropped a second copy of the Celery task %s[%s].", claim.task, claim.task_id)
+    claim = requests.granted_claim(request) or _claim_here(task, request, row)
+    if claim is None:
+        logger.info("Dropped a second copy of the Celery task %s[%s].", task.name, request["id"])
         return celery_compat.ignored_outcome()
     hit("celery.claimed")
-    if granted.crashes and claim.has_once and _has_retried(row, request):
-        _end(rows, claim, CeleryState.RETRIED, None, acks_late=task.acks_late)
+    claimed = _ClaimedRun(task, row, *claim, has_main_process=requests.GRANT_KEY in request)
+    if claimed.ends_unstarted(request):
         return celery_compat.ignored_outcome()
     for kind in ("callbacks", "errbacks"):
         name_callbacks(visible.get(kind), f"{row.id} {kind}")
-    run = MessageRun(
-        row_id=row.id, crashes=granted.crashes, previous_worker=granted.previous_worker
-    )
     try:
-        outcome = _run(run, partial(run_task, visible))
+        outcome = _run(claimed.run, partial(run_task, visible))
     except Exception as error:
-        _end(rows, claim, CeleryState.FAILED, error, acks_late=task.acks_late)
+        claimed.end(CeleryState.FAILED, error)
         raise
     state, raised = celery_compat.read_outcome(outcome)
-    ending = _ENDINGS.get(state, CeleryState.FAILED if raised else CeleryState.SUCCEEDED)
-    _end(rows, claim, ending, raised, acks_late=task.acks_late)
+    claimed.end(
+        _ENDINGS.get(state, CeleryState.FAILED if raised else CeleryState.SUCCEEDED), raised
+    )
     return outcome
 
 
-def _has_retried(row: RowHeader, request: dict[str, Any]) -> bool:
-    """Return whether an earlier run of this message has sent its retry.
-
-    Another run could find the retry's `@once` record, succeed too, and repeat the successors.
-    """
-    rows = SavedMessages(conf.current().transactions.using)
-    return insist(partial(rows.exists, retry_row_id(row.id, request)), task=request["task"])
-
-
-def _claim_request(task: Any, request: dict[str, Any], row: RowHeader) -> ClaimRequest:
-    return ClaimRequest(
-        id=row.id,
-        copy_id=row.copy_id,
-        task_id=str(request["id"])[:255],
-        task=task.name[:255],
-        retries=int(request.get("retries") or 0),
-        owner=secrets.token_hex(16),
-        worker=request.get(requests.WORKER_KEY, ""),
-        may_rerun=bool(task.acks_late) or has_once(task),
-        has_once=has_once(task),
-        is_redelivered=bool(task.acks_late) and requests.is_redelivered(request),
-    )
+def _claim_here(
+    task: Any, request: dict[str, Any], row: RowHeader
+) -> tuple[str, GrantedClaim] | None:
+    """Claim a message that a task's own `Strategy` has run without the worker's gate."""
+    claim = requests.claim_for(task, request, row)
+    call = partial(ClaimedMessages(row.using).claim, claim)
+    granted = outlast_outage(call, waiter=f"The Celery task {task.name}")
+    return granted and (claim.owner, granted)
 
 
 def _run(run: MessageRun, run_task: Callable[[], Any]) -> Any:
+    run.inherited_tenants = tenants.current()
     token = current_run.set(run)
     try:
         return run_task()
@@ -99,18 +99,70 @@ def _run(run: MessageRun, run_task: Callable[[], Any]) -> Any:
             current_run.reset(token)
 
 
-def _end(
-    rows: ClaimedMessages,
-    claim: ClaimRequest,
-    state: CeleryState,
-    error: BaseException | None,
-    *,
-    acks_late: bool,
-) -> None:
-    hit("celery.ran")
-    if isinstance(error, Reject) and getattr(error, "requeue", False) and acks_late:
-        insist(partial(rows.requeue, claim), task=claim.task)
-        return
-    cause = error.exc if isinstance(error, Retry) and error.exc is not None else error
-    name = "" if cause is None or state is CeleryState.IGNORED else type(cause).__name__[:255]
-    insist(partial(rows.end_run, claim, state, name), task=claim.task)
+class _ClaimedRun:
+    def __init__(
+        self,
+        task: Any,
+        row: RowHeader,
+        owner: str,
+        granted: GrantedClaim,
+        *,
+        has_main_process: bool,
+    ) -> None:
+        self._task = task
+        self._granted = granted
+        self._relay = relay.current() if has_main_process else None
+        self._ending = RunEnding(
+            using=row.using, id=row.id, owner=owner, event=MessageEvent.END_RUN
+        )
+        self.run = MessageRun(
+            row_id=row.id,
+            crashes=granted.crashes,
+            previous_worker=granted.previous_worker,
+            may_postpone=has_main_process and granted.has_payload,
+        )
+
+    def ends_unstarted(self, request: dict[str, Any]) -> bool:
+        """End the rerun of a `@once` task if an earlier run has sent its retry, or may have.
+
+        The rerun could find the retry's record, succeed too, and repeat the successors.
+        """
+        if not self.run.crashes or not has_once(self._task):
+            return False
+        rows = SavedMessages(conf.current().transactions.using)
+        has_retried = partial(rows.exists, retry_row_id(self._ending.id, request))
+        try:
+            timeout_s = 0 if self.run.may_postpone else math.inf
+            waiter = f"The Celery task {self._task.name}"
+            if not outlast_outage(has_retried, waiter=waiter, timeout_s=timeout_s):
+                return False
+        except DATABASE_ERRORS:
+            self.end(CeleryState.IGNORED, RunPostponed())
+        else:
+            self.end(CeleryState.RETRIED, None)
+        return True
+
+    def end(self, state: CeleryState, error: BaseException | None) -> None:
+        hit("celery.ran")
+        ending = self._ending_after(state, error)
+        if self._relay is None or not self._relay.end(ending):
+            save = partial(ClaimedMessages(ending.using).finish, ending)
+            outlast_outage(save, waiter=f"The Celery task {self._task.name}")
+
+    def _ending_after(self, state: CeleryState, error: BaseException | None) -> RunEnding:
+        task, ending = self._task, self._ending
+        if isinstance(error, RunPostponed):
+            is_crash = self.run.is_cut_off
+            delay_s = POSTPONE_S * 2 ** min(self.run.crashes, CRASHES_MAX)
+            return ending._replace(event=MessageEvent.RERUN, delay_s=delay_s, is_crash=is_crash)
+        if isinstance(error, Reject) and getattr(error, "requeue", False) and task.acks_late:
+            is_acked = self.run.may_postpone and requests.acks_early(task, self._granted)
+            return ending._replace(event=MessageEvent.RERUN if is_acked else MessageEvent.REQUEUE)
+        cause = error.exc if isinstance(error, Retry) and error.exc is not None else error
+        name = "" if cause is None or state is CeleryState.IGNORED else type(cause).__name__[:255]
+        return ending._replace(
+            state=state,
+            error=name,
+            is_flushed=bool(task.acks_late) and not has_once(task),
+            once_record=self.run.once_record,
+        )

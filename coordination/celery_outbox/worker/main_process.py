@@ -1,93 +1,182 @@
-"""Receives the signals of a worker's main process, about messages that no run of a task ends."""
+"""The outbox in a worker's main process: its parts, and Celery's signals that concern them."""
 
-from collections.abc import Callable
-from contextvars import ContextVar
+import math
+from collections import defaultdict
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
 from celery import signals
-from celery.exceptions import NotRegistered, WorkerLostError
+from celery.exceptions import NotRegistered
 
-from coordination.celery_outbox.core.states import CeleryState
-from coordination.celery_outbox.message_runs import current_run
-from coordination.celery_outbox.once.decorator import has_once
-from coordination.celery_outbox.sending.interception import covers
+from coordination import conf, runtime
+from coordination.celery_outbox.core.states import CeleryState, LossReason
+from coordination.celery_outbox.core.transitions import MessageEvent
+from coordination.celery_outbox.portable_sql import PortableSql
+from coordination.celery_outbox.relay import Relay, RelayedStatement
+from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.worker import requests
+from coordination.celery_outbox.worker.gate import ClaimGate
 from coordination.celery_outbox.worker.leases import WorkerLeases
+from coordination.celery_outbox.worker.recorder import Availability, DatabaseRecorder
+from coordination.celery_outbox.worker.reporter import WorkerReporter
 from coordination.celery_outbox.worker.repository import ClaimedMessages
-from coordination.connections import celery_compat, celery_patches
+from coordination.connections import celery_patches
+from coordination.connections.database_errors import DATABASE_ERRORS
+from coordination.exceptions import StoreUnavailable
+from coordination.runtime import clock, deadlines
 
-_leases: WorkerLeases | None = None
-_failing: Final = ContextVar[Any]("concord_failing_request", default=None)
-"""The request whose failure Celery is handling. A task's id would also match its retry."""
-
-
-def repeat_once_tasks(app: Any) -> None:
-    """Make Celery requeue a killed `@once` task, instead of failing it and calling its errbacks."""
-    for task in app.tasks.values():
-        if has_once(task) and covers(task.name):
-            task.acks_late = task.reject_on_worker_lost = True
+FIRST_CONTACT_S: Final = 5.0
+STATEMENT_S: Final = 1.0
+"""How long a task that sends another waits for the database."""
+FAILING_S: Final = 5.0
+"""For how long tasks then do not wait at all."""
 
 
-def start(consumer: Any) -> WorkerLeases:
-    """Start reporting for a worker, unless that has begun."""
-    global _leases  # noqa: PLW0603 - a process runs one worker at a time
-    if _leases is None or _leases.consumer is not consumer:
-        _on_shutdown()
-        _leases = WorkerLeases(consumer)
-        celery_patches.outlast_redis_with_unacked(consumer)  # which `@once` makes likely
-    return _leases
+class WorkerOutbox:
+    """Claims, renews and ends the rows of one worker's messages."""
+
+    def __init__(self, app: Any, hostname: str) -> None:
+        """Create it before the pool forks, or its processes need connections of their own."""
+        self.gate: ClaimGate | None = None
+        self._leases = WorkerLeases(hostname)
+        self._recorders: dict[str, DatabaseRecorder] = {}
+        self._recorders_mutex = runtime.mutex()
+        self._statement_mutex = runtime.mutex()
+        self._endings_mutex = runtime.reentrant_mutex()  # a cold shutdown runs in a signal handler
+        self._failing_until: dict[str, float] = defaultdict(lambda: -math.inf)
+        self._relay = Relay(self._run_for_task, _end)
+        self._reporter = WorkerReporter(
+            app,
+            self._leases,
+            recorders=lambda: list(self._recorders.copy().values()),
+            receive_endings=self._receive_endings,
+        )
+
+    def connect(self, consumer: Any, start: Callable[[Any], Any]) -> None:
+        """Serve a consumer that has connected to its broker. `start` feeds its pool."""
+        if self.gate is None:
+            self._leases.consumer = consumer
+            self.gate = ClaimGate(
+                consumer,
+                start,
+                recorder_of=self.recorder_of,
+                receive_endings=self._receive_endings,
+                note_unrecorded=self._reporter.note_unrecorded,
+            )
+            celery_patches.after_cancelling_requests(consumer, self.gate.cancel_once_tasks)
+            celery_patches.outlast_redis_with_unacked(consumer)  # which `@once` can have
+            # The worker takes no message before it knows whether it can record that.
+            self.recorder_of(conf.current().transactions.using).has_tried.wait(FIRST_CONTACT_S)
+        self.gate.open()
+
+    def receive(self, request: Any) -> None:
+        """Note a message that has the outbox's header."""
+        if self.gate is not None and (row := requests.row_of(request.request_dict)) is not None:
+            request.request_dict.pop(requests.GRANT_KEY, None)
+            request.request_dict[requests.WORKER_KEY] = self._leases.name
+            self._leases.note_received(row)
+            if self.recorder_of(row.using).availability is Availability.UNUSABLE:
+                self._reporter.note_unrecorded(row.using)
+            self.gate.receive(request, row)
+
+    def recorder_of(self, using: str) -> DatabaseRecorder:
+        """Return a database's recorder, which starts at its first use."""
+        if using not in self._recorders:
+            with self._recorders_mutex:
+                if using not in self._recorders:
+                    self._recorders[using] = DatabaseRecorder(
+                        using, renew=self._renew, on_change=self._on_database_change
+                    )
+        return self._recorders[using]
+
+    def stop(self) -> None:
+        """Save what is left, as a worker that has returned its messages."""
+        self._receive_endings()
+        if self.gate is not None:
+            self.gate.shut_down()
+        self._relay.close()
+        self._leases.is_stopping = True
+        for recorder in list(self._recorders.values()):
+            recorder.stop()
+        self._reporter.stop()
+
+    def _renew(self, recorder: DatabaseRecorder) -> None:
+        self._leases.renew(recorder.using, recorder.open_claims.copy().values())
+
+    def _on_database_change(self) -> None:
+        if self.gate is not None:
+            self.gate.on_database_change()
+
+    def _receive_endings(self) -> None:
+        with self._endings_mutex:  # or the loop could miss an ending that another thread has read
+            for ending in list(self._relay.endings()):
+                _end(ending)
+
+    def _run_for_task(self, statement: RelayedStatement) -> Any:
+        using, method, sql, params = statement
+        recorder = self.recorder_of(using)
+        if not statement.is_awaited:
+            return recorder.change_soon(partial(PortableSql(using).change, sql, **params))
+        with self._statement_mutex:
+            is_failing = clock.monotonic() < self._failing_until[using]
+            if is_failing or recorder.availability is not Availability.READY:
+                raise StoreUnavailable(f"This worker cannot write to database {using!r}.")
+            call = partial(getattr(PortableSql(using), method), sql, **params)
+            started_at = clock.monotonic()
+            try:
+                return deadlines.run(call, until=started_at + STATEMENT_S)
+            except DATABASE_ERRORS:
+                if clock.monotonic() > started_at + STATEMENT_S / 2:
+                    self._failing_until[using] = clock.monotonic() + FAILING_S
+                raise
 
 
-def receive(consumer: Any, request: Any) -> None:
-    """Note a message that has the outbox's header."""
-    if (row := requests.row_of(request.request_dict)) is not None:
-        leases = start(consumer)
-        leases.note_received(row)
-        request.request_dict[requests.WORKER_KEY] = leases.name
-        celery_patches.wrap_request_callbacks(request, _handle_failure)
+_outboxes: Final[dict[Any, WorkerOutbox]] = {}
+"""By worker. Only a test embeds several in one process."""
+runtime.register(after_fork=_outboxes.clear)
 
 
-def _handle_failure(request: Any, callback: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-    token = _failing.set(request)
-    try:
-        return callback(*args, **kwargs)
-    finally:
-        _failing.reset(token)
-        # A `@once` task runs again, which only finishes its record.
-        is_killed = not kwargs.get("return_ok") and not has_once(request.task)
-        if is_killed and celery_compat.has_stored_success(request):
-            _end_killed(request.request_dict, CeleryState.SUCCEEDED, "")
+def start(worker: Any) -> WorkerOutbox:
+    """Return a worker's outbox, which begins at the first call."""
+    if worker not in _outboxes:
+        _outboxes[worker] = WorkerOutbox(worker.app, worker.hostname)
+    return _outboxes[worker]
 
 
-@signals.worker_shutdown.connect(dispatch_uid=__name__)
-def _on_shutdown(**_: Any) -> None:
-    global _leases  # noqa: PLW0603
-    if _leases is not None:
-        _leases.stop()
-        _leases = None
+def stop(worker: Any) -> None:
+    """Stop a worker's outbox, if it has one."""
+    if (outbox := _outboxes.get(worker)) is not None:
+        outbox.stop()
+        del _outboxes[worker]
 
 
-@signals.task_failure.connect(dispatch_uid=__name__)
-def _on_failure(exception: BaseException, **_: Any) -> None:
-    if current_run.get() is None and (request := _failing.get()) is not None:
-        is_lost = isinstance(exception, WorkerLostError)
-        state = CeleryState.LOST if is_lost else CeleryState.FAILED
-        _end_killed(request.request_dict, state, type(exception).__name__)
+def _gate_of(owner: str) -> ClaimGate | None:
+    """Return the gate that has made a claim, or any if the claim has an ending already."""
+    gates = [outbox.gate for outbox in list(_outboxes.values()) if outbox.gate is not None]
+    return max(gates, key=lambda gate: gate.has_claim(owner), default=None)
+
+
+def _end(ending: RunEnding) -> None:
+    if (gate := _gate_of(ending.owner)) is not None:
+        gate.end(ending)
 
 
 @signals.task_retry.connect(dispatch_uid=__name__)
 def _on_retry(request: Any, einfo: object = None, **_: Any) -> None:
     # This is `retry_on_worker_lost`. Without `einfo`, Celery has only cancelled the task.
     if einfo is not None:
-        _end_killed(vars(request), CeleryState.RETRIED, WorkerLostError.__name__)
+        _end_killed(vars(request), CeleryState.RETRIED, LossReason.WORKER.value)
 
 
 @signals.task_revoked.connect(dispatch_uid=__name__)
 def _on_revoked(request: Any, terminated: bool = False, expired: bool = False, **_: Any) -> None:
-    _end_unstarted(vars(request), CeleryState.EXPIRED if expired else CeleryState.REVOKED, "")
+    headers = vars(request)
     if terminated:
-        _end_killed(vars(request), CeleryState.REVOKED, "")
+        _end_killed(headers, CeleryState.REVOKED, "")
+    elif (claim := requests.granted_claim(headers)) and (gate := _gate_of(claim[0])):
+        gate.release(claim[0])
+    _end_unstarted(headers, CeleryState.EXPIRED if expired else CeleryState.REVOKED, "")
 
 
 @signals.task_unknown.connect(dispatch_uid=__name__)
@@ -101,12 +190,21 @@ def _on_rejected(message: Any, exc: BaseException | None = None, **_: Any) -> No
     _end_unstarted(message.headers or {}, CeleryState.FAILED, type(exc).__name__)
 
 
-def _end_killed(headers: dict[str, Any], state: CeleryState, error: str) -> None:
-    if _leases is not None and (row := requests.row_of(headers)) is not None:
-        end = partial(ClaimedMessages.end_killed, worker=_leases.name)
-        _leases.change_soon(row.using, lambda rows: end(rows, row.id, state, error))
+def _end_killed(headers: Mapping[str, Any], state: CeleryState, error: str) -> None:
+    if (
+        _outboxes
+        and (row := requests.row_of(headers))
+        and (claim := requests.granted_claim(headers))
+    ):
+        event = MessageEvent.END_KILLED
+        _end(
+            RunEnding(
+                using=row.using, id=row.id, owner=claim[0], event=event, state=state, error=error
+            )
+        )
 
 
-def _end_unstarted(headers: dict[str, Any], state: CeleryState, error: str) -> None:
-    if _leases is not None and (row := requests.row_of(headers)) is not None:
-        _leases.change_soon(row.using, lambda rows: rows.end_unstarted(row.id, state, error))
+def _end_unstarted(headers: Mapping[str, Any], state: CeleryState, error: str) -> None:
+    if _outboxes and (row := requests.row_of(headers)) is not None:
+        recorder = next(iter(_outboxes.values())).recorder_of(row.using)
+        recorder.change_soon(lambda: ClaimedMessages(row.using).end_unstarted(row.id, state, error))

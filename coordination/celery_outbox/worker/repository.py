@@ -1,39 +1,68 @@
 """The statements with which a worker claims a message's row, renews its lease and ends it."""
 
-from collections.abc import Sequence
+import json
+import logging
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
+from functools import lru_cache
 from typing import Final, NamedTuple
 
+from coordination import conf
 from coordination.celery_outbox import row_sql
 from coordination.celery_outbox.core.states import CeleryState, LossReason
 from coordination.celery_outbox.core.transitions import MessageEvent
+from coordination.celery_outbox.message_runs import OnceRecord
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import INDEXED_TABLE, LEASE_END, TABLE, allows, target
+from coordination.celery_outbox.row_sql import (
+    INDEXED_TABLE,
+    LEASE_END,
+    TABLE,
+    WAIT_END,
+    allows,
+    target,
+)
+from coordination.celery_outbox.run_endings import RunEnding
+from coordination.connections.database_errors import DATABASE_ERRORS, is_transient
+from coordination.queues.inbox import repository as inbox
+
+logger = logging.getLogger(__name__)
 
 BATCH_SIZE: Final = 500
 
 # This commit is flushed. If a crash of the database undid it, a plain task could run twice.
-_CLAIM: Final = f"""
-UPDATE {INDEXED_TABLE}
-SET crashes = crashes + CASE WHEN {row_sql.has_state(CeleryState.RUNNING)} THEN 1 ELSE 0 END,
-    starts = starts + 1, previous_worker = worker, worker = %(worker)s, owner = %(owner)s,
-    copy_id = %(copy_id)s, may_rerun = %(may_rerun)s, is_suspect = false, error = '',
-    started_us = {{now}}, ended_us = 0, due_us = {LEASE_END}, state = {target(MessageEvent.CLAIM)}
-WHERE id = %(id)s AND owner <> %(owner)s AND (
+_CLAIM_SETS: Final = f"""
+crashes = crashes + CASE WHEN {row_sql.has_state(CeleryState.RUNNING)} THEN 1 ELSE 0 END,
+starts = starts + 1, previous_worker = worker, worker = %(worker)s, owner = %(owner)s,
+copy_id = %(copy_id)s, may_rerun = %(may_rerun)s, is_suspect = false, error = '',
+started_us = {{now}}, ended_us = 0, due_us = {LEASE_END}, state = {target(MessageEvent.CLAIM)}"""
+_MAY_CLAIM: Final = f"""
+id = %(id)s AND owner <> %(owner)s AND (
     {allows(MessageEvent.CLAIM)}
     OR {allows(MessageEvent.CLAIM_LOST)} AND (starts = 0 OR %(may_rerun)s)
     OR {allows(MessageEvent.CLAIM_REDELIVERED)} AND %(is_redelivered)s AND copy_id = %(copy_id)s)"""
-_CLAIMED: Final = "crashes, previous_worker"
+_CLAIM: Final = f"UPDATE {INDEXED_TABLE} SET {_CLAIM_SETS} WHERE {_MAY_CLAIM}"
+_CLAIMED: Final = "crashes, previous_worker, payload IS NOT NULL"
 _READ: Final = f"SELECT owner, {_CLAIMED} FROM {INDEXED_TABLE} WHERE id = %(id)s"
 _INSERT: Final = f"""
 {{insert}} {TABLE} (id, node, task_id, task, retries, queue, priority, state, sends, created_us,
     sent_us, eta_us, expires_us, due_us)
 VALUES (%(id)s, %(node)s, %(task_id)s, %(task)s, %(retries)s, '', 0, {target(MessageEvent.ADOPT)},
     1, {{now}}, {{now}}, 0, 0, {LEASE_END}) {{unless_present}}"""
-_REQUEUE: Final = row_sql.update(
-    MessageEvent.REQUEUE,
-    f"sent_us = {{now}}, due_us = {LEASE_END}",
-    where="id = %(id)s AND owner = %(owner)s",
+_IS_OWN: Final = "id = %(id)s AND owner = %(owner)s"
+_CHANGES: Final = {
+    MessageEvent.END_KILLED: "error = %(error)s",
+    MessageEvent.REQUEUE: f"sent_us = {{now}}, due_us = {LEASE_END}",
+    MessageEvent.RELEASE: f"""
+starts = starts - 1, started_us = CASE WHEN previous_worker = '' THEN 0 ELSE started_us END,
+worker = previous_worker, is_suspect = false, due_us = {LEASE_END}""",
+    MessageEvent.RERUN: """
+crashes = crashes + %(crashes)s, error = %(error)s, is_suspect = false, owner = '',
+due_us = {now} + %(delay_us)s""",
+}
+"""The assignments of each ending that applies only to its own claim."""
+_FENCE: Final = row_sql.update(
+    MessageEvent.FENCE, f"owner = %(owner)s, due_us = {LEASE_END}", where="id = %(id)s"
 )
 _MAY_END: Final = f"""
 id = %(id)s AND (
@@ -47,6 +76,32 @@ SET due_us = {{greatest}}(due_us, {LEASE_END}), is_suspect = false, ended_us = 0
 WHERE id {{among}} AND {{unflushed}} AND ({allows(MessageEvent.RENEW_WAIT)}
     OR {allows(MessageEvent.RENEW_RUN)} AND worker = %(worker)s
         AND error IN ('', '{LossReason.WORKER}'))"""
+_HOLD: Final = row_sql.update(
+    MessageEvent.RENEW_WAIT,
+    """due_us = {greatest}(due_us, {now} + %(hold_us)s), owner = %(holder)s, is_suspect = false,
+    ended_us = 0, error = ''""",
+    where="id {among} AND (is_suspect OR due_us < {now} + %(half_us)s) AND {unflushed}",
+)
+_END_HOLD: Final = row_sql.update(
+    MessageEvent.END_HOLD,
+    f"owner = '', due_us = {WAIT_END}",
+    where="id {among} AND owner = %(holder)s AND {unflushed}",
+)
+_CLAIM_COLUMNS: Final = {
+    **dict.fromkeys(("id", "owner", "worker", "copy_id"), "text"),
+    **dict.fromkeys(("may_rerun", "is_redelivered"), "boolean"),
+}
+_END_COLUMNS: Final = dict.fromkeys(("id", "owner", "error"), "text")
+# A batch that waited for a row while it had others could deadlock with a sender's batch.
+_LOCK_FREE_ROWS: Final = f"""
+free AS (SELECT id FROM {INDEXED_TABLE} WHERE id {{among}} FOR NO KEY UPDATE SKIP LOCKED)"""
+_SHORTEN: Final = """
+of_inbox AS (
+    UPDATE concord_inbox SET forget_at = now() + {ttl_ms} * interval '1 ms'
+    WHERE key = ANY (ARRAY(
+        SELECT ended_key
+        FROM json_to_recordset(%(inbox)s::json) AS given (ended_id text, ended_key uuid)
+        WHERE ended_id IN (SELECT id FROM free))))"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,13 +126,21 @@ class GrantedClaim(NamedTuple):
 
     crashes: int
     previous_worker: str
+    has_payload: bool
+    """Whether the outbox can send the message again."""
 
 
 class ClaimedMessages:
     """The rows of one database, as a worker changes them. Each method is idempotent."""
 
-    def __init__(self, using: str, *, is_urgent: bool = False) -> None:
-        self._sql = PortableSql(using, is_urgent=is_urgent)
+    def __init__(
+        self, using: str, *, is_urgent: bool = False, sql: PortableSql | None = None
+    ) -> None:
+        self._sql = sql or PortableSql(using, is_urgent=is_urgent)
+
+    def require_writable(self) -> None:
+        """Raise the error that a claim would get from this database."""
+        self._sql.change(_FENCE, id="", owner="")
 
     def claim(self, request: ClaimRequest) -> GrantedClaim | None:
         """Mark a row as running. Return None if this copy must not run."""
@@ -90,23 +153,53 @@ class ClaimedMessages:
             # A message without a row runs. The sender's INSERT may still arrive, and then fails.
             sql.change(_INSERT, **params)
 
-    def requeue(self, request: ClaimRequest) -> None:
-        """Record that the task has put its message back into the queue."""
-        self._sql.change(_REQUEUE, id=request.id, owner=request.owner)
+    def finish(self, ending: RunEnding, *, is_late: bool = False) -> None:
+        """Save an ending. One that `is_late` leaves alone a row that has moved on."""
+        params = {"id": ending.id, "owner": ending.owner, "error": ending.error}
+        if ending.event is MessageEvent.END_RUN:
+            where = _MAY_END + (" AND owner = %(owner)s" if is_late else "")
+            where += "" if ending.is_flushed else " AND {unflushed}"
+            sql = f"UPDATE {INDEXED_TABLE} SET {_end_sets(ending.state)} WHERE {where}"
+            is_saved = self._sql.change(sql, **params)
+            if is_saved and (record := ending.once_record):
+                # Another database's outage must not hold up this one's tasks.
+                _shorten(record, must_succeed=record.using == ending.using)
+            return
+        if ending.event is MessageEvent.RELEASE and not is_late:
+            self._sql.change(_FENCE, **params)
+        sql = row_sql.update(ending.event, _CHANGES[ending.event], where=_IS_OWN, to=ending.state)
+        delay_us = round(ending.delay_s * 1_000_000)
+        self._sql.change(sql, crashes=int(ending.is_crash), delay_us=delay_us, **params)
 
-    def end_run(self, request: ClaimRequest, state: CeleryState, error: str) -> None:
-        """Record how a run has ended, also if it was given up for lost meanwhile."""
-        sets = row_sql.assignments(MessageEvent.END_RUN, state)
-        sql = f"UPDATE {INDEXED_TABLE} SET {sets}, error = %(error)s WHERE {_MAY_END}"
-        # If a crash of the database undid this commit, the sweeper would repeat the task.
-        if request.has_once or not request.may_rerun:
-            sql += " AND {unflushed}"
-        self._sql.change(sql, error=error, id=request.id, owner=request.owner)
+    def end_and_claim(
+        self, endings: Sequence[RunEnding], claims: Sequence[ClaimRequest]
+    ) -> tuple[set[str], dict[str, GrantedClaim]]:
+        """Try all in one statement. Return the owners of saved endings, and the claims by owner.
 
-    def end_killed(self, row_id: str, state: CeleryState, error: str, *, worker: str) -> None:
-        """End a row that a process of this worker was running."""
-        where = "id = %(id)s AND worker = %(worker)s"
-        self._end(MessageEvent.END_KILLED, state, where, error=error, id=row_id, worker=worker)
+        The others need `finish` and `claim`, as do all on another database than PostgreSQL.
+        """
+        ids = [each.id for each in endings] + [each.id for each in claims]
+        if not self._sql.is_postgresql or len(set(ids)) < len(ids):
+            return set(), {}
+        records: dict[str, list[dict[str, object]]] = defaultdict(list)
+        for ending in endings:
+            once = ending.once_record
+            if ending.event is MessageEvent.END_RUN and (not once or once.using == ending.using):
+                records[str(ending.state)].append(_record(ending, _END_COLUMNS))
+                if once:
+                    records["inbox"].append({"ended_id": ending.id, "ended_key": once.key.hex})
+        for claim in claims:
+            records["claims"].append(_record(claim, _CLAIM_COLUMNS))
+        if not records:
+            return set(), {}
+        is_flushed = bool(claims) or any(ending.is_flushed for ending in endings)
+        sql = _batch_sql(tuple(sorted(records)), is_flushed, conf.current().op_id_ttl_ms)
+        params = {name: json.dumps(values) for name, values in records.items()}
+        changed = {
+            owner: GrantedClaim(*row) for owner, *row in self._sql.rows(sql, among=ids, **params)
+        }
+        granted = {c.owner: changed.pop(c.owner) for c in claims if c.owner in changed}
+        return set(changed), granted
 
     def end_unstarted(self, row_id: str, state: CeleryState, error: str) -> None:
         """End a row whose message Celery has dropped, unless another copy has started."""
@@ -123,6 +216,66 @@ class ClaimedMessages:
         for start in range(0, len(ids), BATCH_SIZE):
             self._sql.change(_RENEW, among=ids[start : start + BATCH_SIZE], worker=worker)
 
+    def hold(self, ids: Sequence[str], *, holder: str, hold_us: int) -> None:
+        """Lease messages that wait in a worker. A row is rewritten once half its lease is over."""
+        for start in range(0, len(ids), BATCH_SIZE):
+            batch = ids[start : start + BATCH_SIZE]
+            self._sql.change(
+                _HOLD, among=batch, holder=holder, hold_us=hold_us, half_us=hold_us // 2
+            )
+
+    def end_holds(self, ids: Sequence[str], *, holder: str) -> None:
+        """Shorten the leases of messages that have left a worker without a start."""
+        for start in range(0, len(ids), BATCH_SIZE):
+            self._sql.change(_END_HOLD, among=ids[start : start + BATCH_SIZE], holder=holder)
+
     def _end(self, event: MessageEvent, state: CeleryState, where: str, **params: object) -> None:
         sql = row_sql.update(event, "error = %(error)s", where=where, to=state)
         self._sql.change(sql, **params)
+
+
+def _shorten(record: OnceRecord, *, must_succeed: bool) -> None:
+    """Let the record of a `@once` task expire, now that its saved ending rules out a rerun."""
+    try:
+        inbox.shorten([record.key], using=record.using)
+    except DATABASE_ERRORS as error:
+        if must_succeed and is_transient(error):
+            raise  # the ending is then saved again
+        logger.warning("The record of a @once task stays in database %r: %s", record.using, error)
+
+
+def _end_sets(state: CeleryState | None) -> str:
+    return f"{row_sql.assignments(MessageEvent.END_RUN, state)}, error = %(error)s"
+
+
+def _record(source: object, columns: Mapping[str, str]) -> dict[str, object]:
+    return {f"new_{name}": getattr(source, name) for name in columns}
+
+
+@lru_cache(maxsize=64)
+def _batch_sql(parts: tuple[str, ...], is_flushed: bool, ttl_ms: int) -> str:
+    """Return the statement for these parts: "claims", "inbox", and the states of endings."""
+    inbox_update = [_SHORTEN.format(ttl_ms=ttl_ms)] if "inbox" in parts else []
+    parts = tuple(part for part in parts if part != "inbox")
+    updates = [
+        _update_each(part, _CLAIM_SETS, _MAY_CLAIM, _CLAIM_COLUMNS)
+        if part == "claims"
+        else _update_each(part, _end_sets(CeleryState(part)), _MAY_END, _END_COLUMNS)
+        for part in parts
+    ]
+    updates += inbox_update
+    results = " UNION ALL ".join(f"SELECT * FROM of_{part}" for part in parts)
+    where = "" if is_flushed else "WHERE {unflushed}"
+    return f"WITH {_LOCK_FREE_ROWS}, {', '.join(updates)} SELECT * FROM ({results}) changed {where}"
+
+
+def _update_each(part: str, sets: str, where: str, columns: Mapping[str, str]) -> str:
+    """Return a one-row UPDATE as a query that takes its parameters from each record of `part`."""
+    for name in columns:
+        sets = sets.replace(f"%({name})s", f"new_{name}")
+        where = where.replace(f"%({name})s", f"new_{name}")
+    typed = ", ".join(f"new_{name} {kind}" for name, kind in columns.items())
+    return f"""
+of_{part} AS (
+    UPDATE {TABLE} SET {sets} FROM json_to_recordset(%({part})s::json) AS given ({typed})
+    WHERE id = ANY (ARRAY(SELECT id FROM free)) AND {where} RETURNING new_owner, {_CLAIMED})"""

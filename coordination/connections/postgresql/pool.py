@@ -6,6 +6,7 @@
 import math
 import os
 from collections.abc import Sequence
+from contextlib import closing
 from functools import partial
 from typing import Any
 
@@ -120,6 +121,12 @@ class PostgreSQLPool:
     ) -> Any:
         """Like `rows`, but return the first value, or None if there is no row."""
         return first_value(self.rows(sql, params, deadline_ms=deadline_ms, urgent=urgent))
+
+    def rows_on_new_connection(self, sql: str, params: Params) -> list[Row]:
+        """Like `rows`, without the pool and its locks. Raises the errors of a connection."""
+        until = clock.monotonic() + DEADLINE_MS / 1000
+        with closing(PostgreSQLConnection(self.alias, until, prepares=False)) as connection:
+            return connection.run(*_encode(sql, params), until)
 
     def begin(self, sql: str, params: Params) -> "PendingStatement | None":
         """Send one statement without waiting for its rows, and return a `PendingStatement`.

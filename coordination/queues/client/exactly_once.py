@@ -211,7 +211,7 @@ def _try_claim(delivery: Delivery, using: str) -> Claim:
 class _HandlerTransaction(InboxTransaction):
     """The transaction of an atomic handler, which a timeout or a nack keeps from committing."""
 
-    before_commit = "queue.atomic.before"
+    commit_failpoint = "queue.atomic.before"
 
     def __init__(
         self, attempt: HandlerAttempt, handler: Callable[[], object], *, using: str, name: str

@@ -35,6 +35,10 @@ UNACKED_DAYS: Final = 400
 BATCH_SIZE: Final = 1_000
 
 _CLAIM: Final = f"SELECT concord_inbox_claim(%s, %s, %s, %s, {UNACKED_DAYS})"
+_CLAIM_IF_NEW: Final = f"""
+INSERT INTO concord_inbox (key, published_us, forget_at)
+SELECT %s::uuid, %s::bigint, now() + interval '{UNACKED_DAYS} days'
+WHERE pg_try_advisory_xact_lock(%s::bigint) ON CONFLICT DO NOTHING RETURNING true"""
 _MARK_ATTEMPT: Final = "SELECT pg_try_advisory_xact_lock_shared(%s)"
 # Sessions belong to the login role, which a role that was assumed may neither see nor end.
 _END_ATTEMPT: Final = """
@@ -69,13 +73,19 @@ def key_of(queue: str, message: str) -> UUID:
     return UUID(bytes=digest, version=4)  # MariaDB's UUID type rejects some other bit patterns
 
 
-def claim(key: UUID, *, published_us: int, replaces_us: int, using: str) -> Claim:
+def claim(
+    key: UUID, *, published_us: int, replaces_us: int, using: str, is_session_brief: bool = False
+) -> Claim:
     """Insert a record in the open transaction.
 
     A record of a message that was published at `replaces_us` or earlier is of another message with
-    the same id, and is replaced.
+    the same id, and is replaced. With `is_session_brief`, a plain INSERT is tried first, because
+    loading PL/pgSQL costs a new session more than the function saves.
     """
     if database.is_postgresql(using):
+        new = (key.hex, published_us, _lock_id(key))
+        if is_session_brief and database.value(using, _CLAIM_IF_NEW, new):
+            return Claim.NEW
         params = (key.hex, _lock_id(key), published_us, replaces_us)
         return Claim(database.value(using, _CLAIM, params))
     records = InboxRecord.objects.using(using)

@@ -20,7 +20,7 @@ class InboxTransaction(ABC):
     Its attributes tell how far it has come, also after `run()` has raised an exception.
     """
 
-    before_commit: ClassVar[str]
+    commit_failpoint: ClassVar[str]
     """The name of the failpoint between the work and the commit."""
 
     def __init__(self, key: UUID, *, using: str, name: str, has_commit_hook: bool = True) -> None:
@@ -47,7 +47,7 @@ class InboxTransaction(ABC):
                 self._watch_transaction()
                 if self._work() and self._can_commit():
                     self._prepare_commit()
-                    hit(self.before_commit)
+                    hit(self.commit_failpoint)
                     self.wants_commit = self._confirm_commit()
             if not self.wants_commit:
                 transaction.set_rollback(True, using=self.using)

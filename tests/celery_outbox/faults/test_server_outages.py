@@ -78,7 +78,9 @@ def test_long_outage_of_the_database_only_delays_tasks(request, servers, broker)
         pass_time(2 * LEASE_S + 5)
         site.open_gate("gate")
 
-        assert site.settled(QUEUE, "state, sends, starts") == {("succeeded", 1, 1): 18}
+        # The running `@once` task has lost its transaction, so it is sent again.
+        ends = {("succeeded", 1, 1): 17, ("succeeded", 2, 2): 1}
+        assert site.settled(QUEUE, "state, sends, starts") == ends
         site.wait(lambda: site.effects("unsaved"))
         keys = "plain", "late", "atomic", "waiting", "unsaved"
         assert [site.effects(key) for key in keys] == [1, 1, 1, 15, 1]

@@ -12,6 +12,7 @@ from coordination.celery_outbox.once import running
 from coordination.connections import database_waits
 from coordination.connections.database_errors import ErrorKind, classify
 from coordination.connections.django_db import deadlines
+from coordination.exceptions import StoreUnavailable
 from tests.support.celery_outbox.in_process import as_in_production, effects, shop, write
 from tests.support.connections.database_outage import database_outage
 from tests.support.transactions.ledger import execute
@@ -69,11 +70,19 @@ def lose_connection():
     execute("default", "SELECT pg_terminate_backend(pg_backend_pid())")
 
 
-@pytest.mark.parametrize("kind", ["stopped", "read-only"])
-def test_unstarted_task_is_postponed_without_a_crash(run_task, kind):
+@pytest.mark.parametrize(("left", "error"), [(2, RunPostponed), (1, StoreUnavailable)])
+def test_read_only_database_counts_as_a_crash_and_so_fails_the_task_at_last(run_task, left, error):
+    run = covered(crashes=CRASHES_MAX - left)
+
+    result = run_task(run, during=database_outage("read-only"))
+
+    assert (type(result), run.is_cut_off, effects()) == (error, error is RunPostponed, [])
+
+
+def test_unstarted_task_is_postponed_without_a_crash(run_task):
     run = covered(crashes=CRASHES_MAX - 1)
 
-    result = run_task(run, during=database_outage(kind))
+    result = run_task(run, during=database_outage("stopped"))
 
     assert isinstance(result, RunPostponed)
     assert (run.is_cut_off, run.once_record, effects()) == (False, None, [])

@@ -1,7 +1,6 @@
 """What the record of a `@once` task holds, and when it is deleted."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from uuid import uuid4
 
@@ -100,19 +99,23 @@ def test_ignore_is_remembered_without_a_result(shop):
         assert isinstance(shop.run(), Ignore)
 
 
-def test_record_of_a_message_with_a_row_is_left_to_the_worker(shop):
+def test_record_of_a_message_with_a_row_is_shortened_with_its_ending(shop):
     records = []
-    credit = credit_task(shop, on_success=lambda *_: records.append(current_run.get().once_record))
+
+    def note_record(*_):
+        records.append((current_run.get().once_record, long_lived()))
+
+    credit = credit_task(shop, on_success=note_record)
 
     for value in ("first", "duplicate"):
         credit.apply_async([value], task_id="id")
         shop.run()
 
     key = InboxRecord.objects.get().key
-    assert (records, long_lived()) == ([OnceRecord("default", key)] * 2, 1)
-    with ThreadPoolExecutor(1) as thread:  # as the worker's main process does
-        thread.submit(repository.shorten, [key], using="default").result()
-    assert long_lived() == 0
+    assert (records, long_lived()) == (
+        [(OnceRecord("default", key), 1), (OnceRecord("default", key), 0)],
+        0,
+    )
 
 
 @pytest.mark.parametrize("value", ["returned", "ignored"])

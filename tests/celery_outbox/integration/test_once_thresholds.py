@@ -1,18 +1,16 @@
 """Each limit of `@once`, on both of its sides."""
 
-from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
 from django.db import OperationalError
-from django.db.models.functions import Now
 
 from coordination import once
-from coordination.celery_outbox.once import retention, running
+from coordination.celery_outbox.once import running
+from coordination.connections import database_waits
 from coordination.exceptions import HandlerCrashed
 from coordination.queues.inbox import repository
 from coordination.queues.inbox.repository import Claim
-from coordination.queues.inbox.tables import InboxRecord
 from tests.support.celery_outbox.in_process import effects, shop, write
 from tests.support.celery_outbox.stopped_clocks import (
     INSTANT_S,
@@ -33,9 +31,7 @@ OUTAGES_MAX = 5
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch):
-    monkeypatch.setattr(running, "PAUSE_S", 0.0)
-    monkeypatch.setattr(retention, "_retentions", {})
-    monkeypatch.setattr(retention, "_step_at", {})
+    monkeypatch.setattr(database_waits, "PAUSE_S", 0.0)
 
 
 def credit_task(shop, then=lambda: None):
@@ -134,17 +130,3 @@ def test_rerun_checks_every_three_seconds_whether_the_first_worker_is_gone(
 
     assert shop.run() == "credit"
     assert [each["older_than_ms"] for each in ended] == ended_at_ms
-
-
-def test_records_of_ended_tasks_are_shortened_every_five_seconds_to_a_day(outbox, shop, clocks):
-    credit = credit_task(shop)
-    in_a_day = (Now() + timedelta(hours=23), Now() + timedelta(hours=24))
-    shortened = InboxRecord.objects.filter(forget_at__range=in_a_day)
-
-    for number, (after_s, expected) in enumerate(
-        [(0, 0), (5 - INSTANT_S, 0), (INSTANT_S, 2), (5 - INSTANT_S, 2), (INSTANT_S, 4)]
-    ):
-        clocks.now_s += after_s
-        outbox.send(str(number), task=credit)
-        shop.run()
-        assert shortened.count() == expected

@@ -1,13 +1,19 @@
 """No statement reads more rows because many have ended or wait, whatever the statistics say."""
 
+from dataclasses import replace
+from uuid import UUID
+
 import pytest
 from django.db import connection
 
 from coordination import conf
 from coordination.celery_outbox.core.loss_rules import QueueWorker
 from coordination.celery_outbox.core.states import CeleryState
+from coordination.celery_outbox.core.transitions import MessageEvent
+from coordination.celery_outbox.message_runs import OnceRecord
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.row_sql import INDEXED_TABLE, TABLE
+from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import job, repository, vanished_messages
 from coordination.celery_outbox.sweeper.repository import DueMessages
@@ -95,6 +101,13 @@ def actions():
         **dict.fromkeys(("may_rerun", "has_once", "is_redelivered"), False),
         retries=0,
     )
+    ending = RunEnding(
+        **dict.fromkeys(("id", "owner"), "few1"),
+        using="default",
+        event=MessageEvent.END_RUN,
+        state=CeleryState.SUCCEEDED,
+        once_record=OnceRecord("default", UUID(int=1)),
+    )
     return {
         "poll": lambda: PortableSql("default").value(job.job().work.sql),
         "expire runs": lambda: due.expire_runs(due.now_us()),
@@ -105,7 +118,10 @@ def actions():
         "prune": due.prune,
         "claim": lambda: claimed.claim(request),
         "renew": lambda: claimed.renew(["few1", "few2"], worker="few1"),
-        "end": lambda: claimed.end_run(request, CeleryState.SUCCEEDED, ""),
+        "end": lambda: claimed.finish(ending),
+        "end and claim": lambda: claimed.end_and_claim([ending], [replace(request, id="few2")]),
+        "wait": lambda: claimed.hold(["few3", "few4"], holder="holder", hold_us=1),
+        "end the holds of a worker": lambda: due.end_holds("holder"),
         "revoke": lambda: claimed.revoke(["few3"]),
         "hold": hold,
         "take": lambda: saved.take([*saved.due(limit=10), "few4"]),

@@ -10,6 +10,7 @@ import pytest
 from coordination.celery_outbox import row_changes
 from coordination.celery_outbox.core.states import CeleryState
 from coordination.celery_outbox.core.transitions import TRANSITIONS, MessageEvent
+from coordination.celery_outbox.run_endings import RunEnding
 from coordination.celery_outbox.sending.repository import SavedMessages
 from coordination.celery_outbox.sweeper import vanished_messages
 from coordination.celery_outbox.sweeper.repository import DueMessages
@@ -38,6 +39,17 @@ def request(row, name="own", **changes):
 
 def claim(**changes):
     return lambda row: claimed().claim(request(row, "new", **changes))
+
+
+def ending(row, event, state=None, owner="own"):
+    state = state and CeleryState(state)
+    return RunEnding(
+        using="default", id=row.id, owner=owner, event=MessageEvent[event], state=state
+    )
+
+
+def end(*args, **kwargs):
+    return lambda row: claimed().finish(ending(row, *args, **kwargs))
 
 
 def publish(queue):
@@ -108,37 +120,56 @@ STATEMENTS = {
         OWN | {"error": "WorkerLostError"},
         {"held": "sent"},
     ),
-    "requeue own": (
-        "REQUEUE",
-        lambda row: claimed().requeue(request(row)),
-        OWN,
-        {"running": "sent"},
-    ),
-    "requeue another's": ("", lambda row: claimed().requeue(request(row, "other")), OWN, {}),
+    "requeue own": ("REQUEUE", end("REQUEUE"), OWN, {"running": "sent"}),
+    "release own": ("RELEASE", end("RELEASE"), OWN, {"running": "sent"}),
+    "rerun own": ("RERUN", end("RERUN"), OWN, {"running": "saved"}),
+    "end killed": ("END_KILLED", end("END_KILLED", "lost"), OWN, {"running": "lost"}),
+    **{
+        f"{event} another's": ("", end(event, state, owner="other"), OWN, {})
+        for event, state in (
+            ("REQUEUE", None),
+            ("RELEASE", None),
+            ("RERUN", None),
+            ("END_KILLED", "lost"),
+        )
+    },
     "end own": (
         "END_RUN END_LAST_RUN",
-        lambda row: claimed().end_run(request(row), CeleryState.SUCCEEDED, ""),
+        end("END_RUN", "succeeded"),
+        OWN,
+        {f"{OPEN} failed retried ignored revoked discarded": "succeeded"},
+    ),
+    "end own in a batch": (
+        "END_RUN END_LAST_RUN",
+        lambda row: claimed().end_and_claim([ending(row, "END_RUN", "succeeded")], []),
         OWN,
         {f"{OPEN} failed retried ignored revoked discarded": "succeeded"},
     ),
     "end an earlier run": (
         "END_RUN",
-        lambda row: claimed().end_run(request(row, "other"), CeleryState.SUCCEEDED, ""),
+        end("END_RUN", "succeeded", owner="other"),
         OWN,
         {OPEN: "succeeded"},
     ),
-    "end killed": (
-        "END_KILLED",
-        lambda row: claimed().end_killed(row.id, CeleryState.LOST, "", worker="own"),
-        OWN,
-        {"running": "lost"},
-    ),
-    "end another's killed": (
+    "report an earlier run": (
         "",
-        lambda row: claimed().end_killed(row.id, CeleryState.LOST, "", worker="other"),
+        lambda row: claimed().finish(ending(row, "END_RUN", "succeeded", "other"), is_late=True),
         OWN,
         {},
     ),
+    "claim in a batch": (
+        "CLAIM",
+        lambda row: claimed().end_and_claim([], [request(row, "new")]),
+        OWN,
+        {"saved sent held handed_over": "running"},
+    ),
+    "keep waiting": (
+        "RENEW_WAIT",
+        lambda row: claimed().hold([row.id], holder="own", hold_us=10**9),
+        {},
+        {"held": "sent"},
+    ),
+    "stop waiting": ("END_HOLD", lambda row: claimed().end_holds([row.id], holder="own"), OWN, {}),
     "drop": (
         "DROP",
         lambda row: claimed().end_unstarted(row.id, CeleryState.EXPIRED, ""),

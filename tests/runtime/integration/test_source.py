@@ -87,7 +87,9 @@ def test_threads_that_start_on_demand_use_the_shared_class():
     assert found <= {
         "alerts/delivery.py",
         "alerts/mail.py",
-        "celery_outbox/worker/leases.py",
+        "celery_outbox/relay.py",
+        "celery_outbox/worker/recorder.py",
+        "celery_outbox/worker/reporter.py",
         "connections/http.py",
         "connections/sqlite/revocable_transaction.py",
         "connections/thread_pools.py",

@@ -30,9 +30,9 @@ class GridSite:
         self.processes = {role: start() for role, start in self._starters.items()}
         self.revive()
 
-    def revive(self):
+    def revive(self, *roles):
         for role, process in self.processes.items():
-            if process.popen.poll() is not None:
+            if role in (roles or self.processes) and process.popen.poll() is not None:
                 process.kill()
                 self.processes[role] = self._starters[role]()
         self.site.call = self.processes["caller"]

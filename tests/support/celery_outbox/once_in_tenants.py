@@ -3,10 +3,12 @@
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
+from functools import partial
 
 import django
 import pytest
 from celery import Celery
+from celery.app.trace import build_tracer
 from django.apps import apps
 from django.core.management import call_command
 from django.db import connection, connections, transaction
@@ -98,6 +100,21 @@ def tenant_that_an_earlier_task_has_left_selected_repeats_nothing():
     connection.set_schema_to_public()
 
 
+def task_that_selects_no_tenant_is_not_repeated_in_a_leftover_one():
+    from coordination.celery_outbox.message_runs import MessageRun
+    from coordination.celery_outbox.worker import claiming
+
+    trace = build_tracer(credit.name, credit, app=app)
+    for first in ("shared", "north"):
+        runs.clear()
+        for left in (first, "shared", "north", "south"):
+            connection.set_schema(left)
+            request = {"id": f"leftover {first}"}
+            claiming._run(MessageRun(), partial(trace, request["id"], (), {}, request))
+        assert runs == [first], runs
+    connection.set_schema_to_public()
+
+
 def records_are_shortened_from_any_thread():
     from coordination.queues.inbox import repository
 
@@ -123,6 +140,7 @@ def main():
     tenants_task_waits_for_an_old_worker()
     records_are_shortened_from_any_thread()
     tenant_that_an_earlier_task_has_left_selected_repeats_nothing()
+    task_that_selects_no_tenant_is_not_repeated_in_a_leftover_one()
 
 
 if __name__ == "__main__":

@@ -8,7 +8,6 @@ import os
 import signal
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, redirect_stdout, suppress
 from datetime import timedelta
 from io import StringIO
@@ -131,18 +130,6 @@ def resend():
         until(has_noticed_both)
         process.terminate()
         until(lambda: process.poll() is not None)
-    shorten_as_main_process()
-
-
-def shorten_as_main_process():
-    from coordination.queues.inbox import repository
-
-    def shorten(keys):
-        repository.shorten(keys, using="default")
-        assert connection.connection is None
-
-    with ThreadPoolExecutor(1) as thread:
-        thread.submit(shorten, list(records().values_list("key", flat=True))).result()
 
 
 def main():

@@ -14,14 +14,17 @@ from uuid import uuid4
 
 import psutil
 import psycopg
+import pytest
 from kombu import Connection
 
 from coordination import failpoints
 from coordination.celery_outbox.core.transitions import TRANSITIONS
 from coordination.celery_support.backlog import count_messages
+from tests import released
 from tests.released import ROOT
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.rabbitmq_node import Node
+from tests.support.environment import lacks
 from tests.support.scratch_databases import drop_database, migrated_template
 from tests.support.waiting import until
 
@@ -250,14 +253,27 @@ class CelerySite:
 
     def worker(self, queues, *options, pool="prefork", slots=1, prefetch=4, **settings):
         """Start a `celery worker`, without waiting for it."""
-        return self.start(
+        hostname = f"{uuid4().hex[:8]}@site"
+        worker = self.start(
             queues.partition(",")[0],
             *("-m", "celery", "--app", APP, "worker", "--loglevel=INFO", f"--queues={queues}"),
             *(f"--pool={pool}", f"--concurrency={slots}", f"--prefetch-multiplier={prefetch}"),
-            *(f"--hostname={uuid4().hex[:8]}@site", "--without-mingle", "--without-gossip"),
+            *(f"--hostname={hostname}", "--without-mingle", "--without-gossip"),
             *options,
             **settings,
         )
+        worker.hostname = hostname
+        return worker
+
+    def last_release(self):
+        """Return a `path` with the code of the last release."""
+        version = [*released.RELEASES][-1]
+        if not released.is_in_history(version):
+            pytest.skip(lacks("git's history is missing"))
+        if not (folder := self.folder / "last release").exists():
+            folder.mkdir()
+            released.extract(version, folder, "coordination")
+        return folder
 
     def close(self):
         for process in self._processes:

@@ -5,7 +5,9 @@ A task's `key` names its effect, a row that it inserts, and its lines in the fil
 
 import os
 import signal
+import sys
 import threading
+from enum import IntEnum, StrEnum
 from pathlib import Path
 
 from celery import Celery, signals
@@ -62,6 +64,19 @@ def work(key, *, gate=None, crashes=0, takes_s=0, fails=False):
     return key
 
 
+def do_without_database(key, *, gate=None):
+    note(f"start {key}")
+    if gate:
+        until(Path(gate).exists, within_s=600)
+    note(f"end {key}")
+
+
+def block(key, *, seconds):
+    """Let no greenlet run, as a computation does, but leave the processor to other tests."""
+    note(f"start {key}")
+    sys.modules["gevent.monkey"].get_original("time", "sleep")(seconds)
+
+
 def declare(name, function=work, **options):
     def run(*args, **kwargs):
         return function(*args, **kwargs)
@@ -73,6 +88,8 @@ plain = declare("plain")
 late = declare("late", acks_late=True)
 requeued = declare("requeued", acks_late=True, reject_on_worker_lost=True)
 atomic = declare("once")
+idle = declare("idle", do_without_database)
+blocking = declare("blocking", block, acks_late=True)
 routed = declare("routed")
 limited = declare("limited", rate_limit="4/m")
 revived = declare("revived", retry_on_worker_lost=True, default_retry_delay=0)
@@ -134,6 +151,12 @@ def order(kind, key, then):
         steps[kind].apply_async([key, then], task_id=key, link_error=errback.si(f"{key} errback"))
 
 
+@app.task(name="enum_sender")
+def enum_sender(key):
+    queue = StrEnum("Queues", {"OWN": key}).OWN
+    idle.apply_async([key], queue=queue, priority=IntEnum("Priorities", "LOW").LOW)
+
+
 @app.task(name="replacing", bind=True)
 def replacing(self, a, b):
     return self.replace(add.s(a, b))
@@ -160,6 +183,13 @@ def headers(self):
 @signals.worker_ready.connect
 def _note_ready(**_):
     note(f"ready {os.environ['SITE_PROCESS']}")
+
+
+@signals.worker_process_init.connect
+def _wait_for_start_gate(**_):
+    if (gate := getattr(settings, "START_GATE", None)) and not Path(gate).exists():
+        note(f"process waits for {gate}")
+        until(Path(gate).exists, within_s=600)
 
 
 @signals.task_received.connect

@@ -9,6 +9,7 @@ from itertools import count
 
 import psutil
 
+from tests.released import ROOT
 from tests.support.celery_outbox.site import PATIENCE_S, kill_server
 from tests.support.waiting import pass_time
 
@@ -19,7 +20,9 @@ DONE = ("succeeded", "retried")
 
 
 class CeleryWorkload:
-    def __init__(self, site, servers, seed):
+    def __init__(self, site, servers, seed, *, old_path=None):
+        """With `old_path`, one of the two workers runs that release."""
+        self._paths = [ROOT, old_path or ROOT]
         self._site, self._servers, self._random = site, servers, random.Random(seed)
         self._is_over = threading.Event()
         self._sweeper = site.sweeper()
@@ -72,7 +75,8 @@ class CeleryWorkload:
                 self._acknowledged |= {str(number)} if commits else set()
 
     def _start_worker(self, number):
-        return self._site.worker(QUEUE, pool=("prefork", "threads")[number], slots=2)
+        pool = ("prefork", "threads")[number]
+        return self._site.worker(QUEUE, pool=pool, slots=2, path=self._paths[number])
 
     def _running_worker(self, number):
         """Return a worker, restarted if need be: Celery exits if a child dies during its start."""

@@ -15,7 +15,7 @@ from coordination.celery_outbox.once import retention, running
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sending import publishing, repository
-from coordination.celery_outbox.sweeper import due_rows, job
+from coordination.celery_outbox.sweeper import due_rows, job, surroundings
 from coordination.celery_outbox.tables import CeleryMessage
 from tests.support.celery_outbox.in_process import LocalApp
 from tests.support.deadlines import GENEROUS_S
@@ -131,6 +131,7 @@ def numbered(count, prefix="task"):
 @pytest.fixture
 def clocks(shop, monkeypatch):
     monkeypatch.setattr(due_rows, "_check_at", {})
+    monkeypatch.setattr(surroundings, "_without_holds", set())
     monkeypatch.setattr(portable_sql, "DEADLINE_MS", round(GENEROUS_S * 1000))
     # A test can then assert that a row has not changed, without waiting.
     monkeypatch.setattr(PortableSql, "change_soon", PortableSql.change)

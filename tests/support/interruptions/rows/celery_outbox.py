@@ -9,14 +9,15 @@ from kombu.exceptions import OperationalError
 from psycopg.errors import QueryCanceled
 
 from coordination import conf, once
-from coordination.celery_outbox import outages, queue_workers
+from coordination.celery_outbox import queue_workers
 from coordination.celery_outbox.core.states import UNFINISHED
-from coordination.celery_outbox.once import retention, running
+from coordination.celery_outbox.once import running
 from coordination.celery_outbox.portable_sql import PortableSql
 from coordination.celery_outbox.queue_workers import WorkerSighting
 from coordination.celery_outbox.sending import interception, publishing
 from coordination.celery_outbox.sweeper import due_rows, job, surroundings
 from coordination.celery_outbox.tables import CeleryBroker, CeleryMessage, CeleryWorker
+from coordination.connections import database_waits
 from coordination.connections.django_db.deadlines import statement_deadline
 from tests.support.celery_outbox.in_process import LocalApp
 from tests.support.guarded.models import Owner
@@ -198,8 +199,9 @@ class PlainRun(OutboxScene):
             pass_time(0.002)
 
         with pytest.MonkeyPatch.context() as patch:
-            for module in (outages, running):
-                patch.setattr(module, "time", SimpleNamespace(sleep=end_fault))
+            pause = SimpleNamespace(is_set=bool, wait=end_fault)
+            patch.setattr(database_waits, "threading", SimpleNamespace(Event=lambda: pause))
+            patch.setattr(running, "time", SimpleNamespace(sleep=end_fault))
             return self.shop.run(self.message)
 
     def state(self):
@@ -213,8 +215,6 @@ class OnceRun(PlainRun):
 
     def set_up(self):
         super().set_up()
-        self.patch.setattr(retention, "_retentions", {})
-        self.patch.setattr(retention, "_step_at", {})
         attempt = running._OnceRun._try
 
         def attempt_in_time(*args):

@@ -1,0 +1,87 @@
+"""Gives messages back to the broker while their database is away, and pauses their queues."""
+
+import logging
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+from weakref import WeakSet
+
+from coordination.connections import celery_requests
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+POLL_WAIT_S: Final = 2.0
+
+
+class _ReturnedRequest(NamedTuple):
+    number: int
+    """Its position in the order of receipt."""
+    request: Any
+    using: str
+
+
+class _PausedQueue(NamedTuple):
+    queue: Any
+    using: str
+
+
+class PausedQueues:
+    """Only the consumer's loop may use its connection, so the methods leave their work to that."""
+
+    def __init__(self, consumer: Any, *, is_away: Callable[[str], bool]) -> None:
+        self._consumer = consumer
+        self._is_away = is_away
+        self._returning: list[_ReturnedRequest] = []
+        self._given_back: WeakSet[Any] = WeakSet()
+        self._paused: dict[str, _PausedQueue] = {}
+
+    def give_back(self, request: Any, using: str, *, number: int) -> None:
+        """Pause a request's queue, and put its message back where it was."""
+        self._given_back.add(request)
+        self._returning.append(_ReturnedRequest(number, request, using))
+        if len(self._returning) == 1:
+            self._consumer.call_soon(self._pause_and_return, clock.monotonic() + POLL_WAIT_S)
+
+    def has_given_back(self, request: Any) -> bool:
+        """Return whether a request is only the remains of a countdown that was given back."""
+        return request in self._given_back
+
+    def resume(self) -> None:
+        """Consume from the queues whose database is no longer away."""
+        if any(not self._is_away(paused.using) for paused in list(self._paused.values())):
+            self._consumer.call_soon(self._resume)
+
+    def reset(self) -> None:
+        """Forget a connection that has ended. The next one consumes from every queue."""
+        self._returning = []
+        self._paused = {}
+
+    def _pause_and_return(self, wait_until: float) -> None:
+        # An open poll would take one more message, which kombu would move to the queue's tail.
+        is_early = bool(self._returning) and clock.monotonic() < wait_until
+        if is_early and celery_requests.awaits_redis_poll(self._consumer):
+            self._consumer.call_soon(self._pause_and_return, wait_until)
+            return
+        # Cancelling a consumer can deliver further messages, which then join the list.
+        for _, request, using in self._returning:
+            for queue in celery_requests.possible_queues(self._consumer, request):
+                self._paused[queue.name] = _PausedQueue(queue, using)
+                self._consumer.task_consumer.cancel_by_queue(queue.name)
+                logger.warning(
+                    "CELERY_OUTBOX: the queue %r is paused until database %r is back.",
+                    *(queue.name, using),
+                )
+        returning, self._returning = self._returning, []
+        for returned in sorted(returning, key=lambda each: each.number, reverse=True):
+            celery_requests.return_to_front(returned.request)
+
+    def _resume(self) -> None:
+        for name, (queue, using) in list(self._paused.items()):
+            if self._is_away(using):
+                continue
+            del self._paused[name]
+            # An operator may have cancelled the queue meanwhile.
+            if name in self._consumer.app.amqp.queues.consume_from:
+                self._consumer.task_consumer.add_queue(queue)
+                self._consumer.task_consumer.consume()
+                logger.info("CELERY_OUTBOX: the queue %r is resumed.", name)

@@ -1,0 +1,296 @@
+"""The thread of a worker's main process that makes all of its changes to one database's rows."""
+
+import logging
+import math
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from functools import partial
+from itertools import islice
+from typing import Final, TypeVar
+
+from django.db import connections
+
+from coordination import runtime
+from coordination.celery_outbox import portable_sql
+from coordination.celery_outbox.core.transitions import MessageEvent
+from coordination.celery_outbox.run_endings import RunEnding
+from coordination.celery_outbox.worker.repository import (
+    ClaimedMessages,
+    ClaimRequest,
+    GrantedClaim,
+)
+from coordination.connections.database_errors import (
+    DATABASE_ERRORS,
+    ErrorKind,
+    classify,
+    is_transient,
+    is_unanswered,
+)
+from coordination.connections.database_waits import outlast_outage
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+BATCH_SIZE: Final = 100
+RENEW_S: Final = 3.0
+OTHER_CHANGES_S: Final = 0.05
+"""How long the changes that no task waits for may delay a claim."""
+READ_ONLY_S: Final = 30.0
+"""How long a database that has become read-only, as in a failover, is still awaited."""
+RECHECK_S: Final = 10.0
+STOP_S: Final = 3.0
+_UNUSABLE: Final = (ErrorKind.MISSING_SCHEMA, ErrorKind.DENIED)
+
+
+class Availability(Enum):
+    """What a worker can do with the messages whose rows are in a database."""
+
+    READY = auto()
+    AWAY = auto()
+    """It gives them back to the broker."""
+    UNUSABLE = auto()
+    """Waiting would not help, so it runs them as plain Celery does."""
+
+
+class NoClaim(Enum):
+    """Why a message has no `GrantedClaim`."""
+
+    SECOND_COPY = auto()
+    DATABASE_AWAY = auto()
+    UNRECORDED = auto()
+    """It runs without one."""
+
+
+ClaimVerdict = GrantedClaim | NoClaim
+
+
+@dataclass(slots=True)
+class _PendingClaim:
+    request: ClaimRequest
+    on_verdict: Callable[[ClaimVerdict], None]
+    may_be_applied: bool = False
+
+
+@dataclass(slots=True)
+class UnsavedEnding:
+    """An ending that waits for the database."""
+
+    ending: RunEnding
+    since: float
+    is_reported: bool = False
+
+
+class DatabaseRecorder:
+    """Saves endings, and then claims, in batches. No method waits for the database."""
+
+    def __init__(
+        self,
+        using: str,
+        *,
+        renew: Callable[["DatabaseRecorder"], None],
+        on_change: Callable[[], None],
+    ) -> None:
+        """The thread calls `renew` regularly, and `on_change` when `availability` changes."""
+        self.using = using
+        self.availability = Availability.READY
+        self.renewed_at = -math.inf
+        self.open_claims: dict[str, str] = {}
+        """The row ids, by owner, of the claims whose endings are not saved yet."""
+        self.endings: deque[UnsavedEnding] = deque()
+        self.has_tried = threading.Event()
+        """Set once `availability` is known."""
+        self._renew = renew
+        self._on_change = on_change
+        self._claims: deque[_PendingClaim] = deque()
+        self._other_changes: deque[Callable[[], object]] = deque()
+        self._renew_at = 0.0
+        self._failures = 0
+        self._read_only_since = -math.inf
+        """Infinity while the database is not read-only, and its negative at the first contact."""
+        self._connection: object = None
+        self._wakeup = threading.Event()
+        self._stop = threading.Event()
+        self._thread: threading.Thread | None = None
+        if using in connections.settings and portable_sql.is_supported(using):
+            self._thread = runtime.start_thread(self._run, "concord-celery-recorder", joined=False)
+        else:
+            self._give_up("DATABASES has no such PostgreSQL, MySQL or SQLite database")
+
+    def claim(self, request: ClaimRequest, on_verdict: Callable[[ClaimVerdict], None]) -> None:
+        """Claim a row, after all endings so far. The thread calls `on_verdict`."""
+        self._claims.append(_PendingClaim(request, on_verdict))
+        self._wakeup.set()
+
+    def end(self, ending: RunEnding) -> None:
+        """Save an ending as soon as the database answers."""
+        self.endings.append(UnsavedEnding(ending, clock.monotonic()))
+        self._wakeup.set()
+
+    def abandon(self, owner: str) -> None:
+        """Stop renewing a claim's lease, which leaves its row to a redelivery or the sweeper."""
+        self.open_claims.pop(owner, None)
+
+    def change_soon(self, change: Callable[[], object]) -> None:
+        """Make an idempotent change, after all endings so far, once the database answers."""
+        if self.availability is not Availability.UNUSABLE:
+            self._other_changes.append(change)
+            self._wakeup.set()
+
+    def stop(self) -> None:
+        """Save what is left and renew once more, unless the database is away."""
+        self._stop.set()
+        self._wakeup.set()
+        if self._thread is not None:
+            self._thread.join(STOP_S)
+
+    def _run(self) -> None:
+        waiter = f"The worker's Celery outbox in {self.using!r}"
+        is_last = False
+        while not is_last:
+            self._wakeup.clear()
+            is_last = self._stop.is_set()
+            if is_last:
+                self._renew_at = 0.0
+            try:
+                outlast_outage(self._work, waiter=waiter, stop=self._stop, on_failure=self._fail)
+            except Exception as error:  # noqa: BLE001 - this thread must outlast any error
+                if not self._stop.is_set():
+                    self._give_up(error)
+                    self._renew_at = clock.monotonic() + RECHECK_S
+            self._wakeup.wait(0 if is_last else max(0, self._renew_at - clock.monotonic()))
+        connections.close_all()
+
+    def _work(self) -> None:
+        rows = ClaimedMessages(self.using, is_urgent=True)
+        is_due = clock.monotonic() >= self._renew_at
+        if self.availability is Availability.UNUSABLE and not is_due:
+            self._refuse_claims(NoClaim.UNRECORDED)
+            return
+        # A forked child that freed this connection would close it for the parent too.
+        self._connection = portable_sql.keep_connection(self.using)
+        if is_due or self._failures:
+            rows.require_writable()
+        if self.availability is not Availability.READY:
+            self._refuse_claims(NoClaim.DATABASE_AWAY)
+        other_changes = len(self._other_changes)
+        self._save_endings_and_claims(rows)
+        if is_due:
+            self._attempt(partial(self._renew, self))
+            self.renewed_at = clock.monotonic()
+            self._renew_at = self.renewed_at + RENEW_S
+        self._make_other_changes(other_changes)
+        self._failures = 0
+        self._read_only_since = math.inf
+        if self._become(Availability.READY):
+            logger.warning("CELERY_OUTBOX: database %r is back, so its tasks go on.", self.using)
+
+    def _save_endings_and_claims(self, rows: ClaimedMessages) -> None:
+        # The claims are listed first, so that each follows the ending that has freed its process.
+        claims = list(islice(self._claims.copy(), BATCH_SIZE))
+        left = len(self.endings)
+        if not claims and not left:
+            return
+        while left > BATCH_SIZE:
+            self._save(rows, BATCH_SIZE, [])
+            left -= BATCH_SIZE
+        self._save(rows, left, claims)
+        if self._claims:
+            self._wakeup.set()
+
+    def _save(self, rows: ClaimedMessages, count: int, claims: Sequence[_PendingClaim]) -> None:
+        endings = [unsaved.ending for unsaved in islice(self.endings.copy(), count)]
+        for claim in claims:
+            claim.may_be_applied = True
+            self.open_claims[claim.request.owner] = claim.request.id
+        requests = [claim.request for claim in claims]
+        batch = self._attempt(partial(rows.end_and_claim, endings, requests))
+        ended, granted = batch or ((), {})
+        for ending in endings:
+            if ending.owner not in ended:
+                self._attempt(partial(rows.finish, ending))
+        for ending in endings:
+            self.endings.popleft()
+            self.abandon(ending.owner)
+        for claim in claims:
+            verdict = granted.get(claim.request.owner) or self._claim_alone(rows, claim.request)
+            self._claims.popleft()
+            if isinstance(verdict, NoClaim):
+                self.abandon(claim.request.owner)
+            claim.on_verdict(verdict)
+
+    def _claim_alone(self, rows: ClaimedMessages, request: ClaimRequest) -> ClaimVerdict:
+        verdict = self._attempt(lambda: rows.claim(request) or NoClaim.SECOND_COPY)
+        return verdict or NoClaim.UNRECORDED
+
+    def _make_other_changes(self, count: int) -> None:
+        until = math.inf if self._stop.is_set() else clock.monotonic() + OTHER_CHANGES_S
+        for _ in range(count):
+            self._attempt(self._other_changes[0])
+            self._other_changes.popleft()
+            if clock.monotonic() > until:
+                self._wakeup.set()
+                return
+
+    def _attempt(self, change: Callable[[], T]) -> T | None:
+        """Return `change()`, or None if the change itself is wrong and would block all others."""
+        try:
+            return change()
+        except Exception as error:
+            is_databases = isinstance(error, DATABASE_ERRORS)
+            if is_databases and (is_transient(error) or classify(error) in _UNUSABLE):
+                raise
+            logger.exception("The worker could not change its Celery tasks in %r.", self.using)
+            return None
+
+    def _fail(self, error: Exception) -> None:
+        """Note a failure that time may cure. Raise it if the database is no longer awaited."""
+        now, is_read_only = clock.monotonic(), classify(error) is ErrorKind.READ_ONLY
+        self._read_only_since = min(self._read_only_since, now) if is_read_only else math.inf
+        if self.availability is Availability.UNUSABLE or now > self._read_only_since + READ_ONLY_S:
+            raise error
+        self._failures += 1
+        if self._failures == 1 and self.has_tried.is_set() and not is_unanswered(error):
+            return  # one broken connection is no outage
+        if self._become(Availability.AWAY):
+            logger.warning(
+                "CELERY_OUTBOX: this worker cannot record tasks in database %r. Until it can, it "
+                "gives them back to the broker and pauses their queues. %s",
+                *(self.using, error),
+            )
+        self._refuse_claims(NoClaim.DATABASE_AWAY)
+
+    def _give_up(self, reason: object) -> None:
+        if self._become(Availability.UNUSABLE):
+            logger.warning(
+                "CELERY_OUTBOX: this worker cannot write to database %r, so it runs its tasks as "
+                "plain Celery does, and they are not sent again after a crash: %s",
+                *(self.using, reason),
+            )
+        self._other_changes.clear()
+        self._refuse_claims(NoClaim.UNRECORDED)
+
+    def _become(self, availability: Availability) -> bool:
+        is_new = availability is not self.availability
+        self.availability = availability
+        if not self.has_tried.is_set():
+            self.has_tried.set()
+        if is_new and self._thread is not None:
+            self._on_change()
+        return is_new
+
+    def _refuse_claims(self, verdict: NoClaim) -> None:
+        while self._claims:
+            claim = self._claims.popleft()
+            if claim.may_be_applied:
+                self.end(release_of(claim.request, self.using))
+            claim.on_verdict(verdict)
+
+
+def release_of(request: ClaimRequest, using: str) -> RunEnding:
+    """Return the ending that undoes a claim whose task has not started."""
+    return RunEnding(using=using, id=request.id, owner=request.owner, event=MessageEvent.RELEASE)

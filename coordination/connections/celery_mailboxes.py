@@ -1,0 +1,52 @@
+"""A queue of Concord's own on a Celery broker, in which JSON values wait for another process."""
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from kombu import Producer
+
+from coordination.runtime import clock
+
+DRAIN_S: Final = 1.0
+
+
+def put(connection: Any, *, name: str, value: object) -> None:
+    """Add a value through a kombu connection, if this broker can have the queue."""
+    if (channel := _declare(connection, name)) is not None:
+        Producer(channel).publish(json.dumps(value), routing_key=name, delivery_mode=2)
+
+
+def drain(connection: Any, *, name: str, handle: Callable[[Any], None]) -> bool:
+    """Remove each value once `handle` has returned, for `DRAIN_S`. Return whether none is left."""
+    if (channel := _declare(connection, name)) is None:
+        return True
+    until = clock.monotonic() + DRAIN_S
+    while (message := channel.basic_get(name)) is not None:
+        value = None
+        with suppress(ValueError):
+            value = json.loads(message.body)
+        try:
+            handle(value)
+        except BaseException:
+            channel.basic_reject(message.delivery_tag, requeue=True)
+            raise
+        channel.basic_ack(message.delivery_tag)
+        if clock.monotonic() > until:
+            return False
+    return True
+
+
+def _declare(connection: Any, name: str) -> Any:
+    kind = connection.transport.driver_type
+    if kind not in ("amqp", "redis"):
+        return None
+    channel = connection.default_channel
+    try:
+        channel.queue_declare(queue=name, durable=True, auto_delete=False)
+    except connection.channel_errors:
+        if kind == "amqp":  # the user may not create this queue
+            return None
+        raise
+    return channel

@@ -84,6 +84,40 @@ def grid(request, servers):
 def test_kill_loses_and_doubles_nothing(grid, cell):
     key = grid.new_key()
 
+    kill_at_the_point(grid, cell, key)
+    grid.revive()
+
+    assert outcome(grid, cell, key) == expected(cell)
+
+
+@pytest.fixture(scope="module")
+def old_worker(grid):
+    return grid.site.worker("unused", path=grid.site.last_release()).ready()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("cell", [cell for cell in CELLS if cell.is_possible], ids=str)
+def test_worker_of_the_last_release_takes_over_after_the_kill(grid, old_worker, cell):
+    key = grid.new_key()
+    control = (
+        f"app.control.{{}}('celery', destination=[{old_worker.hostname!r}], reply=True, timeout=60)"
+    )
+
+    kill_at_the_point(grid, cell, key)
+    grid.revive("caller", "sweeper")
+    grid.site.call(control.format("add_consumer"))
+    try:
+        states, work = outcome(grid, cell, key)
+    finally:
+        grid.site.call(control.format("cancel_consumer"))
+
+    if (cell.kind, cell.then) == ("once", "retry") and cell.cuts_the_run:
+        # That release starts the first message again, although it has sent its retry.
+        states[0], work["first starts"] = "retried", 1
+    assert (states, work) == expected(cell)
+
+
+def kill_at_the_point(grid, cell, key):
     with ThreadPoolExecutor(1) as thread:
         try:
             stop_at_the_point(grid, cell, key, thread)
@@ -93,16 +127,16 @@ def test_kill_loses_and_doubles_nothing(grid, cell):
         finally:
             for process in grid.processes.values():
                 process.signal_all(signal.SIGCONT)
-    grid.revive()
+
+
+def outcome(grid, cell, key):
+    """Return the states of the task's messages, and its work, once nothing more can happen."""
     if cell.cuts_the_run and cell.victim == "child":
         grid.site.wait(lambda: has_noticed_the_kill(grid, key), QUEUE)
-
     states = grid.settled(key, abandoned_run=cell.cuts_the_run)
-
-    expected_states, expected_work = expected(cell)
-    if "errbacks" in expected_work:
+    if "errbacks" in expected(cell)[1]:
         grid.site.wait(lambda: grid.site.starts(f"{key} errback"))
-    assert (states, grid.work(key)) == (expected_states, expected_work)
+    return states, grid.work(key)
 
 
 def stop_at_the_point(grid, cell, key, thread):

@@ -1,5 +1,7 @@
 """What a project does with Celery works as before, in each kind of worker."""
 
+from contextlib import suppress
+
 import pytest
 from kombu import Connection, Exchange, Queue
 
@@ -120,8 +122,8 @@ def test_task_sent_event_and_protocol_1(site):
     with Connection(site.broker.url) as connection:
         kind = "fanout" if connection.transport.driver_type == "redis" else "topic"
         events = connection.SimpleQueue(Queue("events", Exchange("celeryev", kind), "#"))
-        with pytest.raises(events.Empty):
-            events.get(timeout=0.2)  # which subscribes
+        with suppress(events.Empty):
+            events.get(timeout=0.2)  # which subscribes, and may get a worker's heartbeat
 
         task_id, value = caller(f"result = add.delay(1, 2)\nresult.id, result.{GET}")
 

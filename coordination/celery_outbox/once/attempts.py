@@ -51,6 +51,9 @@ class OnceAttempt(InboxTransaction):
         self.retries = self.request.retries or 0
         self.has_started = False
         self.has_retried = False
+        self.has_ended = False
+        """Whether the function has an outcome."""
+        self.raised_retry: Retry | None = None
         self.outcome = OnceOutcome()
         """How the function has ended, in this attempt or in the one that has committed."""
 
@@ -90,8 +93,12 @@ class OnceAttempt(InboxTransaction):
             self.outcome = OnceOutcome(self._call())
         except Ignore as ignore:
             self.outcome = OnceOutcome(ignore=ignore)
+        except Retry as retry:
+            self.raised_retry = retry
+            raise
         finally:
             _running.reset(token)
+        self.has_ended = True
         self.has_retried |= isinstance(self.outcome.value, Retry)
         return not self.has_retried
 

@@ -120,6 +120,13 @@ class _OnceRun:
         try:
             attempt.run()
         except Exception as error:
+            is_retry_sent = attempt.raised_retry or (attempt.has_retried and attempt.has_ended)
+            if is_retry_sent and isinstance(error, DATABASE_ERRORS):
+                # Only the rollback has failed. The task must not fail beside its retry.
+                reconnect_after(error, using=self._using)
+                if attempt.raised_retry is not None:
+                    raise attempt.raised_retry from None
+                return attempt.claim
             if not (self._is_in_worker and attempt.is_committed):
                 self._starts += attempt.has_started
                 raise

@@ -1,11 +1,13 @@
 """A `@once` task that loses its database is postponed, or else waits for a curable error."""
 
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 
 import pytest
+from celery.exceptions import Retry
 from django.db import DatabaseError, OperationalError, connection, transaction
 
 from coordination import once
+from coordination.celery_outbox.core.row_header import HEADER
 from coordination.celery_outbox.core.states import CRASHES_MAX
 from coordination.celery_outbox.message_runs import MessageRun, RunPostponed, current_run
 from coordination.celery_outbox.once import running
@@ -150,3 +152,31 @@ def test_commit_hooks_have_no_deadline(run_task, monkeypatch):
     run_task(covered(), lambda: transaction.on_commit(slow_hook))
 
     assert ends == ["finished"]
+
+
+@pytest.mark.parametrize("throws", [True, False])
+def test_outage_during_the_rollback_of_a_retry_does_not_also_fail_the_task(shop, throws):
+    failures = []
+    with ExitStack() as outage:
+
+        @shop.task(name="shop.retrying", bind=True, on_failure=lambda *_: failures.append(1))
+        @once
+        def retrying(self):
+            try:
+                return self.retry(countdown=0, throw=throws)
+            finally:
+                execute("bank_a", "SELECT pg_terminate_backend(%s, 30000)", backend_pid())
+                outage.enter_context(pytest.MonkeyPatch.context()).setitem(
+                    connection.settings_dict, "NAME", "missing"
+                )
+
+        retrying.apply_async(ignore_result=True)
+        message = shop.take()
+        del message.headers[HEADER]  # so that only the task's own connection is needed
+        result = shop.run(message)
+
+    assert (type(result), failures) == (Retry, [])
+
+
+def backend_pid():
+    return connection.connection.info.backend_pid

@@ -90,8 +90,9 @@ def test_workers_that_a_test_embeds_in_one_process_both_run_and_stop(site):
     threads = site.caller()("""
         from celery.contrib.testing.worker import start_worker
         options = {"perform_ping_check": False, "shutdown_timeout": 60}
-        with start_worker(app, queues=["embedded.a"], **options):
-            with start_worker(app, queues=["embedded.b"], **options):
+        options["use_eventloop"] = False  # or Celery would run one loop in two threads
+        with start_worker(app, queues=["embedded.a"], hostname="a@embedded", **options):
+            with start_worker(app, queues=["embedded.b"], hostname="b@embedded", **options):
                 add.apply_async([1, 2], queue="embedded.a").get(60, disable_sync_subtasks=False)
                 add.apply_async([1, 2], queue="embedded.b").get(60, disable_sync_subtasks=False)
         threads()

@@ -10,7 +10,7 @@ A statement names its parameters, and may use `%(node)s` and these placeholders:
 """
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, nullcontext
 from functools import lru_cache
 from typing import Any, Final, TypeVar
@@ -98,6 +98,11 @@ class PortableSql:
             return len(self.rows(f"{sql} RETURNING 1", **params))
         text, values = self.render(sql, params)
         return self._on_djangos_connection(text, values, lambda cursor: int(cursor.rowcount))
+
+    def change_in_batches(self, sql: str, ids: Sequence[str], size: int, **params: Any) -> int:
+        """Like `change`, with `size` of the ids at a time as `among`."""
+        batches = (ids[start : start + size] for start in range(0, len(ids), size))
+        return sum(self.change(sql, among=batch, **params) for batch in batches)
 
     def change_soon(self, sql: str, **params: Any) -> None:
         """Like `change`, but do not wait for the server if the statement can be sent at once."""

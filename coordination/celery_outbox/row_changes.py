@@ -10,7 +10,6 @@ from coordination.celery_outbox import row_sql
 from coordination.celery_outbox.core import transitions
 from coordination.celery_outbox.core.transitions import MessageEvent
 from coordination.celery_outbox.portable_sql import PortableSql
-from coordination.celery_outbox.row_sql import TABLE
 from coordination.celery_outbox.sweeper.repository import BATCH_SIZE, RESEND
 from coordination.celery_outbox.tables import CeleryMessage
 
@@ -40,8 +39,7 @@ def _update(selection: QuerySet[CeleryMessage], event: MessageEvent, *changes: s
     using, total = selection.db, 0
     eligible = selection.filter(state__in=transitions.sources(event))
     ids: list[Any] = list(eligible.values_list("pk", flat=True))
-    sets = ", ".join([*changes, row_sql.assignments(event)])
-    sql = f"UPDATE {TABLE} SET {sets} WHERE id {{among}} AND {row_sql.allows(event)}"
+    sql = row_sql.update(event, ", ".join(changes), where="id {among}")
     for start in range(0, len(ids), BATCH_SIZE):
         with connections[using].cursor() as cursor:
             batch = {"among": ids[start : start + BATCH_SIZE]}

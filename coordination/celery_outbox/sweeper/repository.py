@@ -179,5 +179,4 @@ class DueMessages:
         self, ids: Sequence[str], event: MessageEvent, changes: str, where: str, **params: Any
     ) -> int:
         sql = row_sql.update(event, changes, where=f"id {{among}} AND {where}")
-        batches = (ids[start : start + BATCH_SIZE] for start in range(0, len(ids), BATCH_SIZE))
-        return sum(self._sql.change(sql, among=batch, **params) for batch in batches)
+        return self._sql.change_in_batches(sql, ids, BATCH_SIZE, **params)

@@ -203,35 +203,26 @@ class ClaimedMessages:
 
     def end_unstarted(self, row_id: str, state: CeleryState, error: str) -> None:
         """End a row whose message Celery has dropped, unless another copy has started."""
-        self._end(MessageEvent.DROP, state, "id = %(id)s", error=error, id=row_id)
+        sql = row_sql.update(MessageEvent.DROP, "error = %(error)s", where="id = %(id)s", to=state)
+        self._sql.change(sql, error=error, id=row_id)
 
     def revoke(self, task_ids: Sequence[str]) -> None:
         """End the waiting rows of these tasks."""
-        for start in range(0, len(task_ids), BATCH_SIZE):
-            batch = task_ids[start : start + BATCH_SIZE]
-            self._end(MessageEvent.REVOKE, CeleryState.REVOKED, _REVOCABLE, error="", among=batch)
+        sql = row_sql.update(MessageEvent.REVOKE, "error = ''", where=_REVOCABLE)
+        self._sql.change_in_batches(sql, task_ids, BATCH_SIZE)
 
-    def renew(self, ids: Sequence[str], *, worker: str | None) -> None:
-        """Renew the leases of prefetched messages, and of those that `worker` is running."""
-        for start in range(0, len(ids), BATCH_SIZE):
-            self._sql.change(_RENEW, among=ids[start : start + BATCH_SIZE], worker=worker)
+    def renew(self, ids: Sequence[str], *, worker: str) -> None:
+        """Renew the leases of the messages that `worker` is running, or is about to."""
+        self._sql.change_in_batches(_RENEW, ids, BATCH_SIZE, worker=worker)
 
     def hold(self, ids: Sequence[str], *, holder: str, hold_us: int) -> None:
         """Lease messages that wait in a worker. A row is rewritten once half its lease is over."""
-        for start in range(0, len(ids), BATCH_SIZE):
-            batch = ids[start : start + BATCH_SIZE]
-            self._sql.change(
-                _HOLD, among=batch, holder=holder, hold_us=hold_us, half_us=hold_us // 2
-            )
+        params = {"holder": holder, "hold_us": hold_us, "half_us": hold_us // 2}
+        self._sql.change_in_batches(_HOLD, ids, BATCH_SIZE, **params)
 
     def end_holds(self, ids: Sequence[str], *, holder: str) -> None:
         """Shorten the leases of messages that have left a worker without a start."""
-        for start in range(0, len(ids), BATCH_SIZE):
-            self._sql.change(_END_HOLD, among=ids[start : start + BATCH_SIZE], holder=holder)
-
-    def _end(self, event: MessageEvent, state: CeleryState, where: str, **params: object) -> None:
-        sql = row_sql.update(event, "error = %(error)s", where=where, to=state)
-        self._sql.change(sql, **params)
+        self._sql.change_in_batches(_END_HOLD, ids, BATCH_SIZE, holder=holder)
 
 
 def _shorten(record: OnceRecord, *, must_succeed: bool) -> None:

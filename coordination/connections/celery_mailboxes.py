@@ -14,14 +14,17 @@ DRAIN_S: Final = 1.0
 
 def put(connection: Any, *, name: str, value: object) -> None:
     """Add a value through a kombu connection, if this broker can have the queue."""
-    if (channel := _declare(connection, name)) is not None:
-        Producer(channel).publish(json.dumps(value), routing_key=name, delivery_mode=2)
+    if declare(connection, name) is not None:
+        Producer(connection.default_channel).publish(
+            json.dumps(value), routing_key=name, delivery_mode=2
+        )
 
 
 def drain(connection: Any, *, name: str, handle: Callable[[Any], None]) -> bool:
     """Remove each value once `handle` has returned, for `DRAIN_S`. Return whether none is left."""
-    if (channel := _declare(connection, name)) is None:
+    if declare(connection, name) is None:
         return True
+    channel = connection.default_channel
     until = clock.monotonic() + DRAIN_S
     while (message := channel.basic_get(name)) is not None:
         value = None
@@ -38,15 +41,15 @@ def drain(connection: Any, *, name: str, handle: Callable[[Any], None]) -> bool:
     return True
 
 
-def _declare(connection: Any, name: str) -> Any:
+def declare(connection: Any, name: str) -> int | None:
+    """Declare a queue, and return its number of messages, or None if this broker cannot have it."""
     kind = connection.transport.driver_type
     if kind not in ("amqp", "redis"):
         return None
     channel = connection.default_channel
     try:
-        channel.queue_declare(queue=name, durable=True, auto_delete=False)
+        return int(channel.queue_declare(queue=name, durable=True, auto_delete=False).message_count)
     except connection.channel_errors:
         if kind == "amqp":  # the user may not create this queue
             return None
         raise
-    return channel

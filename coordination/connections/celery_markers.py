@@ -6,6 +6,8 @@ from typing import Any
 from kombu import Producer
 from redis import ResponseError
 
+from coordination.connections.celery_mailboxes import declare
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerMarker:
@@ -18,28 +20,19 @@ class BrokerMarker:
 
 def inspect(connection: Any, *, name: str) -> BrokerMarker | None:
     """Look for the marker on a kombu connection. Return None if this broker cannot have one."""
-    kind = connection.transport.driver_type
-    if kind not in ("amqp", "redis"):
+    if (count := declare(connection, name)) is None:
         return None
-    channel = connection.default_channel
-    try:
-        count = _declare(channel, name).message_count
-    except connection.channel_errors:
-        if kind == "amqp":  # the user may not create this queue
-            return None
-        raise
-    return BrokerMarker(is_present=count > 0, server_id=_run_id(channel) if kind == "redis" else "")
+    is_redis = connection.transport.driver_type == "redis"
+    server_id = _run_id(connection.default_channel) if is_redis else ""
+    return BrokerMarker(is_present=count > 0, server_id=server_id)
 
 
 def plant(connection: Any, *, name: str) -> None:
     """Publish the marker. It is transient, so that RabbitMQ's restart removes it."""
-    channel = connection.default_channel
-    _declare(channel, name)
-    Producer(channel).publish("Concord's marker", routing_key=name, delivery_mode=1)
-
-
-def _declare(channel: Any, name: str) -> Any:
-    return channel.queue_declare(queue=name, durable=True, auto_delete=False)
+    declare(connection, name)
+    Producer(connection.default_channel).publish(
+        "Concord's marker", routing_key=name, delivery_mode=1
+    )
 
 
 def _run_id(channel: Any) -> str:

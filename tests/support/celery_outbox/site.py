@@ -356,25 +356,31 @@ class CelerySite:
 @contextmanager
 def celery_site(request, broker):
     """Yield a site with a `call`er, whose sweeper and workers the test starts."""
-    name, url = f"site_{uuid4().hex[:10]}", os.environ["DATABASE_URL"]
-    folder = request.getfixturevalue("tmp_path_factory").mktemp("site")
     with ExitStack() as stack:
-        with psycopg.connect(url, autocommit=True) as admin:
-            admin.execute(f"CREATE DATABASE {name} TEMPLATE {migrated_template()}")
-        stack.callback(_drop, url, name)
-        if broker == "redis":
-            server = RedisBroker(folder)
-        else:
-            node = Node(*map(request.getfixturevalue, ("servers", "rabbitmq_url")))
-            server = RabbitBroker(node, name)
-        stack.callback(server.close)
-        results = OwnRedis(folder)
-        stack.callback(results.kill)
-        site = CelerySite(folder, name, server, results.url)
-        stack.callback(site.close)
+        site = create_site(request, stack, broker, prefix="site", template=migrated_template())
         site.call = site.caller()
         yield site
         assert site.illegal_moves() == set()
+
+
+def create_site(request, stack, broker, *, prefix, template, site_class=CelerySite):
+    """Return a site without processes, whose database and servers last as long as `stack`."""
+    name, url = f"{prefix}_{uuid4().hex[:10]}", os.environ["DATABASE_URL"]
+    folder = request.getfixturevalue("tmp_path_factory").mktemp(prefix)
+    with psycopg.connect(url, autocommit=True) as admin:
+        admin.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
+    stack.callback(_drop, url, name)
+    if broker == "redis":
+        server = RedisBroker(folder)
+    else:
+        node = Node(*map(request.getfixturevalue, ("servers", "rabbitmq_url")))
+        server = RabbitBroker(node, name)
+    stack.callback(server.close)
+    results = OwnRedis(folder)
+    stack.callback(results.kill)
+    site = site_class(folder, name, server, results.url)
+    stack.callback(site.close)
+    return site
 
 
 def _drop(url, name):

@@ -1,19 +1,13 @@
 """Runs the workload on a site twice at the same time: with plain Celery, and with the outbox."""
 
 import json
-import os
 from contextlib import ExitStack
 from importlib.util import find_spec
 from typing import NamedTuple
-from uuid import uuid4
 
-import psycopg
-
-from tests.support.celery_outbox.site import CelerySite, RabbitBroker, RedisBroker
-from tests.support.connections.own_redis import OwnRedis
-from tests.support.connections.rabbitmq_node import Node
+from tests.support.celery_outbox.site import CelerySite, create_site
 from tests.support.environment import missing
-from tests.support.scratch_databases import drop_database, migrated_template
+from tests.support.scratch_databases import migrated_template
 from tests.support.waiting import until
 
 PACKAGE = "tests.support.celery_outbox.comparison"
@@ -111,22 +105,7 @@ def run_both(request, site):
 
 def _create_run(request, stack, site, *, has_concord):
     kind = "outbox" if has_concord else "plain"
-    name = f"{kind}_{uuid4().hex[:8]}"
-    url = os.environ["DATABASE_URL"]
-    folder = request.getfixturevalue("tmp_path_factory").mktemp(kind)
     template = migrated_template() if has_concord else "template0"
-    admin = stack.enter_context(psycopg.connect(url, autocommit=True))
-    admin.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
-    stack.callback(drop_database, admin, url, name)
-    if site.broker == "redis":
-        broker = RedisBroker(folder)
-    else:
-        node = Node(*map(request.getfixturevalue, ("servers", "rabbitmq_url")))
-        broker = RabbitBroker(node, name)
-    stack.callback(broker.close)
-    results = OwnRedis(folder)
-    stack.callback(results.kill)
-    run = Run(folder, name, broker, results.url)
-    stack.callback(run.close)
+    run = create_site(request, stack, site.broker, prefix=kind, template=template, site_class=Run)
     run.start_processes(site, has_concord=has_concord)
     return run

@@ -77,7 +77,7 @@ class ClaimGate:
         self._admitted: set[_GatedRequest] = set()
         """Each of these has a process of the pool."""
         self._decided: deque[_GatedRequest] = deque()
-        self._unended: dict[str, _GatedRequest] = {}
+        self._pending_claims: dict[str, _GatedRequest] = {}
         """The granted claims without an ending, by owner."""
         self._wakeup: LoopWakeup | None = None
         if not celery_requests.is_fed_by_blocking_calls(consumer):
@@ -114,7 +114,7 @@ class ClaimGate:
     def shut_down(self) -> None:
         """Undo the claims of the requests that the stopped pool has never started."""
         self.close()
-        for gated in list(self._unended.values()):
+        for gated in list(self._pending_claims.values()):
             if not celery_requests.has_started(gated.request):
                 self._release(gated)
         if self._wakeup is not None:
@@ -129,11 +129,11 @@ class ClaimGate:
     def receive(self, request: Any, row: RowHeader) -> None:
         """Give a countdown back if its receipt cannot be recorded. Others come to `submit`."""
         if request.eta and self._is_away(row.using):
-            self._paused.give_back(request, row.using, number=next(_numbers))
+            self._paused.requeue(request, row.using, number=next(_numbers))
 
     def submit(self, request: Any) -> None:
         """Start a due request once it has a process and, if it needs one, a claim."""
-        if self._paused.has_given_back(request):
+        if self._paused.has_requeued(request):
             celery_requests.forget(request)
             return
         gated = _GatedRequest(request, requests.row_of(request.request_dict))
@@ -164,7 +164,11 @@ class ClaimGate:
 
     def _in_pool(self) -> list[_GatedRequest]:
         with self._mutex:
-            return [each for each in {*self._admitted, *self._unended.values()} if each.is_in_pool]
+            return [
+                each
+                for each in {*self._admitted, *self._pending_claims.values()}
+                if each.is_in_pool
+            ]
 
     def _check_on(self, gated: _GatedRequest) -> None:
         """Free the process of a request whose end the pool reports late, or never."""
@@ -176,7 +180,7 @@ class ClaimGate:
         if not celery_requests.has_started(request):
             is_over = clock.monotonic() > gated.flushed_at + LEASE_S
         elif celery_requests.is_forgotten(consumer, request):
-            is_running = gated.claim is not None and gated.claim.owner in self._unended
+            is_running = gated.claim is not None and gated.claim.owner in self._pending_claims
             is_over = not is_running or not celery_requests.has_live_process(consumer, request)
         else:
             is_over = False
@@ -194,7 +198,7 @@ class ClaimGate:
         if gated.is_withdrawn:
             return
         if gated.row is not None and gated.verdict is NoClaim.DATABASE_AWAY:
-            self._paused.give_back(request, gated.row.using, number=gated.number)
+            self._paused.requeue(request, gated.row.using, number=gated.number)
             celery_requests.forget(request)
             self._free(gated)
         elif gated.verdict is NoClaim.SECOND_COPY:
@@ -226,16 +230,16 @@ class ClaimGate:
     def end(self, ending: RunEnding) -> None:
         """Have the ending of a run saved."""
         with self._mutex:
-            self._unended.pop(ending.owner, None)
+            self._pending_claims.pop(ending.owner, None)
             self._recorder_of(ending.using).end(ending)
 
     def has_claim(self, owner: str) -> bool:
         """Return whether this worker runs a task with that claim."""
-        return owner in self._unended
+        return owner in self._pending_claims
 
     def release(self, owner: str) -> None:
         """Undo a claim, because Celery has dropped its request at the last moment."""
-        if (gated := self._unended.get(owner)) is not None:
+        if (gated := self._pending_claims.get(owner)) is not None:
             self._release(gated)
 
     def on_database_change(self) -> None:
@@ -262,7 +266,7 @@ class ClaimGate:
     def _on_verdict(self, gated: _GatedRequest, verdict: ClaimVerdict) -> None:
         with self._mutex:
             if isinstance(verdict, GrantedClaim) and gated.claim is not None:
-                self._unended[gated.claim.owner] = gated
+                self._pending_claims[gated.claim.owner] = gated
             if gated.is_withdrawn or gated.verdict is not None:
                 self._release(gated)
             else:
@@ -279,18 +283,23 @@ class ClaimGate:
     def _on_pool_outcome(self, gated: _GatedRequest, outcome: PoolOutcome) -> None:
         self._receive_endings()
         row, claim, granted = gated.row, gated.claim, gated.verdict
-        if row and claim and isinstance(granted, GrantedClaim) and claim.owner in self._unended:
+        if (
+            row
+            and claim
+            and isinstance(granted, GrantedClaim)
+            and claim.owner in self._pending_claims
+        ):
             if ending := killed_runs.ending_of(gated.request, outcome, row, claim, granted):
                 self.end(ending)
             elif not celery_requests.has_started(gated.request):
                 self._release(gated)
             else:
-                self._unended.pop(claim.owner, None)
+                self._pending_claims.pop(claim.owner, None)
                 self._recorder_of(row.using).abandon(claim.owner)
         self._free(gated)
 
     def _release(self, gated: _GatedRequest) -> None:
-        if gated.row and gated.claim and gated.claim.owner in self._unended:
+        if gated.row and gated.claim and gated.claim.owner in self._pending_claims:
             self.end(release_of(gated.claim, gated.row.using))
 
     def _free(self, gated: _GatedRequest) -> None:

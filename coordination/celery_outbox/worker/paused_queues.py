@@ -32,19 +32,19 @@ class PausedQueues:
         self._consumer = consumer
         self._is_away = is_away
         self._returning: list[_ReturnedRequest] = []
-        self._given_back: WeakSet[Any] = WeakSet()
+        self._requeued: WeakSet[Any] = WeakSet()
         self._paused: dict[str, _PausedQueue] = {}
 
-    def give_back(self, request: Any, using: str, *, number: int) -> None:
+    def requeue(self, request: Any, using: str, *, number: int) -> None:
         """Pause a request's queue, and put its message back where it was."""
-        self._given_back.add(request)
+        self._requeued.add(request)
         self._returning.append(_ReturnedRequest(number, request, using))
         if len(self._returning) == 1:
             self._consumer.call_soon(self._pause_and_return, clock.monotonic() + POLL_WAIT_S)
 
-    def has_given_back(self, request: Any) -> bool:
+    def has_requeued(self, request: Any) -> bool:
         """Return whether a request is only the remains of a countdown that was given back."""
-        return request in self._given_back
+        return request in self._requeued
 
     def resume(self) -> None:
         """Consume from the queues whose database is no longer away."""

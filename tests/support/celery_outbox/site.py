@@ -365,7 +365,7 @@ def celery_site(request, broker):
 
 def create_site(request, stack, broker, *, prefix, template, site_class=CelerySite):
     """Return a site without processes, whose database and servers last as long as `stack`."""
-    name, url = f"{prefix}_{uuid4().hex[:10]}", os.environ["DATABASE_URL"]
+    name, url = f"{prefix}_{uuid4().hex[:8]}", os.environ["DATABASE_URL"]
     folder = request.getfixturevalue("tmp_path_factory").mktemp(prefix)
     with psycopg.connect(url, autocommit=True) as admin:
         admin.execute(f"CREATE DATABASE {name} TEMPLATE {template}")

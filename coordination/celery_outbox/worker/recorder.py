@@ -45,6 +45,15 @@ READ_ONLY_S: Final = 30.0
 RECHECK_S: Final = 10.0
 STOP_S: Final = 3.0
 _UNUSABLE: Final = (ErrorKind.MISSING_SCHEMA, ErrorKind.DENIED)
+_BACK: Final = "CELERY_OUTBOX: database %r is back, so its tasks go on."
+_AWAY: Final = (
+    "CELERY_OUTBOX: this worker cannot record tasks in database %r. Until it can, it returns them "
+    "to the broker and pauses their queues. %s"
+)
+_PLAIN: Final = (
+    "CELERY_OUTBOX: this worker cannot write to database %r, so it runs its tasks as plain Celery "
+    "does, and they are not sent again after a crash: %s"
+)
 
 
 class Availability(Enum):
@@ -186,8 +195,7 @@ class DatabaseRecorder:
         self._make_other_changes(other_changes)
         self._failures = 0
         self._read_only_since = math.inf
-        if self._become(Availability.READY):
-            logger.warning("CELERY_OUTBOX: database %r is back, so its tasks go on.", self.using)
+        self._become(Availability.READY, _BACK)
 
     def _save_endings_and_claims(self, rows: ClaimedMessages) -> None:
         # The claims are listed first, so that each follows the ending that has freed its process.
@@ -256,32 +264,23 @@ class DatabaseRecorder:
         self._failures += 1
         if self._failures == 1 and self.has_tried.is_set() and not is_unanswered(error):
             return  # one broken connection is no outage
-        if self._become(Availability.AWAY):
-            logger.warning(
-                "CELERY_OUTBOX: this worker cannot record tasks in database %r. Until it can, it "
-                "gives them back to the broker and pauses their queues. %s",
-                *(self.using, error),
-            )
+        self._become(Availability.AWAY, _AWAY, error)
         self._refuse_claims(NoClaim.DATABASE_AWAY)
 
     def _give_up(self, reason: object) -> None:
-        if self._become(Availability.UNUSABLE):
-            logger.warning(
-                "CELERY_OUTBOX: this worker cannot write to database %r, so it runs its tasks as "
-                "plain Celery does, and they are not sent again after a crash: %s",
-                *(self.using, reason),
-            )
+        self._become(Availability.UNUSABLE, _PLAIN, reason)
         self._other_changes.clear()
         self._refuse_claims(NoClaim.UNRECORDED)
 
-    def _become(self, availability: Availability) -> bool:
+    def _become(self, availability: Availability, warning: str, *causes: object) -> None:
         is_new = availability is not self.availability
         self.availability = availability
+        if is_new:  # before the worker, which waits for `has_tried`, reports that it is ready
+            logger.warning(warning, self.using, *causes)
         if not self.has_tried.is_set():
             self.has_tried.set()
         if is_new and self._thread is not None:
             self._on_change()
-        return is_new
 
     def _refuse_claims(self, verdict: NoClaim) -> None:
         while self._claims:

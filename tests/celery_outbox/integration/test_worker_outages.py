@@ -78,7 +78,8 @@ def started(site, queue):
 def test_worker_that_cannot_write_runs_tasks_as_plain_celery(site, database):
     read_only = site.database(OPTIONS={"options": "-c default_transaction_read_only=on"})
     worker = site.worker(database, DATABASES={} if database == "absent" else read_only).ready()
-    assert "runs its tasks as plain Celery does" in worker.log()
+    # On a busy machine, the worker stops waiting for the database's first answer.
+    site.wait(lambda: "runs its tasks as plain Celery does" in worker.log())
 
     site.send(
         "idle", database, database, options=f"link=idle.si('{database}').set(queue='{database}')"
